@@ -17,10 +17,11 @@ pub struct EffectivePermissions {
     order: TreeOrder,
     read: Union,
     write: Union,
-    /// Whether some permission ends before it begins.
+    /// Whether some permission has an empty range, one that does not end after its start.
     has_inverted_range: bool,
-    /// Replicas of the interval trees that Go members use, for reading and for writing. They are built
-    /// lazily, only for inverted or empty ranges, whose result does not follow from the unions.
+    /// Replicas of the interval trees that etcd's Go members use, for reading and for writing. They are built
+    /// lazily, and only for inverted or empty ranges, for which `read` and `write` don't determine the
+    /// result.
     trees: OnceLock<[IntervalTree; 2]>,
 }
 
@@ -54,7 +55,8 @@ impl EffectivePermissions {
             .collect()
     }
 
-    /// Whether `range` is permitted, with the same result as on all other members.
+    /// Whether the permissions grant `access` to all of `range`. The result is the same as on all other
+    /// members.
     pub fn covers(&self, access: Access, range: &KeyRange) -> bool {
         let requested = requested_interval(range);
         if self.has_inverted_range || requested.is_empty() {
@@ -76,9 +78,9 @@ impl EffectivePermissions {
         }
     }
 
-    /// Whether members of different etcd versions may disagree on whether this range is permitted. That
-    /// happens if the range ends before it begins and a permission lies between its two ends: the result then
-    /// depends on the shape of each member's interval tree.
+    /// Whether members of different etcd versions may disagree on whether `range` is permitted. That happens
+    /// if `range` ends before it begins and a permission lies between its two ends: the result then depends
+    /// on the shape of each member's interval tree.
     pub fn is_disputed(&self, range: &KeyRange) -> bool {
         let Interval { start, end } = requested_interval(range);
         let is_between = |granted: Interval| end <= granted.start && granted.end <= start;
@@ -116,7 +118,7 @@ fn requested_interval(range: &KeyRange) -> Interval {
     }
 }
 
-/// Sorted intervals, with a gap between any two.
+/// A union of intervals, stored as sorted intervals that neither overlap nor touch.
 #[derive(Debug, Default)]
 struct Union(Vec<Interval>);
 

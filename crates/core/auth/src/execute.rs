@@ -23,7 +23,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
 );
 
-/// The response, the changed rows, and the effect on tokens.
+/// The response, the table rows to write, and the effect on tokens.
 type ExecutionResult = Result<(Response, Vec<Row>, TokenEffect), ErrorKind>;
 
 type ChangedRows = Result<Vec<Row>, ErrorKind>;
@@ -241,9 +241,10 @@ impl Auth {
     }
 
     /// Adds a permission, or changes the type of the permission on the same range. Permissions are sorted by
-    /// key, and those with the same key are in the order that Go's sort leaves them in. As on Go members,
-    /// only the first permission with the grant's key is compared with the grant, so a range can end up with
-    /// two permissions.
+    /// key, and those with the same key are in the order that Go's sort leaves them in.
+    ///
+    /// A range can end up with two permissions: as on Go members, the grant is compared only with the first
+    /// permission that has its key.
     fn role_grant_permission(&mut self, request: &RoleGrantPermission) -> ChangedRows {
         let grant = request.perm.as_ref().ok_or(ErrorKind::PermissionNotGiven)?;
         if !is_valid_range(grant) {
@@ -269,7 +270,8 @@ impl Auth {
     pub fn grant_leaves_other(&self, role: &str, grant: &Permission) -> bool {
         let role = self.roles.get(role.as_bytes());
         let granted = role.into_iter().flat_map(|role| &role.key_permission);
-        // Skip the first permission with this key: if it has the same range, the grant replaces it.
+        // Skip the first permission with this key, because the grant replaces that permission if their ranges
+        // are equal.
         let mut unchanged = granted.filter(|granted| granted.key == grant.key).skip(1);
         is_valid_range(grant)
             && unchanged.any(|other| other.range_end == grant.range_end && other.perm_type != grant.perm_type)
@@ -308,7 +310,7 @@ impl Auth {
     }
 }
 
-/// The permission that is listed for the role `root`.
+/// The permission to read and write all keys, which is reported for the role `root`.
 fn everything() -> Permission {
     Permission {
         perm_type: permission::Type::Readwrite.into(),
@@ -317,7 +319,7 @@ fn everything() -> Permission {
     }
 }
 
-/// The user without this role, or `None` if it does not have the role.
+/// Returns a copy of `user` without `role`, or `None` if the user does not hold the role.
 fn without_role(user: &User, role: &Bytes) -> Option<User> {
     let mut without = user.clone();
     without.roles.retain(|held| held != role);
@@ -329,9 +331,10 @@ fn is_valid_range(permission: &Permission) -> bool {
     !key.is_empty() && (end.is_empty() || key < end || end[..] == [0])
 }
 
-/// Returns the password hash to store. Requests carry the hash in Base64. Before etcd 3.5 they carried the
-/// password itself, and each member chose its own salt. For such requests the salt is derived from the log
-/// entry, so that at least all Keelson members store the same hash.
+/// Returns the password hash to store. Requests carry the hash in Base64.
+///
+/// Before etcd 3.5 they carried the password itself, and each member chose its own salt. For such requests
+/// the salt is derived from the log entry, so that at least all Keelson members store the same hash.
 fn stored_password(user: &[u8], plain: &[u8], hashed: &[u8], index: Index) -> Result<Bytes, ErrorKind> {
     if !plain.is_empty() && hashed.is_empty() {
         let salt = password::Salt::derived(&[user, &index.to_be_bytes()]);

@@ -6,10 +6,12 @@
 //!
 //! The algorithm is pattern-defeating quicksort (Orson Peters, <https://arxiv.org/abs/2106.05123>), as in
 //! every Go since 1.19: insertion sort for short slices, and heapsort after too many bad pivots. The order of
-//! equal elements depends on its constants, on the positions at which it looks for a pivot, and on the
-//! pseudorandom numbers that scatter elements after a bad pivot. The numbers here are those of Go 1.24 and
-//! later. Earlier versions shift by other amounts, so members built with them can order the permissions of a
-//! role differently if it has 16 or more and most of them begin at the same key.
+//! equal elements depends on the algorithm's constants, on the positions at which it looks for a pivot, and
+//! on the pseudorandom numbers that scatter elements after a bad pivot.
+//!
+//! The pseudorandom numbers here are those of Go 1.24 and later. Earlier versions use other shift amounts in
+//! the generator. Members built with them can order a role's permissions differently if the role has 16 or
+//! more and most begin at the same key.
 
 /// Slices up to this length are sorted by insertion.
 const INSERTION_MAX: usize = 12;
@@ -17,7 +19,7 @@ const INSERTION_MAX: usize = 12;
 const NINTHER_MIN: usize = 50;
 /// Maximum number of misplaced pairs that are repaired in a slice that looks sorted.
 const REPAIRS_MAX: usize = 5;
-/// In shorter slices, `repair` moves no elements and only checks whether the slice is sorted.
+/// In slices shorter than this, `repair` moves no elements and only checks whether the slice is sorted.
 const REPAIR_MIN: usize = 50;
 
 /// Sorts `items` by the strict order `is_less`, with the same result as Go's `sort.Sort`.
@@ -26,7 +28,7 @@ pub(crate) fn sort<T>(items: &mut [T], is_less: impl Fn(&T, &T) -> bool) {
     quicksort(items, &is_less, None, bad_pivots_max);
 }
 
-/// `before` is the element before the slice. No element of the slice is less than it.
+/// Sorts `items`. `before` is the element that precedes the slice, if any; no item is less than `before`.
 fn quicksort<'a, T>(
     mut items: &'a mut [T],
     is_less: &impl Fn(&T, &T) -> bool,
@@ -83,7 +85,7 @@ fn insertion_sort<T>(items: &mut [T], is_less: &impl Fn(&T, &T) -> bool) {
     }
 }
 
-/// Moves an element down until the one before it is not greater.
+/// Moves the element at `from` toward the front until its predecessor is not greater.
 fn sink<T>(items: &mut [T], from: usize, is_less: &impl Fn(&T, &T) -> bool) {
     let mut at = from;
     while at > 0 && is_less(&items[at], &items[at - 1]) {
@@ -120,7 +122,7 @@ fn sift_down<T>(heap: &mut [T], mut root: usize, is_less: &impl Fn(&T, &T) -> bo
 }
 
 /// Moves the pivot to its final position, with all lesser elements before it. Returns that position, and
-/// whether no other element had to move.
+/// whether the slice was already partitioned.
 fn partition<T>(items: &mut [T], pivot: usize, is_less: &impl Fn(&T, &T) -> bool) -> (usize, bool) {
     items.swap(0, pivot);
     let (mut left, mut right) = (1, items.len() - 1);
@@ -142,8 +144,8 @@ fn partition<T>(items: &mut [T], pivot: usize, is_less: &impl Fn(&T, &T) -> bool
     (right, swaps == 0)
 }
 
-/// Moves the elements that equal the pivot before the others; no element is less than the pivot. Returns
-/// where the others begin.
+/// Moves the elements that equal the pivot to the front, and returns the index of the first greater element.
+/// No element may be less than the pivot.
 fn partition_equal<T>(items: &mut [T], pivot: usize, is_less: &impl Fn(&T, &T) -> bool) -> usize {
     items.swap(0, pivot);
     let (mut left, mut right) = (1, items.len() - 1);
@@ -202,7 +204,7 @@ fn scatter<T>(items: &mut [T]) {
     }
 }
 
-/// The order of the elements among which the pivot was chosen.
+/// The order of the elements that were sampled to choose the pivot.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Order {
     Ascending,

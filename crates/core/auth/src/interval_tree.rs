@@ -2,8 +2,8 @@
 //!
 //! The tree is needed only for ranges that end before they begin. Such a range has no keys, and whether Go
 //! permits it depends on the intervals that the search visits, and so on the shape of the tree. All other
-//! results follow from the union of the intervals ([`EffectivePermissions`](crate::EffectivePermissions)),
-//! unless a permission itself ends before it begins, which etcd before 3.5.9 allows.
+//! results follow from the union of the intervals ([`EffectivePermissions`](crate::EffectivePermissions)).
+//! The exception is a permission that itself ends before it begins, which etcd before 3.5.9 allows.
 //!
 //! The tree is the red-black tree in Cormen et al., "Introduction to Algorithms", chapters 13 and 14.3.
 
@@ -45,13 +45,12 @@ impl Interval {
         Interval { start: Bound(key.clone()), end: Bound(end) }
     }
 
-    /// Whether the interval contains no key.
     pub(crate) fn is_empty(&self) -> bool {
         self.end <= self.start
     }
 
-    /// `Less` if the interval lies before the other one, `Greater` if it lies after it, and `Equal` if they
-    /// overlap. This is not a consistent order for intervals that end before they begin.
+    /// Returns `Less` if `self` lies before `other`, `Greater` if after, and `Equal` if they overlap. The
+    /// order is not consistent for intervals that end before they begin.
     fn relation(&self, other: &Self) -> Ordering {
         if self.start < other.start && self.end <= other.start {
             Ordering::Less
@@ -66,10 +65,10 @@ impl Interval {
 /// The order of the intervals in the tree, which changed with etcd 3.7.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TreeOrder {
-    /// Up to 3.6: by start. Among equal ones, the one inserted later comes last.
+    /// Up to etcd 3.6: by start. Intervals with equal starts stay in insertion order.
     #[default]
     Start,
-    /// From 3.7 on: by start, then by end.
+    /// From etcd 3.7 on: by start, then by end.
     StartAndEnd,
 }
 
@@ -121,7 +120,7 @@ impl IntervalTree {
         self.balance(path);
     }
 
-    /// Makes a node the root, or a child of another node.
+    /// Makes `node` a child of `parent`, given as (node, side), or the root if `parent` is `None`.
     fn link(&mut self, parent: Option<&(usize, usize)>, node: usize) {
         match parent {
             Some((parent, side)) => self.nodes[*parent].children[*side] = Some(node),
@@ -129,7 +128,7 @@ impl IntervalTree {
         }
     }
 
-    /// Restores the rule that no red node has a red parent, after a node was added at the end of this path.
+    /// Restores the rule that no red node has a red parent, after a node was added at the end of `path`.
     fn balance(&mut self, mut path: Vec<(usize, usize)>) {
         while let Some((parent, side)) = path.pop()
             && self.nodes[parent].is_red
@@ -158,7 +157,7 @@ impl IntervalTree {
         }
     }
 
-    /// Rotates the subtree so that `node`'s child on `side` becomes its parent, and returns that child.
+    /// Rotates the subtree so that `node`'s child on `side` becomes the parent of `node`. Returns that child.
     fn rotate(&mut self, node: usize, side: usize) -> Option<usize> {
         let child = self.nodes[node].children[side]?;
         self.nodes[node].children[side] = self.nodes[child].children[1 - side].replace(node);
@@ -174,7 +173,7 @@ impl IntervalTree {
         Some(node.last_end.clone())
     }
 
-    /// Whether one of the intervals contains a key, which is given as the interval of that key alone.
+    /// Whether one of the intervals contains `key`, which is passed as a single-key interval.
     pub(crate) fn contains_key(&self, key: &Interval) -> bool {
         let mut at = self.root;
         while let Some(node) = at.map(|node| &self.nodes[node]) {
@@ -188,7 +187,7 @@ impl IntervalTree {
         false
     }
 
-    /// Whether the intervals that overlap `requested` together cover it.
+    /// Whether the tree's intervals together cover all of `requested`.
     pub(crate) fn covers(&self, requested: &Interval) -> bool {
         let mut covered: Option<Interval> = None;
         let is_whole = self.visit(self.root, requested, &mut |next| match &mut covered {
@@ -208,7 +207,7 @@ impl IntervalTree {
             && covered.is_some_and(|covered| covered.start <= requested.start && covered.end >= requested.end)
     }
 
-    /// Calls `visitor` for the intervals that overlap `requested`, in order, until it returns false.
+    /// Calls `visitor` in order for the intervals that overlap `requested`, until `visitor` returns `false`.
     fn visit(
         &self,
         from: Option<usize>,

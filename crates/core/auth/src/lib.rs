@@ -14,12 +14,12 @@
 //!               revision, on/off
 //! ```
 //!
-//! All of this is determined by the raft log, except for the lifetime of [`Tokens`]: a log entry creates a
-//! token, but each member uses its own clock to decide when it expires.
+//! The raft log determines all of this state, except for the lifetime of [`Tokens`]: a log entry creates a
+//! token, but each member uses its own clock to decide when the token expires.
 //!
 //! # The revision
 //!
-//! Every change of users and roles makes a new *auth revision*, and so does switching authentication off. A
+//! Every change to users or roles increments the *auth revision*, and so does switching authentication off. A
 //! request carries the revision at which its user was identified. If the auth revision has grown since then,
 //! the request is refused ([`ErrorKind::AuthOldRevision`]), because the permission may have been revoked
 //! between the check and the execution of the request.
@@ -57,14 +57,15 @@ use prost::Message;
 use proto::authpb::{Role, User};
 use types::{ErrorKind, KeyRange};
 
-/// The user that must exist before authentication can be switched on, and the role it must hold.
+/// The name of both the user that must exist before authentication can be enabled, and the role that this
+/// user must hold.
 pub const ROOT: &str = "root";
 
 /// The auth revision of an empty store.
 const FIRST_REVISION: u64 = 1;
 
-/// The user that sent a request, and the auth revision at which it was identified. The default stands for a
-/// request without a user.
+/// The user that sent a request, and the auth revision at which the user was identified. The default value
+/// stands for a request without a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Principal {
     pub user: Bytes,
@@ -72,7 +73,6 @@ pub struct Principal {
     pub revision: u64,
 }
 
-/// The kind of access to keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     Read,
@@ -82,7 +82,6 @@ pub enum Access {
 /// The stored hash against which a password is checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Credentials {
-    /// The stored hash of the password.
     pub hash: Bytes,
     /// The auth revision at which the hash was read.
     pub revision: u64,
@@ -118,20 +117,20 @@ impl Default for Auth {
     }
 }
 
-/// A row of a table cannot be decoded.
+/// The error for a stored row of the auth tables that cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct BadRow(String);
 
-/// Restores the state from the tables. The permissions of users are computed when all rows are loaded: see
-/// [`Auth::complete`].
+/// Restores the state from the stored auth tables. After loading all rows, call [`Auth::complete`] to compute
+/// the users' permissions.
 impl Auth {
     /// The key in the table `auth` that says whether authentication is enabled: one byte, 0 or 1.
     pub const ENABLED: &[u8] = b"authEnabled";
     /// The key in the table `auth` that holds the auth revision: eight bytes, big-endian.
     pub const REVISION: &[u8] = b"authRevision";
 
-    /// Loads a row of the table `auth`. Other keys than the two that etcd defines are ignored.
+    /// Loads a row of the table `auth`. Keys other than `ENABLED` and `REVISION` are ignored.
     pub fn load_setting(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRow> {
         match key {
             Self::ENABLED => self.enabled = value == [1],
@@ -158,7 +157,7 @@ impl Auth {
         Ok(())
     }
 
-    /// Computes the permissions of all users. Call it after all users and roles are loaded. `tree_order` is
+    /// Computes the permissions of all users. Call this after all users and roles are loaded. `tree_order` is
     /// the order in which the cluster's Go members keep permissions.
     pub fn complete(&mut self, tree_order: TreeOrder) {
         self.tree_order = tree_order;
@@ -272,7 +271,7 @@ impl Auth {
         self.account(name).is_some()
     }
 
-    /// Checks the invariants.
+    /// Checks the invariants that the crate documentation lists.
     pub fn check(&self) -> Result<(), String> {
         let root = self.account(ROOT.as_bytes());
         if self.enabled && !root.is_some_and(|root| root.is_root) {

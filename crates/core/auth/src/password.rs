@@ -2,21 +2,23 @@
 //! 31 characters.
 //!
 //! The time that [`hash`] and [`verify`] take depends on the cost, and is about 50 ms by default. The server
-//! calls them where they do not delay other requests. Hashes are formatted here because the crate `bcrypt`
-//! does that only with a source of randomness compiled in, which this crate must not have.
+//! calls them where they do not delay other requests.
+//!
+//! This module formats hashes itself, because crate `bcrypt` does so only with a source of randomness
+//! compiled in, which this crate must not have.
 
 use base64::Engine;
 use bcrypt::BASE_64;
 use sha2::{Digest, Sha256};
 use types::ErrorKind;
 
-/// Default cost: `--bcrypt-cost`.
+/// The default of `--bcrypt-cost`.
 pub const DEFAULT_COST: u32 = 10;
 
-/// The valid costs.
+/// The cost factors that bcrypt supports.
 pub const COSTS: std::ops::RangeInclusive<u32> = 4..=31;
 
-/// The maximum length of a password. bcrypt reads only this many bytes, counting the terminating zero byte.
+/// The maximum length of a password: bcrypt reads only 72 bytes, counting the terminating zero byte.
 pub const BYTES_MAX: usize = 72;
 
 const SALT_LETTERS: usize = 22;
@@ -27,7 +29,7 @@ const HASH_LETTERS: usize = 31;
 pub struct Salt(pub [u8; 16]);
 
 impl Salt {
-    /// A salt that is computed from these bytes, and therefore the same on all members.
+    /// Derives a salt from the bytes in `from`, so that all members compute the same salt.
     pub(crate) fn derived(from: &[&[u8]]) -> Self {
         let mut sha = Sha256::new();
         for part in from {
@@ -53,8 +55,8 @@ pub fn hash(password: &[u8], cost: u32, salt: Salt) -> Result<String, ErrorKind>
 
 /// Whether the password matches the hash. Nothing matches an invalid hash.
 ///
-/// Some other passwords have the same bcrypt hash as the right one: longer ones that begin with it, and those
-/// that repeat it with zero bytes in between. They are rejected.
+/// Rejects wrong passwords that have the same bcrypt hash as the right one: those that extend it beyond
+/// `BYTES_MAX`, and those that repeat it with zero bytes in between.
 pub fn verify(password: &[u8], hash: &[u8]) -> bool {
     if password.len() > BYTES_MAX || is_repetition(password) {
         return false;
@@ -67,8 +69,8 @@ pub fn verify(password: &[u8], hash: &[u8]) -> bool {
     differ == 0
 }
 
-/// Whether a shorter password has the same bcrypt hash: bcrypt repeats a password and its zero byte until it
-/// has enough bytes.
+/// Whether a shorter password has the same bcrypt hash. That is possible because bcrypt repeats a password
+/// and its terminating zero byte to fill `BYTES_MAX` bytes.
 fn is_repetition(password: &[u8]) -> bool {
     let repeated = |password: &[u8]| -> Vec<u8> {
         let ended = password.iter().chain(&[0]);
@@ -78,7 +80,7 @@ fn is_repetition(password: &[u8]) -> bool {
     ends.any(|end| repeated(&password[..end]) == repeated(password))
 }
 
-/// Parses a hash into cost, salt and hash.
+/// Splits a stored bcrypt string into cost, salt and raw hash.
 fn parse(hash: &str) -> Option<(u32, [u8; 16], [u8; 23])> {
     let (version, rest) = hash.strip_prefix('$')?.split_once('$')?;
     let (cost, letters) = rest.split_once('$')?;

@@ -85,7 +85,6 @@ impl Request {
     }
 }
 
-/// The response to a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
     /// The request was carried out, and the response holds no data.
@@ -95,7 +94,6 @@ pub enum Response {
         /// The auth revision.
         revision: u64,
     },
-    /// The user was authenticated.
     Authenticated {
         user: Bytes,
         /// Used only if the cluster has simple tokens.
@@ -109,7 +107,7 @@ pub enum Response {
     Permissions(Vec<Permission>),
 }
 
-/// A changed row of a table. Without a value, the row is deleted.
+/// A changed row of one of the stored auth tables, as key and value. A value of `None` deletes the row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Row {
     /// A row of the table `auth`.

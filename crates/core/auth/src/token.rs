@@ -1,7 +1,7 @@
 //! Simple tokens. They prove to every member that a user has authenticated.
 //!
-//! A token is assigned by an entry of the log, so all members know it, and a client can use it with any of
-//! them. Each member determines on its own when a token expires, by its last use on that member. No token
+//! A token is assigned by a log entry, so all members know the token, and a client can use it with any
+//! member. Each member expires the token independently, based on its last use on that member. No token
 //! outlives the process.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,11 +12,11 @@ use bytes::Bytes;
 use crate::TokenEffect;
 
 /// The maximum number of tokens. Each costs a bcrypt computation, so only a very busy cluster comes near this
-/// limit. Beyond it, the token that expires first is dropped, and its user has to authenticate again.
+/// limit. Beyond the limit, the token that expires first is dropped, and its user has to authenticate again.
 const TOKENS_MAX: usize = 1 << 20;
 
-/// A token's expiry is updated on use only if that extends it by at least this much. Otherwise every call of
-/// a busy client would reorder `expiries`.
+/// The smallest extension for which using a token updates its expiry. Otherwise every call of a busy client
+/// would reorder `expiries`.
 const MIN_EXTENSION_MS: u64 = 1000;
 
 /// The tokens that a member knows. Times are milliseconds of a monotonic clock, which the caller passes in.

@@ -10,8 +10,8 @@ use proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
 use serde::{Deserialize, Serialize};
 use types::MemberId;
 
-/// Listing alarms ignores the member ID, so that field is free to mark the request. Its bytes spell
-/// `contents`.
+/// The request that starts a comparison. Listing alarms ignores the member ID, so that field serves as a
+/// marker. Its bytes spell `contents`.
 const MARK: AlarmRequest = AlarmRequest {
     action: AlarmAction::Get as i32,
     member_id: u64::from_be_bytes(*b"contents"),
@@ -35,7 +35,6 @@ pub fn is_request(data: Bytes) -> bool {
     AlarmField::decode(data).is_ok_and(|request| request.alarm == Some(MARK))
 }
 
-/// The digests of a member's contents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digests {
     pub changes: u64,
@@ -67,8 +66,8 @@ impl Part {
     }
 }
 
-/// The result of a comparison for one member. It decides only what the member reports, because a majority
-/// need not be right: a member that has installed another one's state has copied its faults too.
+/// The result of a comparison for one member. A verdict is only reported, never acted on, because a majority
+/// need not be right: a member that has installed another member's state has copied its faults too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// A majority of the voters has the same contents as this member.

@@ -4,12 +4,13 @@
 use std::time::Duration;
 
 /// The time from the start to the first comparison, and between two comparisons. Each member adds a random
-/// part of [`SPREAD`], so that usually only one of them sends the request.
+/// delay of up to [`SPREAD`], so that usually only one member sends the request.
 const FIRST_AFTER: Duration = Duration::from_secs(3600);
 const INTERVAL: Duration = Duration::from_secs(23 * 3600);
 const SPREAD: Duration = Duration::from_secs(600);
 
-/// If a comparison has no result, it is repeated after this time, which doubles up to [`INTERVAL`].
+/// The delay before a comparison without a result is repeated. The delay doubles each time, up to
+/// [`INTERVAL`].
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// The time from installing a snapshot to requesting a comparison, and between two attempts to propose that

@@ -1,24 +1,24 @@
 //! Decides when full disks raise alarm NOSPACE.
 //!
-//! A member stops when it cannot write its raft log. If a quorum did that, the cluster would serve nothing,
-//! not even the deletions that make room. So the alarm stops writes while there is still space for those.
-//! Full disks of a minority raise no alarm, because the other members can continue without them.
+//! A member stops when it cannot write its raft log. If a quorum stopped, the cluster would serve nothing,
+//! not even the deletions that make room. So the alarm blocks writes while there is still space for
+//! deletions. Full disks of a minority raise no alarm, because the other members can continue without them.
 
 use std::collections::VecDeque;
 
-/// This much log space, half of a log file, is reserved for deletions, compactions, leases and elections.
+/// The log space that is reserved for deletions, compactions, leases and elections: half of a log file.
 const LOG_RESERVE_BYTES: u64 = 32_000_000;
 
-/// This much disk space is reserved for rewriting the store. A smaller store needs only its own size.
+/// The disk space that is reserved for rewriting the store. A smaller store reserves only its own size.
 const STORE_RESERVE_BYTES: u64 = 128 << 20;
 
-/// Requests in progress are still written to the log and the store after the alarm is proposed. So the
-/// store's reserve is at least what was logged within this many milliseconds.
+/// The store's reserve is at least the number of bytes logged in the last `RECENT_MS` milliseconds. Requests
+/// in progress still reach the log and the store after the alarm is proposed.
 const RECENT_MS: u64 = 4000;
 
-/// After the store has lost its reserve, this many more bytes may be logged before the disk counts as full.
-/// So another process that briefly fills the disk causes no outage. The store can keep more than this in
-/// memory while it cannot write.
+/// The bytes that may still be logged after the free space has fallen below the store's reserve, before the
+/// disk counts as full. So another process that briefly fills the disk causes no outage. The store can buffer
+/// more than this in memory while it cannot write.
 const GRACE_BYTES: u64 = 16_000_000;
 
 /// One measurement of a member's disks. The raft log may have a disk of its own.
@@ -36,8 +36,8 @@ pub struct DiskSpace {
 /// Decides whether the disk of this member counts as full.
 #[derive(Debug, Default)]
 pub struct FullDiskDetector {
-    /// The value of `logged_bytes` at the last measurement in which the store had its reserve, or 0 if there
-    /// was none.
+    /// The value of `logged_bytes` at the last measurement in which the free space covered the store's
+    /// reserve, or 0 if there was none.
     logged_with_reserve: u64,
     /// The time and the logged bytes of each measurement within the last [`RECENT_MS`], the oldest first.
     recent: VecDeque<(u64, u64)>,
@@ -68,8 +68,8 @@ impl FullDiskDetector {
 pub enum QuorumSpace {
     Enough,
     Lacking,
-    /// No quorum responds. This member may be cut off from a quorum that has space. It must not propose the
-    /// alarm, because the proposal would be committed once it reconnects.
+    /// No quorum responds, so this member must not propose the alarm. It may be cut off from a quorum that
+    /// has space, and the proposal would be committed once it reconnects.
     Unknown,
 }
 

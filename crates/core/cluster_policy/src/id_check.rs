@@ -52,17 +52,16 @@ pub enum LocalData {
     UrlsChanged,
 }
 
-/// The steps that an earlier process took to bootstrap a cluster with this log. Other members may report that
-/// process's votes and publication. Those must not be mistaken for the traces of a member that has since lost
-/// its data.
+/// How far an earlier process got in bootstrapping a cluster with this log. Other members may report that
+/// process's votes and published client URLs, which must not be mistaken for signs of lost data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Participation {
     /// No process has taken part in raft with this log.
     None,
-    /// The log may have been used to vote, but has no entry with a lineage. So any entries that the others
-    /// have applied were committed without this member, and they are able to replace it.
+    /// A process may have voted with this log, but no entry in it proposes a lineage. So any entries that the
+    /// other members have applied were committed without this member, and they are able to replace it.
     MayHaveVoted,
-    /// The first entry in the log that proposes a lineage has this lineage ID.
+    /// The log has entries that propose a lineage. The value is the lineage ID in the first of them.
     Proposed(u64),
 }
 
@@ -115,11 +114,10 @@ pub enum Reason {
     /// The member starts from a restored backup, but has already taken part in the running cluster under this
     /// ID.
     BootstrappedAgain(MemberId),
-    /// The cluster is running, and has removed the member. If it has added the member again, this is the new
-    /// ID.
+    /// The running cluster has removed the member. The value is the member's new ID, if it was added again.
     Removed(Option<MemberId>),
-    /// The member has the data of another one that is running at these URLs. The ID is that of the member to
-    /// which its own URLs belong, if there is one.
+    /// The member has the data of another member, which is running at the given URLs. The ID is that of the
+    /// listed member with the unconfirmed member's peer URLs, if there is one.
     RunsAlready(Box<[String]>, Option<MemberId>),
     /// The member has no data, and has the same flags as the running member with this ID.
     IdIsAlive(MemberId),
@@ -132,8 +130,8 @@ pub struct IdRefusal {
     pub reason: Reason,
 }
 
-/// Checks an ID against the reports of other members. Returns whether one of them confirms it. If none does,
-/// more reports are needed.
+/// Checks the ID of `member` against the reports of other members. Returns true if a report confirms the ID,
+/// and false if more reports are needed.
 pub fn confirm(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<bool, IdRefusal> {
     let confirmations: Result<Vec<bool>, Reason> = if member.data != LocalData::UrlsChanged {
         reports.iter().map(|it| it.confirm_first_start(member)).collect()
@@ -149,11 +147,11 @@ pub fn confirm(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<boo
     Ok(confirmations.contains(&true))
 }
 
-/// Whether all other bootstrap members confirm `member`, or at least one member of a cluster that has served
-/// clients does. A mere majority is not enough, because it may have lost its data while the member that still
-/// has it is down.
+/// Whether `member` is confirmed by all other bootstrap members, or by one member of a cluster that has
+/// served clients. A mere majority is not enough, because the majority may have lost its data while the only
+/// member with data is down.
 ///
-/// A restored member does not wait for the members at the URLs in `without_data`, which join it later.
+/// A restored member does not wait for the members at the URLs in `without_data`, because they join later.
 pub fn is_confirmed_by_all(
     member: &UnconfirmedMember,
     reports: &[PeerReport],
@@ -210,8 +208,8 @@ impl PeerReport {
             _ => Err(Reason::DataLost(id)),
         };
         let is_same_cluster = self.cluster_id == member.cluster_id;
-        // For a member without data, the member ID counts even if the cluster ID differs, as in etcd. The
-        // flags may list other members than those of the bootstrap, which gives another cluster ID.
+        // For a member without data, a matching member ID counts even if the cluster ID differs, as in etcd.
+        // Flags that list other members than the bootstrap did give another cluster ID.
         let own = self.find(member.id).filter(|_| is_same_cluster || member.data == LocalData::Empty);
         match (own, self.at_own_urls()) {
             (Some(own), _) if self.has_taken_part(own) && !self.may_be_about(member.progress, own) => {
@@ -226,11 +224,11 @@ impl PeerReport {
         }
     }
 
-    /// Whether the reported votes or publication of `own` can have come from this very log, given its
-    /// `progress`. In that case no data was lost.
+    /// Whether the reported votes or client URLs of `own` can have come from an earlier process with this
+    /// very log, which got as far as `progress`. In that case no data was lost.
     ///
-    /// A member that is killed between its first vote and its first entry with a lineage looks like one that
-    /// has lost its data. It may therefore be replaced under a new ID, or have to be restored again.
+    /// A member that is killed between its first vote and its first entry that proposes a lineage looks as if
+    /// it had lost its data. It may therefore be replaced under a new ID, or have to be restored again.
     fn may_be_about(&self, progress: Participation, own: &Member) -> bool {
         match (progress, self.lineage.and_then(LineageIdentity::lineage)) {
             (Participation::None, _) | (Participation::MayHaveVoted, Some(_)) => false,

@@ -38,8 +38,8 @@ pub enum Origin {
     Earlier,
 }
 
-/// A member stores this record while it bootstraps a cluster. It is needed because after the first election,
-/// the log alone no longer shows that the bootstrap is unfinished.
+/// A member stores this record while it bootstraps a cluster. After the first election, the log alone no
+/// longer shows that the bootstrap is unfinished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootstrapRecord {
     pub origin: Origin,
@@ -56,7 +56,7 @@ pub enum LineageIdentity {
     /// The member may have missed the entry with the identity, or the cluster has no identity.
     #[default]
     Unknown,
-    /// The member has applied all entries since the bootstrap, and none of them had an identity yet.
+    /// The member has applied all entries since the bootstrap, and none of them has proposed an identity.
     #[serde(rename = "founding")]
     Bootstrapping(Origin),
     Known(Lineage),
@@ -65,10 +65,10 @@ pub enum LineageIdentity {
 impl LineageIdentity {
     /// Returns the identity after a log entry that proposes `lineage` is applied.
     ///
-    /// A log can have several such entries, and only the first counts. A member knows that this is the first
-    /// if it has applied all entries since the bootstrap, or if `has_queried`: it has found that no other
-    /// member has an identity, and has applied no such entry since it began that query. Any other member has
-    /// to request the identity from its peers.
+    /// Only the first such entry in the log counts. A member knows that an entry is the first if it has
+    /// applied all entries since the bootstrap, or if `has_queried` is true. `has_queried` means that a query
+    /// found no member with an identity, and that no such entry was applied since the query began. Any other
+    /// member has to request the identity from its peers.
     pub fn after_entry(self, lineage: Lineage, has_queried: bool) -> LineageIdentity {
         match self {
             LineageIdentity::Bootstrapping(_) => LineageIdentity::Known(lineage),
@@ -79,7 +79,7 @@ impl LineageIdentity {
         }
     }
 
-    /// Returns the identity after a snapshot is installed. The snapshot may stand for the entry with the
+    /// Returns the identity after a snapshot is installed. The snapshot may cover the entry that proposed the
     /// identity, which this member will then never see.
     pub fn after_snapshot(self) -> LineageIdentity {
         match self {
@@ -123,21 +123,21 @@ pub struct Summary {
     pub identity: LineageIdentity,
     pub revision: i64,
     pub keys: i64,
-    /// Whether the lineage has ever had a key or a change of users, or has a lease now. Log entries that are
+    /// Whether the cluster has ever had a key or a change of users, or has a lease now. Log entries that are
     /// not applied yet count too.
     pub is_written: bool,
 }
 
-/// Returns the lineage that these members agree on, so that a member that does not know it can adopt it.
-/// Returns `None` if none of them knows it, or if they differ.
+/// Returns the lineage that the known `identities` agree on, for a member without one to adopt. Returns
+/// `None` if none is known, or if they differ.
 pub fn agreed(identities: impl IntoIterator<Item = LineageIdentity>) -> Option<Lineage> {
     let mut known = identities.into_iter().filter_map(LineageIdentity::lineage);
     let first = known.next()?;
     known.all(|other| other == first).then_some(first)
 }
 
-/// Returns the identity that a member without data takes when it joins members with these identities. If they
-/// are all still bootstrapping, it takes part in that bootstrap.
+/// Returns the identity for a member without data that joins peers with these `identities`. If all peers are
+/// still bootstrapping, the member takes part in their bootstrap.
 pub fn inherited(identities: impl IntoIterator<Item = LineageIdentity>) -> LineageIdentity {
     let identities: Vec<LineageIdentity> = identities.into_iter().collect();
     match (agreed(identities.iter().copied()), identities.first()) {
@@ -147,7 +147,8 @@ pub fn inherited(identities: impl IntoIterator<Item = LineageIdentity>) -> Linea
     }
 }
 
-/// A request that publishes a member, and perhaps proposes an identity for its lineage.
+/// A request that publishes a member's name and client URLs, and may also propose an identity for its
+/// lineage.
 pub struct Publication {
     pub request: InternalRaftRequest,
     pub lineage: Option<Lineage>,
@@ -178,7 +179,8 @@ impl Proposable for Publication {
     }
 }
 
-/// Returns the lineage that a log entry proposes, if the entry publishes a member and has one.
+/// Returns the lineage that the log entry `data` proposes, if any. Only an entry that publishes a member can
+/// propose one.
 pub fn of_entry(data: Bytes) -> Option<Lineage> {
     serde_json::from_slice(&Extension::decode(data).ok()?.lineage?).ok()
 }

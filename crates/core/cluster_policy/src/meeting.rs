@@ -1,13 +1,13 @@
 //! Decides how a member reacts when a member of another lineage or cluster calls it.
 //!
-//! The two never exchange data. Whether more happens depends only on the caller's list of members, because no
-//! clock, origin or revision can show which side the operator wants. The rule is:
+//! The two members never exchange data. Any further reaction depends only on the caller's list of members,
+//! because no clock, origin or revision can show which side the operator wants. The rule is:
 //!
-//! 1. A member without data **yields** to a cluster that counts on it.
+//! 1. A member without data **yields**: it gives up its own cluster for one that lists it as a member.
 //! 2. A sole voter with data **halts** if the other cluster has a quorum and lists its name and its peer URL.
 //!
-//! So a reused address alone never stops a member that has data, and nothing stops a cluster of several
-//! voters that has data.
+//! So a reused address alone never stops a member that has data, and a cluster with data and several voters
+//! is never stopped.
 
 use types::{ClusterId, MemberId};
 
@@ -15,7 +15,7 @@ use crate::id_check::PeerReport;
 use crate::lineage::LineageIdentity;
 use crate::replacement::Stamp;
 
-/// The member that was called.
+/// The member that has received a call from another lineage or cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Called<'a> {
     pub id: MemberId,
@@ -31,7 +31,7 @@ pub struct Called<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reaction {
-    /// Report the meeting, and keep serving.
+    /// Report the conflict to the operator, and keep serving.
     Report,
     /// Go out of service.
     Halt,
@@ -40,8 +40,8 @@ pub enum Reaction {
 }
 
 impl Called<'_> {
-    /// Whether a report comes from a member of this lineage. Such a member may have taken over the caller's
-    /// address since the last call.
+    /// Whether `report` comes from a member of the called member's own cluster and lineage. Such a member may
+    /// have taken over the caller's address since the last call.
     pub fn is_of_own_member(&self, report: &PeerReport) -> bool {
         report.cluster_id == self.cluster_id
             && !report.lineage.is_some_and(|other| other.differs_from(self.identity))
@@ -58,17 +58,17 @@ impl Called<'_> {
         };
         let is_same_token = report.cluster_id == self.cluster_id || listed.id == self.id;
         if self.is_written {
-            // A member that has halted stays so while the caller lists it. Otherwise it would serve again
+            // A halted member stays halted as long as the caller lists it. Otherwise it would serve again
             // during an election in the other cluster, or while it is being replaced there.
             let is_named = report.is_current && (is_same_token || !listed.name.is_empty());
             let halts = self.is_sole_voter && (is_named || self.is_halted);
             return if halts { Reaction::Halt } else { Reaction::Report };
         }
-        // The other cluster must have data or have served. Otherwise two bootstrapping members whose lists
-        // differ would yield to each other.
+        // Yield only to a cluster that has data or has served. Otherwise two bootstrapping members whose
+        // lists differ would yield to each other.
         let exists = is_written || report.has_served();
-        // Several members that bootstrap with another token do so on purpose. One of them yields only if an
-        // operator has added it to the other cluster.
+        // If several members bootstrap with another cluster token, that is deliberate. Such a member yields
+        // only if an operator has added it to the other cluster.
         let is_added = !report.has_taken_part(listed) && Stamp::of(listed).is_none();
         let counts_on_this = is_same_token || report.is_current && (self.is_sole_voter || is_added);
         if exists && counts_on_this && (self.is_sole_voter || is_member) {

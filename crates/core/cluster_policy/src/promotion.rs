@@ -1,8 +1,8 @@
 //! Decides when a learner can become a voter.
 //!
-//! On an operator's request, a learner is promoted as soon as it is [ready](is_ready). A learner that was
-//! added with `promote_when_ready` is promoted by the leader on its own, but only after it has caught up,
-//! because the new quorum may need it at once.
+//! On an operator's request, a learner is promoted as soon as it is [ready](is_ready). The leader
+//! automatically promotes a learner that was added with `promote_when_ready`. That learner must first have
+//! caught up, because the new quorum may need it at once.
 
 use types::{Index, MemberId};
 
@@ -10,7 +10,7 @@ use state_machine::Membership;
 
 /// A learner can be promoted once it has this percentage of the leader's log. The value is etcd's.
 const READY_PERCENT: u64 = 90;
-/// The leader promotes a learner on its own only if the learner lags by at most this many entries.
+/// The maximum lag, in entries, at which the leader promotes a learner automatically.
 const LAG_MAX: u64 = 1000;
 
 /// Whether a learner with the log up to `matched` can be promoted by a leader with the log up to `last`.
@@ -22,8 +22,8 @@ fn has_caught_up(matched: Index, last: Index) -> bool {
     is_ready(matched, last) && last.saturating_sub(matched) <= LAG_MAX
 }
 
-/// Returns the next learner that the leader should promote on its own. `matched` returns the last log index
-/// that a member has on disk, or `None` if the member does not respond.
+/// Returns the next learner that the leader should promote automatically. `matched` returns the last log
+/// index that a member has on disk, or `None` if the member does not respond.
 pub fn learner_to_promote(
     membership: &Membership,
     last: Index,

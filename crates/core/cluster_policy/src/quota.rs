@@ -6,11 +6,10 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The size of a member's store, and its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreSize {
     pub bytes: u64,
-    /// It is `None` if the store has no limit.
+    /// `None` if the store has no limit.
     pub quota_bytes: Option<u64>,
     /// Whether the member's disk counts as full: see [`full_disk`](crate::full_disk). Older releases do not
     /// report this.
@@ -32,7 +31,8 @@ const OBSERVATION_GAP_MAX_MS: u64 = 30_000;
 /// Measures for how long all members have had room.
 #[derive(Debug, Default)]
 pub struct RoomTimer {
-    /// The times of the first and the latest observation in the current run in which all members had room.
+    /// The times of the first and the latest observation since all members have had room without
+    /// interruption.
     observed_ms: Option<(u64, u64)>,
 }
 
@@ -61,13 +61,14 @@ impl RoomTimer {
 
 /// A member logs a warning when its store reaches each of these percentages of the quota.
 const WARNING_PERCENTS: [u64; 2] = [80, 95];
-/// A warning is repeated only after the store has shrunk below its threshold by this percentage of the quota.
+/// A warning can be logged again only after the store has shrunk this many percentage points below the
+/// warning's threshold.
 const WARNING_RESET_PERCENT: u64 = 10;
 
 /// Decides when a member warns of its growing store.
 #[derive(Debug, Default)]
 pub struct QuotaWarnings {
-    /// The percentage of the last warning that still holds, or 0.
+    /// The threshold of the last warning that still applies, in percent of the quota, or 0.
     warned_percent: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Decides what a member without data does once it has learned of a running cluster that counts on it.
+//! Decides what a member without data does once it has learned of a running cluster that lists it.
 //!
 //! The member stores what it has learned as an [`Affiliation`], so that it does not bootstrap a cluster of
 //! its own after a restart. Then it keeps requesting reports from the other members, and judges each round of
@@ -13,8 +13,8 @@ use types::{ClusterId, MemberId};
 use crate::id_check::{PeerReport, most_current};
 use crate::replacement::Replacement;
 
-/// Identifies the cluster to which a member without data belongs. Release 0.3.0 stored this only together
-/// with a replacement.
+/// Identifies the cluster to which a member without data belongs. Release 0.3.0 stored an affiliation only if
+/// it had a `replacement`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Affiliation {
@@ -22,10 +22,10 @@ pub struct Affiliation {
     /// The peer URLs of the other members. They are stored because the flags of a cluster's first member list
     /// no others.
     pub urls: BTreeSet<String>,
-    /// The ID under which this member is known to have taken part.
+    /// The ID under which this member is known to have taken part in raft before it lost its data.
     pub lost: Option<u64>,
-    /// The replacement is stored before the removal of the lost ID is proposed. Otherwise a restarted member
-    /// could not distinguish its own removal from one by an operator.
+    /// The planned replacement. It is stored before the removal of the lost ID is proposed, so that a
+    /// restarted member can distinguish that removal from one by an operator.
     pub replacement: Option<Replacement>,
     /// Whether the replacement waits for an operator. In that case, none of its changes has been proposed.
     pub is_held: bool,
@@ -34,14 +34,14 @@ pub struct Affiliation {
 /// This member's position in its cluster, according to the other members' reports.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// Every other member has responded, and none has data that has served.
+    /// Every other member has responded, and none has the data of a cluster that has served clients.
     ClusterIsGone,
-    /// The cluster lists a member with this one's peer URLs that has not started yet. This member can join
+    /// The cluster lists a member at this member's peer URLs that has never started. This member can join
     /// under that ID.
     Added(PeerReport, MemberId),
-    /// The member that is listed with this one's peer URLs has taken part in raft, so its data is lost.
+    /// The member that is listed at this member's peer URLs has taken part in raft, so its data is lost.
     Lost(PeerReport, Member),
-    /// An up-to-date report lists no member with this one's peer URLs.
+    /// An up-to-date report lists no member at this member's peer URLs.
     Removed(PeerReport),
     TwoLineages,
     /// The reports are missing, or may be outdated.
@@ -62,7 +62,7 @@ impl Affiliation {
         if !reports.iter().any(has_served) && !self.urls.is_empty() && self.urls.iter().all(is_blank) {
             return Standing::ClusterIsGone;
         }
-        // The address of a former member may belong to an unrelated cluster by now.
+        // Ignore reports of unrelated clusters, which may have taken over the address of a former member.
         let matters = |it: &&PeerReport| it.cluster_id.0 == self.cluster_id || it.owner_of_urls.is_some();
         let reports: Vec<PeerReport> = reports.iter().filter(matters).cloned().collect();
         let lineages = || reports.iter().filter_map(|report| report.lineage);
@@ -70,8 +70,8 @@ impl Affiliation {
             return Standing::TwoLineages;
         }
         let usable = most_current(&reports).into_iter();
-        // A report that lists this member is preferred, because a lagging member may not have applied its
-        // addition yet.
+        // Prefer a report that lists this member, because a lagging peer may not have applied the addition
+        // yet.
         let Some(report) = usable.max_by_key(|report| report.owner_of_urls.is_some()) else {
             return Standing::Unknown;
         };
@@ -87,8 +87,8 @@ impl Affiliation {
         } else if report.is_current || self.lost != Some(listed.id.0) {
             Standing::Added(report, listed.id)
         } else {
-            // This ID is known to have taken part, but the report does not show that. The reporting member
-            // may have been down since the bootstrap.
+            // This ID is known to have taken part in raft, so the report must be outdated. The reporting
+            // member may have been down since the bootstrap.
             Standing::Unknown
         }
     }
@@ -119,7 +119,7 @@ mod tests {
         }
     }
 
-    /// The report of a cluster that has served, with this member at the URLs of the one that has asked.
+    /// The report of a cluster that has served, with `own` listed at the requester's peer URLs.
     fn report(url: &str, own: Option<Member>, is_current: bool) -> PeerReport {
         PeerReport {
             url: url.into(),

@@ -1,12 +1,14 @@
 //! Decides how a member that lost its data is replaced.
 //!
-//! The cluster relies on the votes and entries that a member has promised under its ID, so no server may use
-//! that ID without them. The server gets a new ID instead, through three membership changes:
+//! The cluster relies on the votes and acknowledgements that a member has given under its ID, so a server
+//! that has lost them must not use that ID. The server gets a new ID instead, through three membership
+//! changes:
 //!
 //! 1. The old ID is removed. That requires that no process runs under it, no other member was just replaced,
 //!    the other voters form a quorum, and the cluster has room for a learner.
 //! 2. A learner with the same peer URLs is added.
-//! 3. The learner is promoted once it has caught up, and the other voters form the new quorum without it.
+//! 3. The learner is promoted once it has caught up, and the other voters alone form a quorum of the enlarged
+//!    membership.
 //!
 //! No acknowledged write is lost, because the removal is a log entry: a majority of the voters has to store
 //! it together with all entries before it, and the old ID no longer acknowledges anything. If the only copies
@@ -29,16 +31,15 @@ use types::MemberId;
 use state_machine::membership::member_id;
 use state_machine::{Member, MemberChange};
 
-/// The clocks of two successive processes of one member are assumed to differ by less than this.
+/// The assumed maximum clock difference between two successive processes of one member.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(3600);
 
-/// The replacement of one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replacement {
     /// The ID whose data is lost.
     #[serde(with = "state_machine::membership::id_as_number")]
     pub lost: MemberId,
-    /// The member that replaces it, with the same peer URLs. It stays a learner only if the lost one was a
+    /// The new member, with the same peer URLs. It stays a learner only if the lost member was meant to be a
     /// learner.
     pub new: Member,
 }
@@ -89,18 +90,18 @@ fn is_meant_to_vote(member: &Member) -> bool {
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
     pub members: Vec<Member>,
-    /// The members that respond.
     pub responding: BTreeSet<MemberId>,
     /// Whether any member reports a connection from the lost ID.
     pub lost_id_is_used: bool,
-    /// Whether the new member has applied all entries that were committed shortly before.
+    /// Whether the new member has applied all entries that were committed until shortly before this
+    /// observation.
     pub has_caught_up: bool,
     /// The time since the loss was noticed.
     pub waited: Duration,
     /// The current time, in seconds since 1970.
     pub now_secs: u64,
-    /// Whether this replacement has met [`Obstacle::ReplacedRecently`] before. That obstacle does not expire,
-    /// or a mistake in a rollout would still reach all members, only more slowly.
+    /// Whether this replacement has met [`Obstacle::ReplacedRecently`] before. That obstacle never expires.
+    /// If it did, a mistake in a rollout would still reach all members, only more slowly.
     pub is_held: bool,
 }
 
@@ -111,9 +112,9 @@ pub struct Limits {
     pub delay: Duration,
     /// The maximum number of learners in a cluster.
     pub learners_max: usize,
-    /// If another member was replaced within this time, this replacement needs an operator. With `None`, it
-    /// never does. Losses in quick succession usually come from a mistake, such as a wrong data directory in
-    /// a rollout.
+    /// If another member was replaced within this time, this replacement waits for an operator. `None`
+    /// disables the check. Losses in quick succession usually come from a mistake, such as a wrong data
+    /// directory in a rollout.
     pub interval: Option<Duration>,
     /// The time after which members no longer list the connections of a process that has ended.
     pub connection_timeout: Duration,
@@ -128,18 +129,18 @@ pub enum ReplacementStep {
     /// An operator has added a member with the same peer URLs. This server uses that ID instead of the
     /// planned one.
     AddedByOther(MemberId),
-    /// Another process runs under the ID, so it is not lost. This server has to exit. If it waited, it would
-    /// replace that member as soon as that one restarts.
+    /// Another process runs under the supposedly lost ID. This server has to exit, or it would replace the
+    /// running member as soon as that member restarts.
     IdIsAlive,
     /// The new member has its final role.
     Done,
 }
 
-/// The reason why a replacement waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     Delay,
-    /// The lost ID has connections, which may be those of the process that has ended.
+    /// Members still report connections from the lost ID. These may be left over from the process that has
+    /// ended.
     LostIdIsUsed,
     /// Another member was replaced within [`Limits::interval`].
     ReplacedRecently,
@@ -158,7 +159,8 @@ pub enum Obstacle {
 impl Replacement {
     /// Plans the replacement of `lost`, at the time `now_secs`, by a member with these peer URLs.
     pub fn new(lost: &Member, peer_urls: Vec<String>, now_secs: u64) -> Self {
-        // An ID can't be used twice, so the time has to differ from that of the previous replacement.
+        // An ID can't be used twice, and the ID is derived from the time. So the time must be later than that
+        // of the previous replacement.
         let previous = Stamp::of(lost).filter(|stamp| stamp.is_within(CLOCK_TOLERANCE, now_secs));
         let earliest = previous.map_or(0, |stamp| stamp.unix_secs.saturating_add(1));
         let stamp =
@@ -191,8 +193,8 @@ impl Replacement {
                 }
                 None => ReplacementStep::Change(MemberChange::Add(Member {
                     is_learner: true,
-                    // With this flag the leader promotes the learner too, in case this server loses its data
-                    // again before it can.
+                    // This flag lets the leader promote the learner too, in case this server loses its data
+                    // again before it can promote itself.
                     promote_when_ready: !self.new.is_learner,
                     ..self.new.clone()
                 })),

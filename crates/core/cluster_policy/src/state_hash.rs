@@ -17,15 +17,16 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 use types::{Index, MemberId};
 
-/// The sums at multiples of this index are kept for a long time.
+/// The sums at log indexes that are multiples of this number are kept for a long time.
 const SPACING: Index = 1024;
-/// This many sums at multiples of `SPACING` are kept. They cover half a million entries, or about ten seconds
-/// at full load.
+/// The number of sums that are kept at multiples of `SPACING`. They cover half a million entries, or about
+/// ten seconds at full load.
 const ALIGNED_MAX: usize = 512;
-/// The sums of this many newest entries are kept, so that members whose applied indexes differ a little still
-/// have a recent mark in common.
+/// The number of newest entries whose sums are all kept, so that members whose applied indexes differ a
+/// little still have a recent sum in common.
 const RECENT_MAX: usize = 2048;
-/// At most this many marks are read from another member's response. A Keelson member never sends more.
+/// The maximum number of sums that are read from another member's response. A Keelson member never sends
+/// more.
 const MARKS_MAX: usize = ALIGNED_MAX + 3;
 
 /// The sum of the digests of all entries up to `index`, counted from wherever the member began to sum.
@@ -89,7 +90,7 @@ impl StateHashes {
         }
     }
 
-    /// The mark at an index, if it is still kept.
+    /// Returns the sum at `index`, if it is still kept.
     fn mark(&self, index: Index) -> Option<PartialSum> {
         let nth = index.checked_sub(self.oldest_recent().index);
         let recent = nth.and_then(|nth| self.recent.get(usize::try_from(nth).ok()?));
@@ -100,9 +101,8 @@ impl StateHashes {
         }
     }
 
-    /// Returns the marks for a member that requests them from the index `from` on. These are the mark at
-    /// `from` if it is still kept, those at multiples of `SPACING`, and the oldest and newest of the recent
-    /// ones.
+    /// Returns the sums to send to a member that requests them from the index `from` on: the sum at `from` if
+    /// it is still kept, those at multiples of `SPACING`, and the oldest and newest of the recent ones.
     pub fn marks(&self, from: Index) -> Vec<PartialSum> {
         let later = self.aligned.iter().copied().chain([self.oldest_recent(), self.newest()]);
         let mut marks: Vec<PartialSum> = self.mark(from).into_iter().chain(later).collect();
@@ -112,8 +112,8 @@ impl StateHashes {
         marks
     }
 
-    /// Compares these sums with another member's marks, which must be ordered by index. Returns the last
-    /// index that both have, and the first window in which they differ, if any. Returns `None` if they have
+    /// Compares this member's sums with `theirs`, which must be ordered by index. Returns the last index that
+    /// both have, and the first window of entries in which they differ, if any. Returns `None` if they have
     /// no index in common.
     pub fn compare(&self, theirs: &[PartialSum]) -> Option<(Index, Option<Window>)> {
         let mut common = theirs.iter().take(MARKS_MAX).filter_map(|mark| {
@@ -132,10 +132,8 @@ impl StateHashes {
     }
 }
 
-/// The result of comparing the members' hashes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// All hashes are equal.
     Equal,
     /// These members differ from a quorum that agrees on another hash.
     Wrong(Vec<MemberId>),

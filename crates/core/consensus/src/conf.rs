@@ -5,17 +5,18 @@
 //! hold several changes and goes through a joint configuration. [`change_of`] decodes both into
 //! `ConfChangeV2`.
 //!
-//! raft-rs and etcd number the types of changes differently: type 2 adds a learner in raft-rs, but in etcd it
-//! is `UpdateNode`, which changes a member's URLs, and type 3 adds a learner. If the numbers were mixed up,
-//! an update would demote a voter, and raft-rs could not decode type 3 at all. raft-rs decodes a change in
-//! the log only to check whether it leaves a joint configuration. So it gets a [`placeholder`] that
-//! gives the same result, while etcd's own bytes travel beside it, unchanged, from the proposal to every
-//! member's disk and state machine. [`to_eraftpb`] translates the types when a change is applied. An update,
-//! which does not concern raft, becomes a change of member 0, which raft-rs skips.
+//! raft-rs and etcd number the types of changes differently. In raft-rs, type 2 adds a learner. In etcd, type
+//! 2 is `UpdateNode`, which changes a member's URLs, and type 3 adds a learner. Without translation, an
+//! update would demote a voter, and raft-rs could not decode type 3 at all.
+//!
+//! raft-rs decodes a change in the log only to check whether it leaves a joint configuration. So raft-rs gets
+//! a [`placeholder`] that gives the same result, while etcd's original bytes travel unchanged from the
+//! proposal to every member's disk and state machine. [`to_eraftpb`] translates the types when a change is
+//! applied. An update does not concern raft, so it becomes a change of member 0, which raft-rs skips.
 //!
 //! [`apply`] computes the configuration after a change as a pure function, by the rules of etcd's
-//! `confchange` package (raft thesis §4.3 for joint configurations). With it, the state machine can store the
-//! new configuration in the same batch as the entry without involving the control plane.
+//! `confchange` package (raft thesis §4.3 for joint configurations). The state machine uses it to store the
+//! new configuration in the same batch as the entry, without involving the raft node.
 
 use std::collections::BTreeSet;
 
@@ -26,8 +27,8 @@ use proto::raftpb::{
 };
 use raft::eraftpb;
 
-/// Why a change cannot be applied. Every member comes to the same result, and the configuration stays as it
-/// is.
+/// Why a change cannot be applied. Every member rejects the change in the same way and keeps its
+/// configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfChangeError {
     #[error("the entry does not hold a configuration change")]
@@ -64,9 +65,11 @@ impl ConfChange {
     }
 }
 
-/// Returns the bytes that raft-rs decodes in place of a configuration change. It only checks whether the
-/// change leaves a joint configuration. Empty bytes do so in a `ConfChangeV2` entry, and are a change of
-/// member 0 in a `ConfChange` entry. `\x12\x00` is a `ConfChangeV2` with one change (field 2) of member 0.
+/// Returns the bytes that raft-rs decodes in place of a configuration change. raft-rs only checks whether the
+/// change leaves a joint configuration.
+///
+/// Empty bytes mean "leave" in a `ConfChangeV2` entry, and a no-op (a change of member 0) in a `ConfChange`
+/// entry. `\x12\x00` is a no-op `ConfChangeV2`: one change (field 2) of member 0.
 pub(crate) fn placeholder(kind: eraftpb::EntryType, data: &Bytes) -> Bytes {
     let leaves = || ConfChangeV2::decode(data.clone()).is_ok_and(|change| change.changes.is_empty());
     if kind == eraftpb::EntryType::EntryConfChange || leaves() {
@@ -111,7 +114,6 @@ fn check_kinds(change: &ConfChangeV2) -> Result<(), ConfChangeError> {
     }
 }
 
-/// Whether a change is simple, or enters or leaves a joint configuration.
 enum Transition {
     /// One change, effective at once.
     Simple,
@@ -132,8 +134,8 @@ fn transition_of(change: &ConfChangeV2) -> Transition {
 
 /// Returns the configuration after `change`, with sorted IDs.
 ///
-/// A change of member 0 is skipped. A change that the membership rules reject is applied with that ID, as a
-/// no-op.
+/// A change of member ID 0 is a no-op. Changes that the membership rules reject are applied with ID 0 for
+/// that reason.
 pub fn apply(conf: &ConfState, change: &ConfChangeV2) -> Result<ConfState, ConfChangeError> {
     check_kinds(change)?;
     let mut sets = Sets::from(conf);
@@ -153,7 +155,8 @@ pub fn apply(conf: &ConfState, change: &ConfChangeV2) -> Result<ConfState, ConfC
     Ok(sets.into())
 }
 
-/// Whether a configuration from a peer or from disk is consistent. raft-rs panics on one that is not.
+/// Whether a configuration from a peer or from disk is consistent. raft-rs panics on an inconsistent
+/// configuration.
 pub(crate) fn is_valid(conf: &ConfState) -> bool {
     let sets = Sets::from(conf);
     let sizes = [

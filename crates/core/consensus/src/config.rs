@@ -2,18 +2,19 @@
 
 use types::MemberId;
 
-/// Settings of a raft node. Times are in ticks; the driver decides how long a tick is.
+/// Times are in ticks. The driver decides how long a tick is.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This member's ID, not zero.
     pub id: MemberId,
-    /// A follower that receives nothing from a leader for one to two times this long starts an election. The
-    /// exact timeout is drawn at random for each term and role. Must be more than `heartbeat_tick`.
+    /// The base of the election timeout. A follower that hears nothing from a leader for a random time
+    /// between one and two times `election_tick` starts an election. The time is drawn anew for each term and
+    /// role. Must be more than `heartbeat_tick`.
     pub election_tick: usize,
     /// Time between two heartbeats of a leader. Not zero.
     pub heartbeat_tick: usize,
-    /// Whether a member checks in a pre-vote that it would win before it starts an election, which disrupts
-    /// the other members (raft thesis §9.6).
+    /// Whether a member first checks in a pre-vote that it would win an election, so that hopeless elections
+    /// do not disrupt the other members (raft thesis §9.6).
     pub pre_vote: bool,
     /// Whether a leader steps down when it has received nothing from a majority for `election_tick`.
     pub check_quorum: bool,

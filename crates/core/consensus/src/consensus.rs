@@ -1,5 +1,5 @@
 //! The type [`Consensus`]: raft-rs's `RawNode`, and the additional rules that the crate's documentation
-//! lists. Each submodule has its methods for one topic.
+//! lists. Its methods are grouped by topic in the submodules.
 
 mod divergence;
 mod elections;
@@ -58,7 +58,8 @@ pub struct Consensus {
     /// The leader's request to campaign at once (`MsgTimeoutNow`), kept until the disk has caught up.
     timeout_now: Option<eraftpb::Message>,
     batching: Batching,
-    /// Requests that followers have forwarded to this leader, not yet in the log, and their bytes.
+    /// Proposals that followers have forwarded to this leader and that are not yet in the log.
+    /// `forwarded_bytes` is their total size.
     forwarded: Vec<eraftpb::Entry>,
     forwarded_bytes: u64,
     /// The commit index that this leader last sent to all followers.
@@ -66,7 +67,7 @@ pub struct Consensus {
     /// Followers that have reached the limit of unacknowledged bytes.
     throttled: BTreeSet<u64>,
     served: ServedFollowers,
-    /// Numbers of the appends that were handed out and are not yet reported as persisted.
+    /// The numbers of the appends that were given to the driver and are not yet reported as persisted.
     appending: VecDeque<u64>,
     /// The number of the last `Ready` taken from raft-rs.
     number: u64,
@@ -77,24 +78,23 @@ pub struct Consensus {
     /// A hard state in which only the commit index is new. Its write is deferred to the next append or tick.
     unwritten_commit: Option<raftpb::HardState>,
     is_commit_due: bool,
-    /// Term and index of the last acknowledgement that was handed out to be sent.
+    /// The term and index of the last `MsgAppResp` that was given to the driver to send.
     last_acknowledgement: (Term, Index),
     /// Index of the last configuration change that was given to the driver to apply; 0 once it is applied.
     conf_pending: Index,
     held: Vec<Held>,
-    /// A leader's heartbeat showed that this member once acknowledged entries up to this index. If the log
-    /// ends before it, the disk has lost entries. Until the log reaches this index again, this member does
-    /// not campaign, and votes only for candidates whose log reaches it.
+    /// The index up to which this member once acknowledged entries, according to a leader's heartbeat. If the
+    /// log ends before this index, the disk has lost entries. Until the log reaches the index again, this
+    /// member does not campaign, and votes only for candidates whose log reaches it.
     acknowledged: Index,
-    /// The term of the last leader that held this member's acknowledgements for entries that it has since
-    /// lost.
+    /// The term of the last leader that still counted this member's acknowledgements of the lost entries.
     acknowledged_in: Term,
     /// A term that has had two leaders, and the error that revealed this. See [`Self::refuse_after_split`].
     split: Option<(u64, StepError)>,
     /// Followers that acknowledged entries that this leader lacks, each with the term and the error. See
     /// [`Self::refuse_diverged`].
     diverged: BTreeMap<u64, (Term, StepError)>,
-    /// The leader's snapshot, to be installed once the append with this number is durable.
+    /// An append number and the leader's snapshot, which is installed once that append is durable.
     restoring: Option<(u64, raftpb::Snapshot)>,
     /// Effects that do not come from raft-rs.
     pending_effects: Effects,
@@ -203,7 +203,7 @@ impl Consensus {
         })
     }
 
-    /// Reports that the append with this number, and every one before it, is durable.
+    /// Reports that all appends up to `number` are durable.
     pub fn persisted(&mut self, number: u64) {
         while self.appending.front().is_some_and(|appending| *appending <= number) {
             self.appending.pop_front();
@@ -219,9 +219,9 @@ impl Consensus {
         self.campaign_if_next();
     }
 
-    /// Puts a configuration change into effect and returns the new configuration. Call it when the entry at
-    /// `index`, which holds the change, is applied, and before [`applied`](Self::applied) reports that index.
-    /// Do not call it for a change that the membership rules reject.
+    /// Puts a configuration change into effect and returns the new configuration. Call this when applying the
+    /// change's entry at `index`, before [`applied`](Self::applied) reports that index. Do not call this for
+    /// a change that the membership rules reject.
     pub fn apply_conf_change(
         &mut self,
         index: Index,
@@ -269,10 +269,11 @@ impl Consensus {
         self.finish_input();
     }
 
-    /// Reports a snapshot of the state machine, at or before the applied index. Drops older entries from
-    /// memory, except for the last `catch_up` entries before the snapshot, or fewer if they are large.
-    /// Followers that need dropped entries get the snapshot. Unless `catch_up` is 0, a leader also keeps the
-    /// entries needed by followers that are still catching up after a snapshot.
+    /// Records a snapshot of the state machine, at or before the applied index, and drops older entries from
+    /// memory. Followers that need dropped entries get the snapshot.
+    ///
+    /// Keeps the last `catch_up` entries before the snapshot, or fewer if they are large. Unless `catch_up`
+    /// is 0, a leader also keeps the entries needed by followers that are still catching up after a snapshot.
     pub fn compact(&mut self, snapshot: SnapshotMetadata, catch_up: u64) {
         let raft = &mut self.node.raft;
         if snapshot.index > raft.raft_log.applied {

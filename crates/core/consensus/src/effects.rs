@@ -3,7 +3,8 @@
 use proto::raftpb::{Entry, HardState, Message, MessageType, Snapshot};
 use types::{Index, MemberId, Term};
 
-/// Everything to do after a round of inputs. Three rules hold within one `Effects` and between several:
+/// The actions that the driver must carry out after a round of inputs. Three rules hold within one `Effects`
+/// and across several:
 ///
 /// 1. Appends are written in the order of their numbers. [`Append::send_after`] is sent when its append is
 ///    durable, [`send`](Self::send) is sent at once.
@@ -16,14 +17,14 @@ pub struct Effects {
     pub append: Option<Append>,
     /// Messages to send now. Losing one is safe and only causes a delay.
     pub send: Vec<Message>,
-    /// To be sent now, after the driver has added the state machine's data to the snapshot. If the data is
-    /// newer than the snapshot's index, the driver raises the index. It reports the result of each message by
+    /// Snapshot messages to send now, after the driver has added the state machine's data. If the data is
+    /// newer than the snapshot's index, the driver raises the index. The driver reports each result with
     /// [`report_snapshot`](crate::Consensus::report_snapshot).
     pub send_snapshots: Vec<Message>,
-    /// A snapshot from the leader, which no longer has the entries that are missing here. To be installed,
-    /// and then reported by [`applied`](crate::Consensus::applied) with its index.
+    /// A snapshot from the leader, sent because the leader no longer has the entries that this member lacks.
+    /// The driver installs the snapshot, and then passes its index to [`applied`](crate::Consensus::applied).
     pub restore: Option<Snapshot>,
-    /// To be applied in this order, each once. Committed, *and* durable on this member.
+    /// Entries to apply in this order, each once. They are committed, *and* durable on this member.
     pub committed: Vec<Entry>,
     /// Responses to [`read_index`](crate::Consensus::read_index).
     pub read_states: Vec<ReadState>,
@@ -45,20 +46,20 @@ impl Effects {
 
 /// One write to the log on disk, reported by [`persisted`](crate::Consensus::persisted) when it is durable.
 ///
-/// The fields are written in their order: a snapshot makes everything before it unnecessary; entries follow
-/// the log, or replace its end from the first one's index on; the hard state comes last.
+/// The driver writes the fields in order. A snapshot makes the earlier log unnecessary. The entries then
+/// extend the log, or overwrite it from their first index on. The hard state comes last.
 #[derive(Debug, Default)]
 pub struct Append {
-    /// Increases from append to append, with gaps.
+    /// The sequence number of this append. Numbers increase, but not consecutively.
     pub number: u64,
     /// A snapshot from the leader. Its data was received with the message.
     pub snapshot: Option<Snapshot>,
-    /// With consecutive indexes.
+    /// The entries to write, with consecutive indexes.
     pub entries: Vec<Entry>,
-    /// Set if the hard state has changed. A new commit index alone comes with a later append.
+    /// Set if the hard state has changed. A change of only the commit index is deferred to a later append.
     pub hard_state: Option<HardState>,
-    /// Whether the write must be synced before it counts as persisted. If not, only the commit index has
-    /// changed, or there is nothing to write and the messages wait for earlier appends.
+    /// Whether the write must be synced before it counts as persisted. `false` if only the commit index has
+    /// changed, or if there is nothing to write and `send_after` only waits for earlier appends.
     pub must_sync: bool,
     /// To be sent when this append and all earlier ones are durable: acknowledgements and votes, which must
     /// survive a crash.
@@ -71,16 +72,17 @@ impl Append {
     }
 }
 
-/// Whether a message may be sent only after the disk write, because it promises something that must survive a
-/// crash: entries, a vote, or a candidacy (a vote for oneself). All other messages may be sent at once. That
-/// includes a follower's heartbeat response: the leader that it confirms was elected by a majority that has
-/// its term on disk.
+/// Whether `message` must wait for the disk write, because it promises something that must survive a crash:
+/// entries, a vote, or a candidacy (a vote for oneself).
+///
+/// All other messages may be sent at once. This includes heartbeat responses, because a majority already has
+/// the leader's term on disk.
 pub(crate) fn promises(message: &Message) -> bool {
     use MessageType::*;
     matches!(message.r#type(), MsgAppResp | MsgVote | MsgVoteResp | MsgPreVote | MsgPreVoteResp)
 }
 
-/// A read index: a state machine that has applied it shows every write that was acknowledged before the
+/// A read index. A state machine that has applied `index` shows every write that was acknowledged before the
 /// request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadState {

@@ -1,9 +1,9 @@
 //! Detects logs that have different entries with the same index and term.
 //!
-//! Raft relies on one leader for each term. A quorum of members with old copies of their data can elect a
-//! second one, and then two logs seem to match although they do not. Their requests differ, because each has
-//! a unique ID. So a leader puts the fingerprint of the preceding request into the `context` of each append,
-//! which etcd and raft-rs ignore there.
+//! Raft relies on one leader per term. A quorum of members with old copies of their data can elect a second
+//! leader, and then two logs match by index and term although their data differs. Their requests always
+//! differ, because each request has a unique ID. So a leader puts the fingerprint of the preceding request
+//! into the `context` field of each append. etcd and raft-rs ignore that field in appends.
 //!
 //! The peer stream omits the context of an append that continues the previous append, so a follower has to
 //! remember a mismatch once it has seen one.
@@ -52,8 +52,8 @@ pub(crate) fn check(append: &Message, log: &Log) -> Result<(), StepError> {
     }
 }
 
-/// Returns the entry's data as it is sent and stored. A configuration change keeps it in `context`: see
-/// module `convert`.
+/// Returns the entry's data as it is sent and stored. For a configuration change, the data is in `context`:
+/// see module `convert`.
 fn data(entry: &Entry) -> &[u8] {
     if convert::is_conf_change(entry) { &entry.context } else { &entry.data }
 }

@@ -2,10 +2,11 @@
 //!
 //! Raft (Ongaro, "Consensus: bridging theory and practice") keeps a log the same on several machines: a
 //! leader, elected for a term by a majority, orders the entries. An entry is *committed* when a majority has
-//! it on disk, and every member applies committed entries to its state machine. This crate is one member's
-//! part in that, without disk, network, clock or randomness. Inputs are method calls on [`Consensus`]. What
-//! the driver has to do as a result is returned by [`Consensus::take_effects`] as data, [`Effects`], which
-//! also says what has to wait for what.
+//! it on disk, and every member applies committed entries to its state machine.
+//!
+//! This crate implements one member, without disk, network, clock or randomness. The caller, called the
+//! driver, passes inputs as method calls on [`Consensus`]. [`Consensus::take_effects`] returns the resulting
+//! actions as [`Effects`], which also specify their order.
 //!
 //! ```text
 //!            tick  step  propose  read_index               persisted   applied
@@ -20,7 +21,7 @@
 //! # Order of effects
 //!
 //! Disk, network and state machine work in parallel, with many rounds of effects in progress. Three rules
-//! hold, and each has its field:
+//! hold:
 //!
 //! * Messages that promise something (acknowledged entries, votes) are sent when the promise is on disk:
 //!   [`Append::send_after`]. All others are sent at once: a leader sends entries while its own disk still
@@ -74,9 +75,9 @@
 //! assert_eq!(applied.last().and_then(|entry| entry.data.clone()), Some("two".into()));
 //! ```
 //!
-//! A real driver has three loops: one owns the `Consensus`; one writes and syncs all queued appends at once,
-//! and sends `send_after` itself; one applies entries. The last two report `persisted` and `applied` to the
-//! first as messages.
+//! A real driver has three loops. The raft loop owns the `Consensus`. The log loop writes and syncs all
+//! queued appends at once, sends `send_after`, and reports `persisted` to the raft loop. The apply loop
+//! applies entries, and reports `applied`.
 //!
 //! # The raft library
 //!
@@ -87,7 +88,8 @@
 //! * `convert`: converts messages from and to raftpb. The bytes of entries are shared, never copied.
 //! * [`conf`](apply_conf_change): translates the types of configuration changes, which have different
 //!   numbers.
-//! * `reads`: gives every read-index request an ID of its own, by which a follower also confirms its leader.
+//! * `reads`: gives every read-index request a unique ID. The ID includes the term, so a follower's request
+//!   also confirms its leader.
 //! * `validate`: rejects messages that no correct member sends, because raft-rs panics on some of them.
 //! * `fingerprint`: detects a term that has had two leaders, which raft assumes to be impossible.
 //! * `log`: keeps the log in memory, and limits the bytes that are read for sending.

@@ -1,5 +1,5 @@
-//! The log in memory: every entry since the last snapshot, and some before it for lagging followers. That
-//! snapshot need not be saved: it is only a position, at which the state machine has applied everything.
+//! The log in memory: every entry since the last snapshot, and some earlier entries for lagging followers.
+//! The snapshot need not be saved: it only marks an index that the state machine has applied.
 //!
 //! ```text
 //!        base                                   last
@@ -8,10 +8,10 @@
 //!                     snapshot
 //! ```
 //!
-//! Entries are added as soon as they are handed out to be written, so raft-rs never reads from disk. It keeps
-//! track itself of which entries are durable. Their data is shared with the messages and writes that contain
-//! them. For each entry the log also stores the total number of bytes up to its end, so the size of any range
-//! is one subtraction.
+//! Entries are added as soon as they are given to the driver to write, so raft-rs never reads from disk.
+//! raft-rs itself tracks which entries are durable. An entry's data is shared with the messages and writes
+//! that contain the entry. The log also stores a running total of bytes for each entry, so the size of any
+//! range is one subtraction.
 //!
 //! Invariants: indexes are consecutive from `base.index + 1`, terms never decrease, byte ends increase;
 //! `base.index <= snapshot.index <= last` once there is a snapshot.
@@ -31,8 +31,8 @@ const SEND_BURST_BYTES_MAX: u64 = 64 << 20;
 /// Maximum bytes of entries before the snapshot that are kept for lagging followers.
 const CATCH_UP_BYTES_MAX: u64 = 128 << 20;
 
-/// Maximum memory of the entries that are kept for a follower that is catching up after a snapshot. It holds
-/// one minute of 20,000 small writes per second. A follower that needs more gets another snapshot.
+/// Maximum memory of the entries that are kept for a follower that is catching up after a snapshot. This is
+/// enough for one minute at 20,000 small writes per second. A follower that needs more gets another snapshot.
 const SERVED_MEMORY_MAX: u64 = 512 << 20;
 
 /// Estimated size of an entry in addition to its data, in a message and in memory.
@@ -40,7 +40,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 16;
 
 pub(crate) struct Log {
     initial: RaftState,
-    /// Index and term of the entry before the first.
+    /// The index and term of the entry just before the first entry in memory.
     base: (Index, Term),
     entries: VecDeque<Entry>,
     /// `ends[i]` is the total number of bytes up to the end of `entries[i]`, including all dropped entries.
@@ -49,7 +49,7 @@ pub(crate) struct Log {
     base_end: u64,
     /// The snapshot for followers that need entries before `base`. The driver adds its data.
     snapshot: SnapshotMetadata,
-    /// Bytes that the current call of raft-rs may still read for sending.
+    /// The bytes that raft-rs may still read for sending until the next `refill_burst`.
     burst_left: Cell<u64>,
     /// [`CATCH_UP_BYTES_MAX`] or less.
     catch_up_bytes_max: u64,
@@ -122,8 +122,9 @@ impl Log {
     }
 
     /// Records a snapshot of this member and drops the entries up to `upto`, which the snapshot covers. Drops
-    /// more if the remaining entries before the snapshot exceed [`CATCH_UP_BYTES_MAX`]. But keeps the entries
-    /// after `served`, which a follower needs, as far as they fit into [`SERVED_MEMORY_MAX`].
+    /// more if the remaining entries before the snapshot exceed [`CATCH_UP_BYTES_MAX`]. However, a follower
+    /// that is catching up needs the entries after `served`, so they are kept as far as they fit into
+    /// [`SERVED_MEMORY_MAX`].
     pub(crate) fn compact(&mut self, snapshot: SnapshotMetadata, upto: Index, served: Option<Index>) {
         if snapshot.index > self.snapshot.index {
             self.snapshot = snapshot;
@@ -160,7 +161,7 @@ impl Log {
         self.bytes_between(after, upto) + (upto - after) * size_of::<Entry>() as u64
     }
 
-    /// Lets the next call of raft-rs read [`SEND_BURST_BYTES_MAX`] for sending again.
+    /// Resets the budget of bytes that raft-rs may read for sending to [`SEND_BURST_BYTES_MAX`].
     pub(crate) fn refill_burst(&self) {
         self.burst_left.set(SEND_BURST_BYTES_MAX);
     }

@@ -1,31 +1,32 @@
 //! IDs for read-index requests.
 //!
 //! A leader records its commit index under the ID of a read-index request (`request_ctx` in raft-rs) and
-//! sends the ID with heartbeats. When a majority has echoed it, the leader knows that it still leads, and
+//! sends the ID with heartbeats. When a majority has echoed the ID, the leader knows that it still leads, and
 //! responds. If an ID were used twice, the echoes of the first request would confirm the second, and a read
-//! could miss writes made in between (etcd issue 20418). So every request gets a new ID here, also when it is
-//! a retry. This applies to the requests of this member and, while it leads, to those that followers forward.
-//! The response to a follower gets the follower's own ID back.
+//! could miss writes made in between (etcd issue 20418).
 //!
-//! An ID ends with the term in which it was made. So a follower's request proves the same as its heartbeat
-//! echo would: after the read arrived, the follower had not voted in a later term. If the leader and this
-//! follower form a majority, the leader responds at once. The message's term field can't carry this, because
-//! Go members panic when they forward a request that has a term.
+//! So this module gives every request a new ID, even a retry. This covers the member's own requests and those
+//! that followers forward to it. The response to a follower carries the follower's original ID.
+//!
+//! An ID ends with the term in which it was made. A follower's request therefore proves the same as its
+//! heartbeat response would: when the read arrived, the follower had not voted in a later term. If the leader
+//! and this follower form a majority, the leader responds at once. The message's `term` field can't be used
+//! for this proof, because etcd members panic when they forward a request that has a term.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use types::Term;
 
-/// Maximum number of pending requests. Only requests without a response accumulate, one every 500 ms for each
-/// member, until the leader changes. At the limit the oldest one is dropped, and its sender retries.
+/// Maximum number of pending requests. Only unanswered requests accumulate: one per member every 500 ms,
+/// until the leader changes. At the limit, the oldest request is dropped, and its sender retries.
 const REQUESTS_MAX: usize = 4096;
 
 /// The member that made a read-index request.
 pub(crate) enum ReadOrigin {
     /// This member, with the ID that the caller chose.
     Local(u64),
-    /// A follower, with the ID that it chose.
+    /// A follower, with the ID that the follower chose.
     Follower(Bytes),
 }
 
@@ -67,8 +68,7 @@ impl ReadRequests {
     }
 }
 
-/// Returns the term in which an ID was made. IDs from Go members and from older Keelson releases contain
-/// none.
+/// Returns the term in which an ID was made, or `None` for IDs from etcd members and older Keelson releases.
 pub(crate) fn term_of(id: &[u8]) -> Option<Term> {
     Some(parse(id)?.1)
 }

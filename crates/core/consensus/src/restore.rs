@@ -21,10 +21,10 @@ pub struct Restored {
     pub snapshot: SnapshotMetadata,
     /// All entries on disk after the snapshot.
     pub entries: Vec<raftpb::Entry>,
-    /// Entries up to this index may lack their data, so they must already be applied. A follower that needs
-    /// them gets a snapshot.
+    /// The entries up to this index may have been loaded without their data, so they must already be applied.
+    /// A follower that needs them gets a snapshot.
     pub dropped: Index,
-    /// The last index that the state machine has applied, not before the snapshot.
+    /// The last index that the state machine has applied. Must be at least the snapshot's index.
     pub applied: Index,
     /// The configuration as of `applied`.
     pub conf_state: ConfState,
@@ -73,8 +73,8 @@ pub(crate) fn restore_log(restored: Restored) -> Result<(Log, raftpb::HardState)
     }
     // The commit index on disk may lag, but every applied entry was committed.
     hard_state.commit = hard_state.commit.max(applied);
-    // A crash can leave entries on disk without their hard state. This member then has sent no vote in their
-    // term, so it can adopt the term without a vote.
+    // A crash can leave entries on disk without their hard state. This member then can't have sent a vote in
+    // their term, so it may adopt that term with no vote recorded.
     if hard_state.term < last_term {
         hard_state.term = last_term;
         hard_state.vote = raft::INVALID_ID;

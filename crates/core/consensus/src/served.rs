@@ -1,8 +1,7 @@
 //! Tracks the followers to which the leader has sent a snapshot, until they have caught up.
 //!
-//! Such a follower needs every entry after that snapshot. If the log were compacted as usual while the
-//! snapshot is sent and installed, the follower would need the next one, and under steady writes it would
-//! never catch up.
+//! Such a follower needs every entry after its snapshot. If the log were compacted as usual during the
+//! transfer, the follower would need another snapshot, and under steady writes it would never catch up.
 
 use std::collections::BTreeMap;
 
@@ -47,8 +46,8 @@ impl ServedFollowers {
         let responding = self.0.iter().filter(|(_, ticks)| **ticks < silent_ticks_max);
         let followers = responding.filter_map(|(id, _)| leader.prs().get(*id));
         let needed = followers.map(|progress| match progress.state {
-            // The driver sends the state as of the end of the transfer, which may be much later than this
-            // index.
+            // The driver sends the state as of the end of the transfer, which may be much newer than
+            // `pending_snapshot`.
             ProgressState::Snapshot => progress.pending_snapshot.max(base),
             ProgressState::Probe => progress.next_idx.saturating_sub(1),
             ProgressState::Replicate => progress.matched,

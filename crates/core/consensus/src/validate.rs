@@ -16,7 +16,7 @@ use crate::log::Log;
 /// Why a message was refused. raft-rs's state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StepError {
-    /// The type is unknown to this version, or members send it only to themselves.
+    /// The message type is unknown to this version, or is local to a member and never sent to peers.
     #[error("members do not send each other messages of type {0}")]
     UnexpectedType(i32),
     /// The message is addressed to another member, whose network address this member now uses.
@@ -43,7 +43,8 @@ pub enum StepError {
     /// A term has had two leaders, so the two logs match by index and term although their data differs.
     #[error("the leader's log has the same terms as this one, but other data up to entry {index}")]
     RepeatedTerm { index: u64 },
-    /// This member has committed up to the read index, but none of those entries has the leader's term.
+    /// This member has committed up to the read index, but has no committed entry of the leader's term. So
+    /// its log may differ from the leader's.
     #[error("read index {0} is not known to have the same entry here as in the leader's log")]
     UnprovenReadIndex(u64),
     /// The candidate lacks entries that this member has acknowledged and lost.
@@ -104,8 +105,8 @@ pub(crate) fn validate(message: &Message, raft: &Raft<Log>) -> Result<(), StepEr
     }
 }
 
-/// Checks that the entries follow each other and the index before them, and agree with what is committed
-/// here.
+/// Checks that the entries continue consecutively from `message.index`, and agree with this member's
+/// committed entries.
 fn validate_append(message: &Message, raft: &Raft<Log>) -> Result<(), StepError> {
     // Reject a nonzero index with term 0: raft-rs uses term 0 for a missing entry, so it would match an index
     // beyond the end of the log.
@@ -131,9 +132,9 @@ fn validate_append(message: &Message, raft: &Raft<Log>) -> Result<(), StepError>
     fingerprint::check(message, raft.store())
 }
 
-/// Checks that these entries of a leader's log, given as (index, term) in ascending order, agree with the
-/// committed part of this log. raft-rs would skip them without a comparison, and acknowledge everything that
-/// is committed here.
+/// Checks that a leader's `entries`, given as (index, term) in ascending order, agree with the committed part
+/// of this log. raft-rs would skip such entries without comparing them, and acknowledge everything that this
+/// member has committed.
 fn matches_committed(entries: impl Iterator<Item = (u64, u64)>, raft: &Raft<Log>) -> Result<(), StepError> {
     let log = &raft.raft_log;
     let oldest = log.first_index() - 1;
@@ -150,9 +151,9 @@ fn matches_committed(entries: impl Iterator<Item = (u64, u64)>, raft: &Raft<Log>
     Ok(())
 }
 
-/// Refuses a read index that this member has already committed with entries of older terms only. A read index
-/// always points to an entry of the leader's term, so this log contradicts the leader's, and the read would
-/// return this member's diverged state at once. The next append reports the contradiction.
+/// Refuses a read index if this member has committed that far, but only with entries of older terms. A read
+/// index always points to an entry of the leader's term, so this log contradicts the leader's. The read would
+/// otherwise return this member's diverged state at once. The next append reports the contradiction.
 fn validate_read_index(message: &Message, raft: &Raft<Log>) -> Result<(), StepError> {
     let (committed, term) = raft.raft_log.commit_info();
     if message.index <= committed && term < message.term {

@@ -1,4 +1,4 @@
-//! The checks. Each takes the facts and returns its findings.
+//! The checks. Each takes the collected facts about a cluster and returns findings.
 
 mod archive;
 mod clients;
@@ -22,33 +22,34 @@ const DAY_SECS: i64 = 24 * 3600;
 /// Maximum tolerated clock difference between members. etcd logs a warning at the same threshold.
 const CLOCKS_APART_MAX_SECS: f64 = 1.0;
 
-/// etcd's documentation recommends a 99th percentile of sync latency below this, because every write waits
+/// The limit that etcd's documentation recommends for the 99th percentile of sync latency. Every write waits
 /// for a sync.
 const SYNC_P99_MAX_SECS: f64 = 0.010;
-/// Equals the default heartbeat interval. A leader whose syncs take longer may lose its leadership.
+/// Sync latency above this limit, the default heartbeat interval, is critical: the leader may lose its
+/// leadership.
 const SYNC_P99_CRITICAL_SECS: f64 = 0.100;
 
-/// A limit on open files below this gets a warning, because each client connection is an open file. Shells
-/// often set 1024.
+/// An open file limit below this number gets a warning, because each client connection is an open file.
+/// Shells often set 1024.
 const OPEN_FILES_MIN: u64 = 4096;
 /// The fraction of the open file limit, the memory limit or the quota that counts as nearly used up.
 const NEARLY_FULL: f64 = 0.8;
 const ALMOST_FULL: f64 = 0.95;
 
-/// Missing compaction is reported only if the history has more revisions than this.
+/// Missing compaction is reported only if the number of uncompacted revisions exceeds this limit.
 const HISTORY_MAX: i64 = 10_000;
-/// Compaction counts as missing after this long without one. Kubernetes compacts every five minutes, and
+/// Compaction counts as missing if none has run for this long. Kubernetes compacts every five minutes, and
 /// `--auto-compaction-retention` is usually a few hours.
 const COMPACTION_PAUSE_MAX_SECS: i64 = DAY_SECS;
 
-/// Maximum number of log entries that a follower may lag before it is reported. The leader keeps a few
-/// thousand entries, beyond which it has to send the whole database.
+/// A follower that lags by more log entries than this is reported. The leader keeps only a few thousand
+/// entries, and must send the whole database to a follower that is further behind.
 const LAG_MAX: u64 = 5000;
 /// A learner that lags by at most this many log entries is ready to be promoted.
 const READY_LAG_MAX: u64 = 100;
 
-/// A member's replacement is a warning for this long, because during that time another member that loses its
-/// data waits for an operator instead of being replaced.
+/// How long the automatic replacement of a member is reported as a warning. During this time, a second member
+/// that loses its data is not replaced automatically, but waits for an operator.
 const REPLACED_WARNING_SECS: i64 = 3600;
 const REPLACED_NOTE_SECS: i64 = 7 * DAY_SECS;
 
@@ -108,7 +109,6 @@ fn audit_log(facts: &ClusterFacts) -> Vec<Finding> {
     })
 }
 
-/// A finding about one member.
 fn about(member: &MemberFacts, gravity: Gravity, problem: Problem) -> Finding {
     Finding::new(gravity, vec![member.label()], problem)
 }
@@ -130,7 +130,7 @@ fn about_cluster(gravity: Gravity, problem: Option<Problem>) -> Vec<Finding> {
     Vec::from_iter(problem.map(|problem| Finding::of_cluster(gravity, problem)))
 }
 
-/// The gravity of using this much of a limit. `None` if enough is left.
+/// The gravity of having used `used` out of `limit`. `None` if enough is left.
 fn fullness(used: u64, limit: u64) -> Option<Gravity> {
     let share = used as f64 / limit as f64;
     (share >= NEARLY_FULL).then_some(if share >= ALMOST_FULL { Critical } else { Warning })
@@ -140,30 +140,33 @@ fn voters(facts: &ClusterFacts) -> impl Iterator<Item = &MemberFacts> {
     facts.members.iter().filter(|member| !member.is_learner)
 }
 
-/// Returns a member that responds to the observer and reports a connection to `member`.
+/// Returns a member that responds to the observer (the process collecting the facts) and reports a connection
+/// to `member`.
 fn witness<'a>(facts: &'a ClusterFacts, member: &MemberFacts) -> Option<&'a MemberFacts> {
     facts.members.iter().find(|other| other.connected.as_ref().is_some_and(|ids| ids.contains(&member.id)))
 }
 
-/// Whether `member` is unreachable for the observer, but counts as running because another member is
-/// connected to it. This does not apply if it accepts connections without responding, because connections
-/// stay open when a process hangs.
+/// Whether the observer cannot reach `member`, but another member's connection to `member` shows that it is
+/// running.
+///
+/// False for a member that accepts connections without responding, because a hung process keeps its
+/// connections open.
 fn is_only_witnessed(facts: &ClusterFacts, member: &MemberFacts) -> bool {
     member.failure.is_some() && !member.is_silent && witness(facts, member).is_some()
 }
 
-/// Whether any member counts as running only because another member reports a connection to it.
+/// Whether some member is unreachable, and counts as running only because a peer reports a connection to it.
 pub fn relies_on_connections(facts: &ClusterFacts) -> bool {
     facts.members.iter().any(|member| is_only_witnessed(facts, member))
 }
 
-/// Whether the observer's place in the network explains why it cannot reach `member`.
+/// Whether `member` is probably unreachable only from the observer's place in the network, rather than down.
 fn is_out_of_reach(facts: &ClusterFacts, member: &MemberFacts) -> bool {
     let has_witness = facts.members.iter().any(|other| other.connected.is_some());
     is_only_witnessed(facts, member) || member.is_name_unknown && !has_witness
 }
 
-/// The number of voters that respond to the observer, or are connected to a member that does.
+/// The number of voters that respond to the observer, or to which a responding member is connected.
 fn responding_voters(facts: &ClusterFacts) -> usize {
     voters(facts)
         .filter(|member| !member.name.is_empty())
@@ -175,8 +178,8 @@ fn are_enough_up(facts: &ClusterFacts) -> bool {
     !facts.is_partial && responding_voters(facts) > voters(facts).count() / 2
 }
 
-/// Whether the cluster has a quorum, so that its membership can be changed. A known leader proves this, even
-/// if the observer can't reach enough members.
+/// Whether the cluster has a quorum, so that its membership can be changed. A known leader proves a quorum,
+/// even if the observer can't reach enough members.
 fn has_quorum(facts: &ClusterFacts) -> bool {
     are_enough_up(facts) || facts.statuses().any(|status| status.leader != 0)
 }
@@ -268,8 +271,8 @@ fn quota(facts: &ClusterFacts) -> Vec<Finding> {
     })
 }
 
-/// Notes if the data might exceed the quota on etcd. etcd does not compress and its pages can be half empty,
-/// so it may need twice the uncompressed size.
+/// Reports a note if the data might exceed the quota on an etcd member. etcd does not compress and its pages
+/// can be half empty, so etcd may need twice the uncompressed size.
 fn quota_for_etcd(facts: &ClusterFacts) -> Vec<Finding> {
     let needed = facts.members.iter().filter_map(|member| {
         let (status, bytes) = (member.status.as_ref()?, member.plain_bytes.saturating_mul(2));
@@ -290,8 +293,8 @@ fn validity(certificate: &Certificate, now: i64) -> Option<(Gravity, Problem)> {
         let in_secs = certificate.not_before - now;
         return Some((Critical, Problem::CertificateNotYetValid { port, subject, in_secs }));
     }
-    // Automatically renewed certificates may be valid for only hours, and are renewed when a third of their
-    // lifetime is left. So the thresholds are capped at smaller fractions of the lifetime.
+    // Cap the thresholds at a tenth and a quarter of the lifetime. Automatically renewed certificates may be
+    // valid for only hours, and are renewed when a third of their lifetime is left.
     let lifetime = certificate.not_after - certificate.not_before;
     let left_secs = certificate.not_after - now;
     let gravity = match left_secs {
@@ -333,7 +336,7 @@ fn open_files(facts: &ClusterFacts) -> Vec<Finding> {
     })
 }
 
-/// Compares the clocks of all members with each other and with the observer's. Only the pair that differs
+/// Compares the clocks of all members with each other and with the local clock. Only the pair that differs
 /// most is reported.
 fn clocks(facts: &ClusterFacts) -> Vec<Finding> {
     let known = facts.members.iter().filter_map(|member| {
@@ -358,7 +361,7 @@ fn clocks(facts: &ClusterFacts) -> Vec<Finding> {
     }
 }
 
-/// Entries that a member has not applied yet, compared with the longest log.
+/// The number of entries by which the applied index of `member` trails the longest log in the cluster.
 fn entries_behind(facts: &ClusterFacts, member: &MemberFacts) -> Option<u64> {
     let longest = facts.statuses().map(|status| status.raft_index).max()?;
     Some(longest.saturating_sub(member.status.as_ref()?.applied_index))
@@ -376,7 +379,7 @@ fn learners(facts: &ClusterFacts) -> Vec<Finding> {
         let is_ready = entries_behind(facts, member).is_some_and(|entries| entries <= READY_LAG_MAX);
         let gravity = if is_ready { Warning } else { Note };
         let problem = Problem::LearnerLeft { id: member.id, is_ready };
-        // Suggest a promotion only if there is a quorum, which a promotion needs.
+        // A promotion needs a quorum, so don't suggest one without.
         (member.is_learner && member.status.is_some() && has_quorum(facts)).then_some((gravity, problem))
     })
 }
@@ -420,14 +423,14 @@ fn addresses(facts: &ClusterFacts) -> Vec<Finding> {
             }
         }
     }
-    // Skip members that are down, which have their own finding. An unreachable peer URL is only a note unless
-    // the observer runs on a member's machine, because clients don't need the peer port.
+    // Skip members that are down: they have their own finding. Clients don't need the peer port, so an
+    // unreachable peer URL is a warning only if the check runs on a member's machine, and otherwise a note.
     for member in facts.members.iter().filter(|member| member.failure.is_none()) {
         for failure in &member.unreachable_urls {
             let UrlFailure { url, port, why, is_name_unknown } = failure.clone();
             let observer = facts.observer.clone();
-            // An unresolved name is only a note if the observer is not a member, because only members have to
-            // resolve each other's names.
+            // Only members have to resolve each other's names. So if the check does not run in a member, an
+            // unresolved name is just a note.
             findings.push(if is_name_unknown && observer.is_none() {
                 about(member, Note, Problem::UnknownName { url, port })
             } else {
@@ -489,8 +492,8 @@ fn compaction(facts: &ClusterFacts) -> Vec<Finding> {
         let measured = &member.measurements;
         let compacted = measured.compact_revision?;
         let revisions = measured.revision? - compacted.max(0);
-        // A process does not know about compactions before its start, so count from its start time if that is
-        // later.
+        // A process does not know about compactions before its start. So count from its last compaction or
+        // its start, whichever is later.
         let since = measured.compacted_secs?.max(measured.started_secs?);
         let is_old = compacted <= 0 || facts.now_secs - since > COMPACTION_PAUSE_MAX_SECS;
         (is_old && revisions > HISTORY_MAX).then_some(revisions)

@@ -1,4 +1,4 @@
-//! The facts that findings are derived from. The *observer* is the process that collects them:
+//! The facts that findings are derived from. The *observer* is the process that collects the facts:
 //! `etcdctl doctor`, or the member that serves the console.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,10 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::metrics::Metrics;
 use crate::notice::Notice;
 
-/// The known facts about a cluster.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ClusterFacts {
-    /// The clock of the observer, in seconds since 1970.
+    /// The clock of the observer (the process that collects the facts), in seconds since 1970.
     pub now_secs: i64,
     pub members: Vec<MemberFacts>,
     /// Whether `members` has only the servers at the observer's endpoints, because the observer could not log
@@ -26,8 +25,8 @@ pub struct ClusterFacts {
     /// Whether a member runs on the observer's machine. If so, an address that the observer can't reach is
     /// unreachable for that member too.
     pub is_on_member: bool,
-    /// The name of the member that collected the facts. `None` if the observer is not a member, in which case
-    /// findings call its location "here".
+    /// The name of the member that collected the facts. `None` if the collector is not a member; findings
+    /// then refer to its location as "here".
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observer: Option<String>,
     /// The data directories that could be examined.
@@ -43,14 +42,15 @@ pub struct MemberFacts {
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
     pub is_learner: bool,
-    /// Why the member did not respond, if it did not.
+    /// Why the member did not respond. `None` if it responded.
     pub failure: Option<String>,
-    /// Whether the member failed by accepting connections on its client port without responding on them.
+    /// Whether the member accepts connections on its client port, but does not respond on them.
     pub is_silent: bool,
-    /// Whether the member failed because the observer cannot resolve its host name.
+    /// Whether the member is unreachable because its host name cannot be resolved.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_name_unknown: bool,
-    /// The IDs of the members to which this member is connected. `None` if it does not report them.
+    /// The IDs of the peers to which this member is connected. `None` if the member does not report its
+    /// connections.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connected: Option<BTreeSet<u64>>,
     /// Whether the member has `ETCD_ROOT_PASSWORD` set although authentication is disabled.
@@ -61,17 +61,17 @@ pub struct MemberFacts {
     pub future_watch: Option<i64>,
     /// The size of the member's store without compression. 0 if the member does not report it.
     pub plain_bytes: u64,
-    /// The member's hash of all keys, at a revision that was requested from all members.
+    /// The member's hash of all keys. All members hash the same revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hash: Option<KeyHash>,
     /// Whether the request for `hash` timed out.
     #[serde(skip)]
     pub is_hash_overdue: bool,
-    /// The number of revisions by which a linearizable read from this member was behind an earlier read from
-    /// another member. Anything above 0 means that its data differs.
+    /// How many revisions a linearizable read from this member was behind an earlier read from another
+    /// member. Anything above 0 means that the members' data differs.
     #[serde(skip)]
     pub missing_revisions: i64,
-    /// The reason that the member's `/health` gives, if the member accepts no gRPC connection.
+    /// If the member accepts no gRPC connection, the reason that its `/health` gives.
     #[serde(skip)]
     pub out_of_service: Option<String>,
     /// The IDs in the member list as this member reports it.
@@ -97,11 +97,11 @@ pub struct KeyHash {
     pub compact_revision: i64,
 }
 
-/// A member's view of its archive. Times are seconds since 1970, and 0 if they are not known.
+/// A member's view of the archive (the continuous backup). Times are seconds since 1970, or 0 if unknown.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Archive {
-    /// The earliest and the latest moment that can be restored.
+    /// The time and revision of the earliest and of the latest state that can be restored.
     pub first_secs: i64,
     pub first_revision: i64,
     pub last_secs: i64,
@@ -125,7 +125,8 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Builds a partial view from the member's metrics, for a user who may not read the member's report.
+    /// Builds a partial view from the member's metrics, for users who lack the permission to read the
+    /// member's full report.
     pub fn from_metrics(metrics: &Metrics) -> Option<Self> {
         let value = |name| metrics.value(name);
         let is_check_failed = value("keelson_archive_check_failed")? > 0.0;
@@ -140,7 +141,7 @@ impl Archive {
         Some(archive.without_details())
     }
 
-    /// Replaces the error texts with a generic hint, because they may contain URLs and paths.
+    /// Replaces the error texts, which may contain URLs and paths, with a generic hint.
     pub fn without_details(self) -> Self {
         let hide = |text: Option<String>| text.map(|_| "see etcdctl archive status".to_owned());
         Archive {
@@ -153,8 +154,8 @@ impl Archive {
     }
 }
 
-/// Data that a member no longer uses, but has moved aside instead of deleting it, because it may be the only
-/// copy.
+/// Data that a member no longer uses. The member renamed it instead of deleting it, because no other copy may
+/// exist.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SetAside {
@@ -166,7 +167,7 @@ pub struct SetAside {
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct StatusFacts {
     pub version: String,
-    /// The ID of its leader, or 0.
+    /// The ID of the leader that the member knows, or 0.
     pub leader: u64,
     pub raft_index: u64,
     pub applied_index: u64,
@@ -190,11 +191,12 @@ pub struct Measurements {
     pub revision: Option<i64>,
     /// The revision up to which the history is compacted; -1 if it never was.
     pub compact_revision: Option<i64>,
-    /// When the process last compacted, in seconds since 1970; 0 if it has not.
+    /// When the member's process last compacted, in seconds since 1970; 0 if it has not compacted since it
+    /// started.
     pub compacted_secs: Option<i64>,
     pub started_secs: Option<i64>,
     pub quota: Option<u64>,
-    /// When this member automatically replaced a member that had lost its data, in Unix seconds.
+    /// When this member was added automatically to replace a member that had lost its data, in Unix seconds.
     pub replaced_secs: Option<i64>,
     /// The number of audit log lines that the member has dropped since it started.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -225,15 +227,15 @@ pub enum Port {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Certificate {
     pub port: Port,
-    /// The name of the certificate's subject.
     pub subject: String,
     /// The start and end of the certificate's validity, in Unix seconds.
     pub not_before: i64,
     pub not_after: i64,
 }
 
-/// Lower and upper bounds on how many seconds a member's clock is ahead of the observer's. They follow from a
-/// timestamp in a response, which was written after the request was sent and before the response arrived.
+/// Lower and upper bounds on how many seconds a member's clock is ahead of the observer's. The bounds come
+/// from a response's timestamp, which the member wrote between the sending of the request and the arrival of
+/// the response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Clock {
     pub ahead_min_secs: f64,
@@ -249,7 +251,7 @@ pub struct Directory {
     pub path: String,
     pub free_bytes: u64,
     pub total_bytes: u64,
-    /// Whether the files are in memory only.
+    /// Whether the file system keeps its files in memory only, as tmpfs does.
     pub is_volatile: bool,
 }
 
@@ -258,20 +260,19 @@ pub struct UrlFailure {
     pub url: String,
     pub port: Port,
     pub why: String,
-    /// Whether the host name could not be resolved. Only an observer that is not a member needs to set this.
+    /// Whether the host name could not be resolved. Members that collect facts need not set this field.
     #[serde(skip)]
     pub is_name_unknown: bool,
 }
 
 impl ClusterFacts {
-    /// The statuses of the members that have reported one.
     pub fn statuses(&self) -> impl Iterator<Item = &StatusFacts> {
         self.members.iter().filter_map(|member| member.status.as_ref())
     }
 }
 
 impl MemberFacts {
-    /// The text of a notice, if it is among the errors in the member's status.
+    /// The details of `notice`, if the errors in the member's status include that notice.
     pub(crate) fn notice(&self, notice: Notice) -> Option<&str> {
         notice.find(&self.status.as_ref()?.errors)
     }
@@ -282,7 +283,7 @@ impl MemberFacts {
         Some(connected_peers(metrics).collect())
     }
 
-    /// The name, or the ID if it has none.
+    /// The member's name, or its hexadecimal ID if it has no name.
     pub fn label(&self) -> String {
         match self.name.as_str() {
             "" => format!("{:x}", self.id),
@@ -292,8 +293,8 @@ impl MemberFacts {
 }
 
 impl Alarm {
-    /// Reads an entry of the errors in a member's status, such as `memberID:7 alarm:NOSPACE`. Unlike the call
-    /// that lists alarms, the status needs no leader.
+    /// Parses one of the errors in a member's status, such as `memberID:7 alarm:NOSPACE`. Alarms are read
+    /// from the status because, unlike the call that lists alarms, it needs no leader.
     pub fn from_status_error(error: &str) -> Option<Self> {
         let field = |name| error.split_whitespace().find_map(|word| word.strip_prefix(name));
         let member = field("memberID:").map_or(Some(0), |id| id.parse().ok())?;
@@ -324,7 +325,8 @@ impl Directory {
 impl Measurements {
     /// Reads the response to `/metrics`, of Keelson or etcd.
     pub fn from_metrics(metrics: &Metrics) -> Self {
-        // With fewer syncs, the 99th percentile would be the slowest sync, which may be an outlier.
+        // The minimum number of syncs for a percentile. With fewer, the 99th percentile would be the slowest
+        // sync, which may be an outlier.
         const SYNCS_MIN: f64 = 100.0;
         let syncs = metrics.histogram("etcd_disk_wal_fsync_duration_seconds", |_| true);
         let syncs = Some(syncs).filter(|syncs| syncs.count() >= SYNCS_MIN);
@@ -348,8 +350,8 @@ impl Measurements {
 }
 
 impl Clock {
-    /// Computes the bounds from a timestamp in a response, which is rounded down to seconds, and the
-    /// observer's times of sending the request and receiving the response.
+    /// Computes the bounds. `written_secs` is the member's timestamp in a response, rounded down to seconds.
+    /// `sent_secs` and `received_secs` are the local times of the request and the response.
     pub fn from_response(written_secs: i64, sent_secs: f64, received_secs: f64) -> Self {
         let written = written_secs as f64;
         Self { ahead_min_secs: written - received_secs, ahead_max_secs: written + 1.0 - sent_secs }

@@ -20,7 +20,7 @@ pub enum Gravity {
 /// A current or impending problem that a check has found.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Finding {
-    /// The kind of problem, such as `certificate-ends`. It stays the same in later releases.
+    /// The kind of problem, such as `certificate-ends`. These IDs are stable across releases.
     pub id: &'static str,
     pub gravity: Gravity,
     /// The names of the members concerned. Empty if the finding is about the whole cluster.
@@ -40,7 +40,7 @@ pub enum Problem {
         are_enough_up: bool,
     },
     TwoLeaders {
-        /// The term in which both lead. `None` if they lead different clusters.
+        /// The term in which both members are leader. `None` if they lead different clusters.
         term: Option<u64>,
     },
     MemberListsDiffer {
@@ -48,7 +48,8 @@ pub enum Problem {
         lists: Vec<(String, String)>,
     },
     TwoHistories {
-        /// A description of both lineages, in English, as the member reports it.
+        /// The member's English description of the two lineages (descents from a bootstrap or restore) that
+        /// have met.
         sides: String,
     },
     DamagedStore,
@@ -98,7 +99,7 @@ pub enum Problem {
     /// The observer cannot reach a member, but the member may still be running.
     OutOfReach {
         why: String,
-        /// A member that is connected to the unreachable one. `None` if no member reports its connections.
+        /// A member that is connected to the unreachable member. `None` if no member reports its connections.
         witness: Option<String>,
     },
     AuditDropped {
@@ -201,7 +202,6 @@ impl Finding {
         Self { id: id(&problem), gravity, members, problem }
     }
 
-    /// A finding that is about no member in particular.
     pub(crate) fn of_cluster(gravity: Gravity, problem: Problem) -> Self {
         Self::new(gravity, Vec::new(), problem)
     }

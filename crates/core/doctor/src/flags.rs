@@ -1,7 +1,7 @@
 //! Flags of the server that have to be the same for all members.
 //!
-//! Keelson members report the values that are in effect. etcd members show only their command line, so a flag
-//! that is not on it is unknown, unless their environment can be read too.
+//! Keelson members report the values that are in effect. etcd members show only their command line, so any
+//! other flag is unknown unless the member's environment can be read too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,7 +32,7 @@ const COMPARED: [(&str, &str); 15] = [
     ("tls-min-version", ""),
 ];
 
-/// The value of `auth-token` may name key files; only its first part is compared.
+/// The value of `auth-token` may name key files, so only the part before the first comma is compared.
 const TOKEN: &str = "auth-token";
 
 /// Extracts the flags that should be the same on all members from a member's command line and, if known, its
@@ -75,8 +75,8 @@ pub(crate) fn normalized(flags: &BTreeMap<String, String>) -> BTreeMap<String, S
     flags.iter().filter_map(|(flag, text)| Some((flag.clone(), value(flag, text)?))).collect()
 }
 
-/// Normalizes a value of `--auto-compaction-retention`. Returns `None` if it is invalid or ambiguous: a plain
-/// number means hours or revisions, depending on `mode`.
+/// Normalizes a value of `--auto-compaction-retention`. Returns `None` if the value is invalid, or if it is a
+/// plain number and `mode` is unknown, since the number could mean hours or revisions.
 fn retention(text: &str, mode: Option<&str>) -> Option<String> {
     let period = match (text.parse::<u32>(), mode) {
         _ if text.is_empty() => Duration::ZERO,

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Archive, Directory, Finding, Gravity, Language, MemberFacts, SetAside, Text};
 
-/// The state of a member. Members also request it from each other.
+/// A member's report about its own state. Members also fetch each other's reports.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberReport {
-    /// Seconds since 1970.
+    /// The member's clock, in seconds since 1970.
     pub time: i64,
     pub id: String,
     pub name: String,
@@ -30,7 +30,7 @@ pub struct MemberReport {
     pub revision: i64,
     /// -1 if the history was never compacted.
     pub compact_revision: i64,
-    /// When this process last compacted, in seconds since 1970, or 0.
+    /// When this process last compacted, in seconds since 1970; 0 if it has not compacted.
     pub compacted_secs: i64,
     pub db_size: u64,
     pub db_size_in_use: u64,
@@ -68,13 +68,14 @@ pub struct MemberReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit_dropped: Option<u64>,
     pub leases: u64,
-    /// The notice about another lineage that the member has met.
+    /// Set if the member has met a peer of another lineage (descended from a different bootstrap or restore):
+    /// the text of that notice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub two_histories: Option<String>,
-    /// The notice about damage in the member's store.
+    /// Set if the member's store is damaged: the text of that notice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub damage: Option<String>,
-    /// The notice about contents that differ from those of other members.
+    /// Set if the member's data differs from that of other members: the text of that notice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub difference: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -93,7 +94,7 @@ impl MemberFacts {
     }
 }
 
-/// A finding as the console receives it, in both languages.
+/// A finding as the console receives it, in English and Traditional Chinese.
 #[derive(Serialize)]
 pub struct FindingReport {
     id: &'static str,

@@ -14,8 +14,8 @@
 //! facts reports nothing. Most facts about a member are in its metrics, which [`Measurements::from_metrics`]
 //! reads.
 //!
-//! A finding contains names, URLs and paths exactly as members report them, so code that displays it must
-//! escape them.
+//! A finding contains names, URLs and paths exactly as members report them. Code that displays a finding must
+//! escape these strings.
 
 mod checks;
 mod facts;

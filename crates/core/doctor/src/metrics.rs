@@ -1,6 +1,6 @@
 //! Reads metrics in the text format of Prometheus, as `/metrics` returns them.
 
-/// The samples of one response.
+/// The samples of one `/metrics` response.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Metrics {
     samples: Vec<Sample>,
@@ -30,7 +30,6 @@ impl Metrics {
         &self.samples
     }
 
-    /// All samples of the metric `name`.
     pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Sample> {
         self.samples.iter().filter(move |sample| sample.name == name)
     }
@@ -40,7 +39,7 @@ impl Metrics {
         self.all(name).next().map(|sample| sample.value)
     }
 
-    /// The histogram with a name, summed up over the series that `selects` accepts.
+    /// Returns the histogram `name`, summed over the series that `selects` accepts.
     pub fn histogram(&self, name: &str, selects: impl Fn(&Sample) -> bool) -> Histogram {
         let mut histogram = Histogram::default();
         let name = format!("{name}_bucket");
@@ -59,12 +58,11 @@ impl Metrics {
 }
 
 impl Sample {
-    /// The names and values of all labels.
     pub fn labels(&self) -> &[(String, String)] {
         &self.labels
     }
 
-    /// The value of a label; empty if there is none.
+    /// The value of the label `name`; empty if the sample lacks that label.
     pub fn label(&self, name: &str) -> &str {
         self.labels.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value)
     }
@@ -127,7 +125,7 @@ fn sample(line: &str) -> Option<Sample> {
     Some(Sample { name: name.to_owned(), labels, value })
 }
 
-/// Reads a value up to its closing quote. Also returns what follows the quote.
+/// Parses a label value up to its closing quote. Returns the value and the text after the quote.
 fn label_value(text: &str) -> Option<(String, &str)> {
     let mut value = String::new();
     let mut characters = text.char_indices();

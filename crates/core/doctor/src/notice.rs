@@ -1,9 +1,9 @@
-//! The notices that a member adds to the errors in its status, and that the checks recognize.
+//! Notices: messages that a member adds to the errors in its status response, and that the checks recognize.
 //!
-//! etcd's status response can carry them only as plain text, and released Keelson versions already send these
-//! texts. So the texts must not change.
+//! The texts must not change: etcd's status response can carry notices only as plain text, and released
+//! Keelson versions already send these texts.
 
-/// The sentence that separates the description of both sides from the advice in a [`Notice::TwoHistories`].
+/// In a [`Notice::TwoHistories`], this sentence ends the description of the two sides and begins the advice.
 pub const CHOOSE_HISTORY: &str = "Choose one history.";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,12 +22,12 @@ impl Notice {
         }
     }
 
-    /// The text that a member reports.
+    /// Returns the full text that a member reports: this notice's prefix, followed by `details`.
     pub fn with_details(self, details: &str) -> String {
         [self.start(), details].concat()
     }
 
-    /// The details of this notice, if it is among the errors of a status.
+    /// Returns the text after this notice's prefix, if one of `errors` begins with the prefix.
     pub fn find(self, errors: &[String]) -> Option<&str> {
         errors.iter().find_map(|error| error.strip_prefix(self.start()))
     }

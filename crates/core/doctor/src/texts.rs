@@ -35,7 +35,7 @@ pub(crate) fn text(finding: &Finding, language: Language) -> Text {
     }
 }
 
-/// The flag that sets the URLs that a member announces.
+/// The server flag that sets a member's advertised URLs for `port`.
 fn url_flag(port: Port) -> &'static str {
     match port {
         Port::Client => "--advertise-client-urls",
@@ -43,7 +43,7 @@ fn url_flag(port: Port) -> &'static str {
     }
 }
 
-/// The flag of a member's certificate file.
+/// The server flag that sets a member's certificate file for `port`.
 pub fn certificate_flag(port: Port) -> &'static str {
     match port {
         Port::Client => "--cert-file",
@@ -69,9 +69,11 @@ fn is_fragmented(used: u64, in_use: u64) -> bool {
     in_use < used / 5 * 4
 }
 
-/// A readable span of time in its largest unit. `units` are the names of seconds, minutes, hours and days.
+/// Formats `secs` in the largest unit that fits, such as `3 hours`. `units` are the names of seconds,
+/// minutes, hours and days.
 fn span(secs: i64, units: [&str; 4]) -> String {
-    // Use a unit only from two of it upwards, so that 90 seconds are not shown as one minute.
+    // Use a unit only if the span is at least twice that unit, so that 90 seconds are not shown as one
+    // minute.
     let lengths = [1, 60, 3600, 86_400];
     let index = lengths.iter().rposition(|length| secs >= 2 * length).unwrap_or_default();
     format!("{} {}", secs / lengths[index], units[index])

@@ -1,7 +1,7 @@
 //! etcd's JSON gateway, without I/O.
 //!
-//! etcd also serves most of its calls as JSON over HTTP: a `POST` to a route such as `/v3/kv/range`, with the
-//! request message as JSON in the body. This crate converts between the two:
+//! Besides gRPC, etcd serves most calls as JSON over HTTP: a `POST` to a route such as `/v3/kv/range`, with
+//! the request message as JSON in the body. This crate converts between that JSON and protobuf messages:
 //!
 //! ```text
 //! path ──► Method ── body ──► Values ── JSON ──► Method::read ──► message ──► the service
@@ -14,8 +14,8 @@
 //! * JSON follows the mapping of proto3: 64-bit numbers are strings, bytes are base64, enums are names, and
 //!   fields with their default value are left out. Responses use the field names of the .proto files, and
 //!   requests may also have them in lower camel case.
-//! * Errors have the texts of etcd's gateway ([`ErrorResponse`]), because scripts print them. These come from
-//!   Go's decoders, and contain the line, the column and the invalid part of the request.
+//! * Errors have the texts of etcd's gateway ([`ErrorResponse`]), because scripts print them. The texts come
+//!   from Go's decoders, and contain the line, the column and the invalid part of the request.
 //! * Requests are untrusted input, so their size and depth are limited, and they are kept in memory only
 //!   once.
 //!

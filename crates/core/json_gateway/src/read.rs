@@ -20,13 +20,13 @@ use crate::values::escaped;
 use crate::{ErrorResponse, Method};
 
 /// Maximum depth of nested messages, such as transactions. The protobuf decoder allows about three times as
-/// many levels. Each level parses the text of the levels inside it again, so this also limits the work for
-/// one request.
+/// many levels. The limit also bounds the work for one request, because each level parses the text of its
+/// inner levels again.
 const DEPTH_MAX: usize = 32;
 
-/// Maximum number of commas and opening brackets in a request. This bounds memory: each may stand for a value
-/// that takes a hundred bytes of memory, but only two or three bytes of JSON. A request of the default
-/// maximum size cannot hold this many meaningful operations.
+/// Maximum number of commas and opening brackets in a request. The limit bounds memory: each of them may
+/// stand for a value that takes two or three bytes of JSON, but a hundred bytes in memory. A request of the
+/// default maximum size cannot hold 2^20 meaningful operations.
 const PARTS_MAX: usize = 1 << 20;
 
 impl Method {
@@ -101,8 +101,8 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Converts a JSON object to an encoded message. Nested messages are encoded at once, because even an
-    /// empty one would take 200 bytes as a `DynamicMessage`.
+    /// Converts a JSON object to an encoded message. Nested messages are encoded immediately, because even an
+    /// empty message would take 200 bytes as a `DynamicMessage`.
     fn message(
         &self,
         descriptor: &MessageDescriptor,
@@ -160,7 +160,8 @@ impl<'a> Reader<'a> {
         Ok(encoded)
     }
 
-    /// Returns the field with this name. An unknown name is not an error and gives `None`.
+    /// Looks up a field by its JSON name or its protobuf name. An unknown name is not an error, and gives
+    /// `None`.
     fn field(
         &self,
         descriptor: &MessageDescriptor,
@@ -207,8 +208,8 @@ impl<'a> Reader<'a> {
             .map_err(|_| self.syntax(self.offset(value), "invalid escape code in string"))
     }
 
-    /// Refuses strings that contain invalid UTF-8 or half of a surrogate pair. The value may be a string, or
-    /// contain any number of them. serde_json has already refused all escapes that JSON does not have.
+    /// Rejects `value` if any string in it contains invalid UTF-8 or half of a surrogate pair. serde_json has
+    /// already rejected all escapes that JSON does not define.
     fn check_strings(&self, value: &RawValue) -> Result<(), ErrorResponse> {
         let (begin, bytes) = (self.offset(value), value.get().as_bytes());
         let (mut at, mut string) = (0, None);
@@ -235,8 +236,8 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Returns the length of the `\u` escape at `at`, or of both escapes of a surrogate pair. Like Go, it
-    /// takes the six bytes after a surrogate as the second escape, whatever they are.
+    /// Returns the length of the `\u` escape at `at`, or of both escapes of a surrogate pair. As in Go, the
+    /// six bytes after a surrogate count as the second escape, whatever they are.
     fn escape_length(&self, string: usize, at: usize) -> Result<usize, ErrorResponse> {
         let unit = |escape: &[u8]| {
             let digits = escape.strip_prefix(b"\\u").unwrap_or_default();
@@ -316,7 +317,7 @@ fn kind(field: &FieldDescriptor) -> String {
     }
 }
 
-/// Parses a number of this type in any notation of JSON.
+/// Parses an integer of type `kind` in any JSON number notation.
 fn number(kind: &Kind, text: &str) -> Option<Value> {
     let digits = integer(text)?;
     match kind {
@@ -331,7 +332,7 @@ fn number(kind: &Kind, text: &str) -> Option<Value> {
 /// Number of digits of the largest 64-bit number.
 const DIGITS_MAX: usize = 20;
 
-/// Converts a whole JSON number in any notation to plain digits: `1.50e1` gives `15`.
+/// Converts a JSON number with an integer value to plain digits: `1.50e1` gives `15`.
 fn integer(text: &str) -> Option<String> {
     let text = raw(text).map(RawValue::get).filter(|value| *value == text)?;
     if !text.starts_with(|first: char| first == '-' || first.is_ascii_digit()) {

@@ -28,7 +28,7 @@ impl ErrorResponse {
         ErrorResponse { code, message: message.into() }
     }
 
-    /// An error for a request that is not valid.
+    /// An error with the gRPC code `InvalidArgument`.
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         ErrorResponse::new(3, message)
     }
@@ -38,7 +38,6 @@ impl ErrorResponse {
     }
 }
 
-/// The HTTP status for a gRPC status code.
 pub fn http_status(code: i32) -> u16 {
     match code {
         0 => 200,

@@ -72,9 +72,7 @@ static METHODS: LazyLock<HashMap<&str, Method>> = LazyLock::new(|| {
 pub struct Method {
     /// The path in gRPC, such as `/etcdserverpb.KV/Range`.
     pub rpc: String,
-    /// Whether the client sends a stream of requests.
     pub client_streaming: bool,
-    /// Whether the server sends a stream of responses.
     pub server_streaming: bool,
     pub(crate) request: MessageDescriptor,
     pub(crate) response: MessageDescriptor,
@@ -94,7 +92,6 @@ impl Method {
         })
     }
 
-    /// Returns the method that a path calls.
     pub fn at(path: &str) -> Option<&'static Method> {
         METHODS.get(path)
     }

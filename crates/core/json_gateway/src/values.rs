@@ -1,8 +1,8 @@
 //! Splits the body of a request into JSON values.
 //!
-//! A body contains one value, or for some calls an unlimited stream of values. It arrives in pieces, and
-//! every value is needed as soon as it is complete. To find its end, each byte is scanned only once, for
-//! brackets and quotes. serde_json validates the value once, when it is complete.
+//! A body contains one value or, for some calls, an unlimited stream of values. The body arrives in pieces,
+//! and each value is needed as soon as it is complete. The end of a value is found by scanning each byte once
+//! for brackets and quotes. serde_json then validates the complete value once.
 
 use bytes::{Buf, Bytes, BytesMut};
 use serde::de::IgnoredAny;
@@ -47,8 +47,8 @@ impl Values {
         ErrorResponse::new(8, format!("grpc: received message larger than max ({size} vs. {max})"))
     }
 
-    /// Returns the next complete value. Returns `None` if more of it has to arrive, or if the body has
-    /// `ended` and there is no other value.
+    /// Returns the next complete value. Returns `None` if the value is still incomplete, or if the body has
+    /// `ended` and no value is left.
     ///
     /// # Errors
     /// The next value is not valid JSON.
@@ -79,7 +79,7 @@ impl Values {
         }
     }
 
-    /// Returns the next string, number or literal; `None` if more of it has to arrive.
+    /// Returns the next string, number or literal, or `None` if it is still incomplete.
     fn other(&mut self, ended: bool) -> Result<Option<Bytes>, ErrorResponse> {
         match parse(&self.buffer) {
             Ok(length) => {
@@ -102,8 +102,8 @@ fn is_literal_byte(byte: u8) -> bool {
 }
 
 impl Scan {
-    /// Scans the new bytes, and returns the end of the value at the start of the buffer once it is complete.
-    /// For a number or a literal, the end includes the byte that follows it.
+    /// Scans the bytes of `buffer` that are new since the last call. Returns the end of the buffer's first
+    /// value, once that value is complete. For a number or a literal, the end includes the following byte.
     fn end(&mut self, buffer: &[u8]) -> Option<usize> {
         for byte in &buffer[self.bytes..] {
             self.bytes += 1;
@@ -160,7 +160,7 @@ fn lacks_a_digit(text: &[u8]) -> bool {
     matches!(text.last(), Some(b'-' | b'+' | b'e' | b'E')) && goes_on(completed())
 }
 
-/// The position of the invalid character.
+/// The byte offset in `text` of the character that `error` reports as invalid.
 fn position(error: &serde_json::Error, text: &[u8]) -> usize {
     let line_start = text
         .split_inclusive(|byte| *byte == b'\n')

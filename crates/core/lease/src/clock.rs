@@ -6,7 +6,7 @@ use types::LeaseId;
 
 /// A deadline for every lease, and a queue of the leases that are due next.
 ///
-/// A lease is first queued at its deadline. After it has been returned as expired, it is queued at its retry
+/// A lease is first due at its deadline. Once `take_due` has returned it, the lease is due again at its retry
 /// time, in case the revoke fails.
 #[derive(Debug, Default)]
 pub(crate) struct Clock {

@@ -10,9 +10,11 @@ use crate::{AttachedKey, Lease};
 
 /// All leases, and the keys that are attached to them.
 ///
-/// Keys are copied, because a slice of a log entry would keep the whole entry in memory for as long as the
-/// key is attached. `keys_of` and `lease_of` share one copy. All leases share one set of keys instead of
-/// having one each, which saves memory for the most common lease, one with a single key.
+/// Keys are copied, because a slice of a log entry would keep the whole entry in memory while the key is
+/// attached. `keys_of` and `lease_of` share that copy.
+///
+/// `keys_of` is one set for all leases. Compared with a set per lease, this saves memory in the most common
+/// case: a lease with a single key.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseTable {
     leases: BTreeMap<LeaseId, Ttl>,

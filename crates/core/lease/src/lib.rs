@@ -13,13 +13,13 @@
 //! Nothing expires by itself: the leader finds that a deadline has passed and **proposes** a revoke. The
 //! lease and its keys are deleted when that entry is applied, on all members at the same revision. A renewal
 //! moves a deadline and does not use the log. A new leader does not know when leases were last renewed, so it
-//! gives each its whole TTL (or the remaining TTL of its last checkpoint) plus an election timeout. Thus no
-//! lease expires early because a leader died.
+//! gives each lease its whole TTL (or the remaining TTL of its last checkpoint) plus an election timeout.
+//! Thus no lease expires early because a leader died.
 //!
-//! [`Lessor`] combines the facts and the clock, and is meant to be shared by the apply loop and the lease
-//! handlers behind one mutex: each call costs O(log n), except `promote`, `restore` and `list`. All maps are
-//! ordered, so there is no pause to rehash a million leases, and the iteration order is the same on every
-//! run. Times are milliseconds of a monotonic clock, which the caller passes in.
+//! [`Lessor`] combines the facts and the clock. The apply loop and the lease handlers share it behind one
+//! mutex, so each call costs only O(log n), except `promote`, `restore` and `list`. All maps are ordered, so
+//! there is no pause to rehash a million leases, and the iteration order is the same on every run. Times are
+//! milliseconds of a monotonic clock, which the caller passes in.
 //!
 //! # Invariants ([`Lessor::check`])
 //!
@@ -28,8 +28,8 @@
 //!
 //! # Sources
 //!
-//! etcd's page "How to create lease"; the numbers are those of etcd 3.7.1 (minimum TTL, maximum TTL,
-//! spreading). Spreading differs in method: see [`Lessor::promote`].
+//! etcd's page "How to create lease". The minimum TTL, the maximum TTL and the rate at which a new leader
+//! spreads deadlines are those of etcd 3.7.1. The method of spreading differs: see [`Lessor::promote`].
 
 mod clock;
 mod facts;
@@ -41,28 +41,25 @@ use types::{ErrorKind, LeaseId};
 use clock::Clock;
 use facts::LeaseTable;
 
-/// The largest TTL that is granted, in seconds: with it, deadlines in nanoseconds fit 63 bits.
+/// The largest TTL that can be granted, in seconds. It keeps deadlines in nanoseconds within 63 bits.
 pub const TTL_SECS_MAX: i64 = 9_000_000_000;
 
-/// A promotion spreads the deadlines out if there are at least this many leases.
+/// A new leader spreads the deadlines over time if there are at least this many leases.
 pub const SPREAD_FROM: usize = 1000;
 
-/// Maximum number of leases that expire per second after a promotion has spread their deadlines. It is three
-/// quarters of the 1000 revokes per second that a leader proposes, which leaves room to revoke other expired
-/// leases in time.
+/// The maximum number of leases that expire per second after a new leader has spread their deadlines. A
+/// leader proposes up to 1000 revokes per second, so a quarter remains for other expired leases.
 pub const SPREAD_PER_SEC: u64 = 750;
 
 /// A key that is attached to a lease. The lookups by lease and by key share its bytes.
 pub type AttachedKey = Arc<[u8]>;
 
-/// Settings of a lessor.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// Minimum TTL in seconds; shorter ones are raised to it. That happens when a grant is applied, so the
-    /// value must be equal on all members: see [`min_ttl_secs`].
+    /// The minimum TTL in seconds. Applying a grant raises a shorter TTL to this value, so it must be equal
+    /// on all members: see [`min_ttl_secs`].
     pub min_ttl_secs: i64,
-    /// Time after which an expired lease is returned again if it has not been revoked, in milliseconds: the
-    /// request timeout.
+    /// The delay before `Lessor::expired` returns an unrevoked lease again. Set to the request timeout.
     pub revoke_retry_ms: u64,
 }
 
@@ -90,17 +87,15 @@ impl Lease {
     }
 }
 
-/// The result of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewed {
     /// The lease's full TTL in seconds, which counts from the renewal.
     pub ttl_secs: i64,
-    /// Whether the lease has a checkpoint, whose remaining TTL the renewal has made too short. The caller
-    /// must then propose a checkpoint of 0 to clear it.
+    /// Whether the caller must propose a checkpoint of 0, to clear the lease's old checkpoint. That
+    /// checkpoint records less time than the renewed lease has left.
     pub clear_checkpoint: bool,
 }
 
-/// Why a lease was not renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RenewError {
     /// No such lease.
@@ -108,7 +103,7 @@ pub enum RenewError {
     /// The deadline has passed, and the lease is about to be revoked. A caller may wait until the lease is
     /// deleted or this member is no longer the leader.
     Expired,
-    /// This member is not the leader, so it has no clock.
+    /// This member is not the leader, so it keeps no deadlines.
     NotPrimary,
 }
 
@@ -121,7 +116,6 @@ impl From<RenewError> for ErrorKind {
     }
 }
 
-/// The remaining lifetime of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeToLive {
     /// The TTL that was granted, in seconds.
@@ -135,7 +129,7 @@ pub struct TimeToLive {
 pub struct Lessor {
     config: Config,
     facts: LeaseTable,
-    /// Present while this member is the leader.
+    /// The deadlines. `Some` only while this member is the leader.
     clock: Option<Clock>,
 }
 
@@ -147,7 +141,7 @@ impl Lessor {
         Lessor { config, facts: LeaseTable::default(), clock: None }
     }
 
-    /// Replaces all leases with these, which have no keys yet, and stops the clock.
+    /// Replaces all leases with `leases`, which have no keys attached yet, and drops all deadlines.
     pub fn restore(&mut self, leases: impl IntoIterator<Item = Lease>) {
         self.facts = LeaseTable::new(leases);
         self.clock = None;
@@ -180,8 +174,8 @@ impl Lessor {
         Ok(keys)
     }
 
-    /// Records how much of its TTL a lease has left. An unknown lease is ignored. The deadline in a running
-    /// clock does not change.
+    /// Records how much of its TTL a lease has left. Ignores an unknown lease. The deadline on the current
+    /// leader does not change.
     pub fn checkpoint(&mut self, id: LeaseId, remaining_secs: i64) -> Option<Lease> {
         self.facts.checkpoint(id, remaining_secs)
     }
@@ -232,7 +226,7 @@ impl Lessor {
         self.len() == 0
     }
 
-    /// The ids ordered by deadline, or by id if this member has no clock.
+    /// Returns the lease IDs, ordered by deadline on the leader and by ID on other members.
     pub fn list(&self) -> Vec<LeaseId> {
         match &self.clock {
             Some(clock) => clock.by_deadline(),
@@ -251,10 +245,10 @@ impl Lessor {
     /// Starts to keep deadlines, because this member has become the leader. Every lease gets its TTL, or the
     /// remaining TTL of its checkpoint, plus `extend_ms`, the election timeout.
     ///
-    /// Leases that were granted together would also expire together, and all at once if there was no leader
-    /// for long enough. With [`SPREAD_FROM`] leases or more, deadlines are therefore delayed until at most
-    /// [`SPREAD_PER_SEC`] of them are in a second. The order is kept, and no deadline becomes earlier. (etcd
-    /// delays only those leases of a second that exceed this rate.)
+    /// Leases that were granted together would expire together, and all leases would expire at once after a
+    /// long time without a leader. So with [`SPREAD_FROM`] leases or more, deadlines are delayed until at
+    /// most [`SPREAD_PER_SEC`] fall into each second. Their order is kept, and no deadline becomes earlier.
+    /// (etcd delays only those leases of a second that exceed this rate.)
     pub fn promote(&mut self, now_ms: u64, extend_ms: u64) {
         let mut deadlines: Vec<(u64, LeaseId)> = self
             .facts
@@ -273,8 +267,8 @@ impl Lessor {
         self.clock = None;
     }
 
-    /// Restarts a lease's TTL. An expired lease stays expired: its revoke may already be proposed, and would
-    /// contradict the response to the renewal.
+    /// Restarts a lease's TTL. An expired lease can't be renewed, because its revoke may already be proposed,
+    /// and would contradict a successful renewal.
     pub fn renew(&mut self, id: LeaseId, now_ms: u64) -> Result<Renewed, RenewError> {
         let clock = self.clock.as_mut().ok_or(RenewError::NotPrimary)?;
         let lease = self.facts.get(id).ok_or(RenewError::NotFound)?;
@@ -305,11 +299,12 @@ impl Lessor {
         }
     }
 
-    /// Examines the next `max` leases after `after`. Returns the checkpoints to propose for them, and the
-    /// last lease examined. A lease needs a checkpoint if it had more than `interval_secs` left at its last
-    /// one, and has less left now than it had then. The checkpoint holds the remaining time in whole seconds.
-    /// If this is done for all leases every `interval_secs`, a new leader extends a long lease by at most
-    /// that interval.
+    /// Examines up to `max` leases with IDs greater than `after`. Returns the checkpoints to propose for them
+    /// (remaining whole seconds), and the last lease examined.
+    ///
+    /// A lease needs a checkpoint if its previous checkpoint, or else its TTL, exceeds both `interval_secs`
+    /// and the time left now. If all leases are examined every `interval_secs`, a new leader extends a long
+    /// lease by at most that interval.
     pub fn checkpoints(
         &self,
         now_ms: u64,

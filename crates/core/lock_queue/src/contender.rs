@@ -9,7 +9,8 @@ use crate::queue::{Queue, delete, get, is_created_at, is_written_at, put, range,
 
 /// A call that waits for a lock or to become the leader. See the [crate's documentation](crate).
 ///
-/// The caller carries out each [`step`](Self::step) until one of them is an outcome.
+/// The caller carries out each [`step`](Self::step) until the step is an outcome: `Granted`, `Lost` or
+/// `GaveUp`.
 #[derive(Clone, Debug)]
 pub struct Contender {
     queue: Queue,
@@ -21,17 +22,17 @@ pub struct Contender {
     entered: ResponseHeader,
     /// The create revision of this call's key.
     created: i64,
-    /// The revision of this call's last write to the key, if older keys were in the queue at that time. While
-    /// no other write has followed, no call holds the lock through the key, so it may be deleted. `None` if a
-    /// call may have been granted the lock.
+    /// The revision of this call's last write to the key, if older keys were in the queue at that time. As
+    /// long as that write is the key's latest, no call holds the lock through the key, so the key may be
+    /// deleted. `None` if a call may have been granted the lock.
     removable: Option<i64>,
 }
 
 /// The caller's next step, or the outcome.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LockStep {
-    /// Carry out this transaction and pass the response to [`Contender::responded`]. If it reads a revision
-    /// that is compacted, call [`Contender::compacted`] instead.
+    /// Carry out this transaction and pass the response to [`Contender::responded`]. If the transaction fails
+    /// because its revision is compacted, call [`Contender::compacted`] instead.
     Txn(Box<TxnRequest>),
     /// Wait until one of these keys is deleted at revision `from` or later, then call [`Contender::woken`].
     /// If that revision is compacted, call [`Contender::compacted`].
@@ -45,8 +46,8 @@ pub enum LockStep {
     Granted(Grant),
     /// The call's key was deleted, either with its lease or by another client.
     Lost,
-    /// The call has given up. It has deleted its key, unless another call with the same lease may be using
-    /// the key.
+    /// The call has given up. Its key is deleted, unless another call with the same lease may be using the
+    /// key.
     GaveUp,
 }
 
@@ -70,7 +71,7 @@ enum State {
     /// The key already existed and is now the oldest. Reads the queue at the key's create revision, to learn
     /// whether the key was the oldest from the start.
     ReadingHistory,
-    /// Writes the key again, so that another call with the same lease does not delete it when it gives up.
+    /// Writes the key again, so that another call with the same lease does not delete the key on giving up.
     /// `value` is the new value, or `None` to keep the old one.
     Writing {
         value: Option<Bytes>,
@@ -86,8 +87,8 @@ enum State {
     Lost,
     /// The call gave up before the response to its first transaction. Reads whether the key exists.
     ReadingOwn,
-    /// The call is giving up, and its key exists, but may belong to another call that is still waiting.
-    /// Writes the key before deleting it, so that the other call notices.
+    /// The call is giving up. Its key exists, but may belong to another call that is still waiting. Writes
+    /// the key before deleting it, so that the other call notices.
     TakingOver,
     /// Deletes the key if its last write was at revision `written`.
     Removing {
@@ -223,7 +224,8 @@ impl Contender {
         }
     }
 
-    /// Processes a response that shows that the key existed before this call.
+    /// Handles the case that the queue key already existed, because another call with the same lease created
+    /// it.
     fn joined(&mut self, header: ResponseHeader, own: Option<KeyValue>, first: Option<KeyValue>) -> State {
         let Some(own) = own else {
             return State::Lost;
@@ -269,8 +271,8 @@ impl Contender {
                 self.created = own.create_revision;
                 State::TakingOver
             }
-            // Delete nothing: the key is gone, or it is the oldest, and another call may have been granted
-            // the lock with it.
+            // Delete nothing. Either the key is gone, or it is the oldest in the queue and another call may
+            // hold the lock through it.
             _ => State::GaveUp,
         }
     }

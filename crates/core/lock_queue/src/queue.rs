@@ -13,7 +13,6 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// The queue of the lock or the election with this name.
     pub fn of(name: &[u8]) -> Self {
         Queue { prefix: [name, b"/"].concat().into() }
     }

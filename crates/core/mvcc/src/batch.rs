@@ -11,7 +11,7 @@ use crate::record::{self, HEADER_LEN};
 use crate::{KvFields, Table, TableChange};
 
 /// A batch up to this size is copied out when it is sealed, so that its buffer can be reused. A new buffer
-/// would be reallocated several times while it grows, and could hold up to twice the memory needed.
+/// would be reallocated several times while growing, and could take up to twice the memory needed.
 const COPIED_BYTES_MAX: usize = 256 << 10;
 
 /// One change of one key: a put or a tombstone.
@@ -20,9 +20,9 @@ pub struct Change {
     pub rev: Revision,
     /// Whether the change deletes the key.
     pub tombstone: bool,
-    /// `mvccpb.KeyValue`; for a tombstone only its key.
+    /// The encoded `mvccpb.KeyValue`. For a tombstone, only the key is set.
     pub kv: Bytes,
-    /// Offset of the change's record in its batch, or in the file that it was read from.
+    /// Offset of the change's record in the batch, or in the file that the record was read from.
     pub offset: u64,
 }
 
@@ -45,7 +45,7 @@ pub struct Batch {
     digest: Digest,
 }
 
-/// A hash of 64-bit words. A single different word results in a different hash.
+/// A running hash of 64-bit words. Changing any single word changes the hash.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Digest(u64);
 
@@ -54,8 +54,8 @@ impl Digest {
         self.0 = (self.0.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
-    /// Returns the hash, with the high bits mixed into the low ones. Digests are summed, and a sum never
-    /// carries into lower bits.
+    /// Returns the hash, with the high bits mixed into the low ones. The mixing is needed because digests are
+    /// summed, and addition never carries high bits into lower ones.
     pub(crate) fn finish(self) -> u64 {
         let mixed = (self.0 ^ self.0 >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93);
         mixed ^ mixed >> 32
@@ -114,7 +114,8 @@ impl Batch {
         self.change(rev, tombstone, |arena| record::encode_encoded(arena, rev, tombstone, kv));
     }
 
-    /// Appends a change of a small table. `None` deletes the key.
+    /// Appends a change of `table`, one of etcd's buckets other than `key`. A `value` of `None` deletes the
+    /// key.
     pub fn table(&mut self, main: i64, table: Table, key: &[u8], value: Option<&[u8]>) {
         record::encode_table(&mut self.arena, Revision::new(main, 0), table, key, value);
         self.digest_table(table, key, value);
@@ -169,9 +170,9 @@ impl Batch {
         std::mem::take(&mut self.digest)
     }
 
-    /// Adds a table change to the digest, which must be equal on all members. So it leaves out the times of
-    /// leases, which depend on a member's settings, and the rows for members and versions, which may come
-    /// from another member's data directory in a different form.
+    /// Adds a table change to the digest, which must be equal on all members. Lease times are left out,
+    /// because they depend on a member's settings. So are the rows for members and versions, because they may
+    /// come from another member's data directory in a different form.
     fn digest_table(&mut self, table: Table, key: &[u8], value: Option<&[u8]>) {
         let value = match table {
             Table::Members | Table::MembersRemoved | Table::Cluster | Table::Meta => return,
@@ -206,7 +207,6 @@ pub struct SealedBatch {
     pub tables: Vec<TableChange>,
     /// If false, no change in the batch attaches a key to a lease.
     pub may_name_leases: bool,
-    /// The content of the commit record.
     pub commit: Commit,
 }
 

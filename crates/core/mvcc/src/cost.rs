@@ -1,17 +1,18 @@
-//! The cost of a range: its memory, and the time to find its keys. Both are known from the index, before a
-//! value is read.
+//! Estimates the memory of a range, and limits the time spent finding its keys. Both are known from the
+//! index, before a value is read.
 
 use crate::range::{Gathered, RangeError, RangeOptions, Reader, SLICE_KEYS, SortTarget, cut};
 use crate::{Cursor, ReadError, Wait};
 
-/// Maximum number of index slices that a read with [`Wait::No`], or a size estimate, visits. That many take a
-/// fraction of a millisecond.
+/// Maximum number of index slices (`SLICE_KEYS` keys each) that a read with [`Wait::No`], or a size estimate,
+/// visits. Keeps the walk to a fraction of a millisecond.
 const INLINE_SLICES_MAX: usize = 16;
 
 /// Maximum number of values that are sampled for a quick size estimate.
 const SAMPLE_KEYS: usize = 64;
 
-/// How many more slices of the index a read may visit; `None` means no limit.
+/// The number of index slices (runs of keys per lock acquisition) that a read may still visit. `None` means
+/// no limit.
 pub(crate) struct Slices(Option<usize>);
 
 impl Slices {
@@ -52,8 +53,8 @@ impl Reader<'_> {
     /// Bytes of memory that [`range`](Self::range) would take, from the index and the sizes of values alone.
     ///
     /// The result is exact for up to [`SLICE_KEYS`] keys. For more, it is extrapolated from the first keys,
-    /// so that a large range takes little longer. It is off as far as the other keys differ from the first
-    /// ones.
+    /// so that a large range takes little longer. The estimate is wrong if the other keys differ in size from
+    /// the first ones.
     pub(crate) fn memory_bytes(&self, options: &RangeOptions) -> Result<u64, RangeError> {
         let (mut cursor, mut slices) = (Cursor::default(), Slices::new(Wait::No));
         let mut gathered = Gathered::new(options);
@@ -84,7 +85,7 @@ impl Reader<'_> {
     }
 }
 
-/// The number of values that a range reads if it finds this many keys.
+/// The number of values that a range reads if it finds `found` keys.
 fn values_read(options: &RangeOptions, found: u64) -> u64 {
     match u64::try_from(options.limit) {
         Ok(limit @ 1..) if options.target != SortTarget::Value => found.min(limit),

@@ -1,10 +1,10 @@
 //! HashKV: a hash of the history, which is equal on members with the same history.
 //!
-//! The hash is a CRC-32C over the text `key` (the name of etcd's bucket), then over the key in that bucket
-//! and the `KeyValue` bytes of each change, in revision order. Members compact at different times, so changes
-//! that a compaction may drop are left out, whether or not they are dropped already. Up to the compact
-//! revision, only those changes are included that are still current at the hashed revision. All later ones
-//! are included.
+//! The hash is a CRC-32C over the text `key` (the name of etcd's bucket), then over the bucket key and the
+//! `KeyValue` bytes of each change, in revision order. Members compact at different times, so changes that a
+//! compaction may drop are left out, whether or not they are dropped already. Up to the compact revision,
+//! only the changes that are still current at the hashed revision are included. All later changes are
+//! included.
 //!
 //! Three peculiarities of etcd are part of the hash:
 //! * a restore with `--bump-revision` leaves a row without a value, which counts as a key that exists
@@ -16,9 +16,9 @@
 //! last few compactions are stored and returned when their revision is requested later. So members can be
 //! compared long after that part of the history is gone.
 //!
-//! If a revision deletes the last key, the hash computed at a compaction to it differs from the one computed
-//! for a request. So two members with equal histories return different hashes if only one has compacted to
-//! that revision. [`HashKv::alternative`] holds the other hash.
+//! Two members with equal histories can return different hashes for a revision that deletes the last key: the
+//! hash computed at a compaction to that revision differs from the hash computed for a request.
+//! [`HashKv::alternative`] holds the other hash.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -34,7 +34,7 @@ use crate::{Change, Cursor, KeyIndex, KvRef, Mvcc, RangeError, ReadError, Table}
 /// The name of etcd's bucket of keys.
 const BUCKET: &[u8] = b"key";
 
-/// Bytes of history that are hashed between two pauses. That takes about 100 µs.
+/// Bytes of history that are hashed between two pauses, which takes about 100 µs.
 const SLICE_BYTES: usize = 64 << 10;
 
 /// Number of changes that are looked up per acquisition of the index lock.
@@ -43,11 +43,12 @@ const CHANGES_PER_LOCK: usize = 64;
 /// Number of compactions whose hash is stored, as in etcd.
 const COMPACTIONS_MAX: usize = 10;
 
-/// The key in [`Table::Meta`] for the row that `--bump-revision` has left in etcd's bucket of keys. The value
-/// is the key of that row.
+/// The key in [`Table::Meta`] that records the row which a restore with `--bump-revision` has left in etcd's
+/// `key` bucket. The value is that row's bbolt key.
 pub const BUMP_ROW: &[u8] = b"bumpRevision";
 
-/// The revision of the row that `--bump-revision` has left, if there is one.
+/// The revision of the row that a restore with `--bump-revision` has left in etcd's `key` bucket, if there is
+/// one.
 pub fn bump_row(tables: &BTreeMap<Table, BTreeMap<Bytes, Bytes>>) -> Option<Revision> {
     Revision::from_bolt_key(tables.get(&Table::Meta)?.get(BUMP_ROW)?)
 }
@@ -58,11 +59,14 @@ pub struct HashKv {
     pub hash: u32,
     /// The last main revision that is included.
     pub revision: i64,
-    /// The compact revision, up to which obsolete changes are not included; -1: never compacted.
+    /// The compact revision, or -1 if there was no compaction. Obsolete changes up to this revision are not
+    /// hashed.
     pub compact_revision: i64,
-    /// The hash that a member with the same history may return instead.
+    /// The hash that a member with the same history may return instead, if the hashed revision deletes the
+    /// last key.
     pub alternative: Option<u32>,
-    /// The hash without the row of `--bump-revision`. Older releases of Keelson have dropped that row.
+    /// The hash without the row that `--bump-revision` leaves, for comparison with older releases of Keelson,
+    /// which dropped that row.
     pub without_bump_row: u32,
 }
 
@@ -77,8 +81,7 @@ impl HashKv {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HashReason {
     Request,
-    /// The hash is taken at a compaction. As in etcd, it includes the retained revisions, even a lone
-    /// tombstone.
+    /// As in etcd, a compaction's hash includes the retained revisions, even a lone tombstone.
     Compaction,
 }
 
@@ -86,7 +89,7 @@ enum HashReason {
 struct Sums {
     bump_row: Option<Revision>,
     plain: u32,
-    /// The CRC with the row. `None` until the first change after the row is added.
+    /// The CRC with the `--bump-revision` row. `None` until the first change after that row is added.
     after_bump_row: Option<u32>,
 }
 
@@ -127,7 +130,7 @@ impl CompactionHashes {
         self.0.lock().iter().copied().find(|hash| hash.revision == revision)
     }
 
-    /// Removes all hashes, because another history replaces the current one.
+    /// Removes all hashes. Called when another member's history replaces this member's.
     pub(crate) fn clear(&self) {
         self.0.lock().clear();
     }
@@ -147,9 +150,9 @@ impl Mvcc {
         *self.bump_row.lock() = row;
     }
 
-    /// Hashes the history up to main revision `revision`; 0 is the current one. For the revision of one of
-    /// the last compactions this returns the hash of that compaction. Reads the whole history, in slices
-    /// between which other work can run, and may wait for the disk.
+    /// Hashes the history up to main revision `revision`, where 0 means the current one. If `revision` is
+    /// that of a recent compaction, returns the stored hash of that compaction. Otherwise reads the whole
+    /// history, in slices between which other work can run, and may wait for the disk.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, RangeError> {
         // The hash of a compaction to revision 0 must not be returned here, because 0 means the current
         // revision.
@@ -168,19 +171,20 @@ impl Mvcc {
                 return Err(RangeError::Compacted);
             }
             let hash = self.hash_at(compacted, revision, HashReason::Request, &|| {});
-            // Retry if a compaction happened meanwhile, because it affects which changes are hashed.
+            // Retry if a compaction happened meanwhile, because the compact revision determines which changes
+            // are hashed.
             if self.settled_compacted() == compacted {
                 return hash;
             }
         }
     }
 
-    /// Computes and stores the hash for the compaction to `revision`. Call it before that compaction's first
-    /// [`compact_step`](Self::compact_step). `previous` is the previous compact revision, and its compaction
-    /// must be complete. Calls `pause` often, while the index is not locked.
+    /// Computes and stores the hash for the compaction to `revision`. Must be called before that compaction's
+    /// first [`compact_step`](Self::compact_step). `previous` is the previous compact revision, whose
+    /// compaction must be complete. Calls `pause` often, while the index is not locked.
     ///
-    /// Fails with [`RangeError::Compacted`] if a history that is compacted further has
-    /// [replaced](Self::replace) this one, before the call or during it.
+    /// Fails with [`RangeError::Compacted`] if, before or during the call, the history was
+    /// [replaced](Self::replace) by one that is compacted beyond `previous`.
     pub fn hash_compaction(
         &self,
         previous: i64,
@@ -216,7 +220,8 @@ impl Mvcc {
         let hashes = |dead| self.hash(compacted, revision, dead, bump_row, pause);
         let sums = hashes(dead)?;
         let alternative = is_ambiguous.then(|| hashes(!dead)).transpose()?;
-        // etcd counts the bump row as a live key, so with that row the store is never empty.
+        // etcd counts the row left by `--bump-revision` as an existing key, so a store with that row is never
+        // empty.
         let with_bump_row =
             if dead && bump_row.is_some() { hashes(false)?.with_bump_row() } else { sums.with_bump_row() };
         Ok(HashKv {

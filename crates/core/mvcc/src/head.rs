@@ -19,9 +19,9 @@ const DELETES_PER_LOCK: usize = 64;
 
 /// The newest state, owned by the loop that applies entries.
 ///
-/// Changes are added to the index at once, where no [`View`](crate::View) sees them yet, and to a pending
+/// Changes are added at once to the index, where no [`View`](crate::View) sees them yet, and to a pending
 /// batch. One round of the apply loop is: apply some entries, [`seal`](Self::seal) the batch, hand it to the
-/// store, and [`publish`](Mvcc::publish) the revision in its commit record.
+/// store, and [`publish`](Mvcc::publish) the batch's last revision.
 pub struct Head {
     mvcc: Arc<Mvcc>,
     batch: Batch,
@@ -32,7 +32,6 @@ pub struct Head {
     sub: u32,
 }
 
-/// The result of a put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Put {
     /// The key's state after the put.
@@ -45,7 +44,7 @@ impl Head {
     /// `scheduledCompactRev`, the key in [`Table::Meta`] that names the compact revision.
     pub const SCHEDULED_COMPACT: &[u8] = b"scheduledCompactRev";
 
-    /// Continues at the current state of `mvcc`.
+    /// Starts at the current and compact revisions of `mvcc`.
     pub fn new(mvcc: Arc<Mvcc>) -> Self {
         let (current, compacted) = (mvcc.current(), mvcc.compacted());
         Head { mvcc, batch: Batch::default(), current, compacted, sub: 0 }
@@ -76,8 +75,8 @@ impl Head {
         self.batch.count()
     }
 
-    /// Returns a digest of everything applied since the last call: of the changes, the entry that made them,
-    /// and the revision after it.
+    /// Returns a digest of the changes applied since the last call, the `index` and `term` of their raft
+    /// entry, and the resulting revision.
     pub fn take_digest(&mut self, index: Index, term: Term) -> u64 {
         let mut digest = self.batch.take_digest();
         for word in [index, term, self.current as u64] {
@@ -91,18 +90,18 @@ impl Head {
         WriteTxn { head: self }
     }
 
-    /// Sets a key of a small table.
+    /// Sets a key in one of etcd's buckets other than `key`.
     pub fn table_put(&mut self, table: Table, key: &[u8], value: &[u8]) {
         self.batch.table(self.current, table, key, Some(value));
     }
 
-    /// Removes a key from a small table.
+    /// Removes a key from one of etcd's buckets other than `key`.
     pub fn table_delete(&mut self, table: Table, key: &[u8]) {
         self.batch.table(self.current, table, key, None);
     }
 
-    /// Sets the compact revision to `rev`. The index drops the older history after this is published, see
-    /// [`Mvcc::compact_step`].
+    /// Sets the compact revision to `rev`. The index drops the older history only after the compaction is
+    /// published, see [`Mvcc::compact_step`].
     pub fn compact(&mut self, rev: i64) -> Result<(), ErrorKind> {
         if rev <= self.compacted {
             return Err(ErrorKind::Compacted);
@@ -128,17 +127,18 @@ impl Head {
     }
 }
 
-/// A modifying transaction. It sees its own changes; readers see them when they are published.
+/// A write transaction. It sees its own changes at once; readers see the changes when they are published.
 ///
-/// It cannot be undone, so everything that may be refused has to be checked before the first change. Dropping
-/// it finishes it.
+/// There is no rollback, so check everything that may be refused before the first change. Dropping the
+/// transaction commits it.
 #[must_use]
 pub struct WriteTxn<'a> {
     head: &'a mut Head,
 }
 
 impl WriteTxn<'_> {
-    /// Main revision as seen by this transaction: one higher as soon as it has changed something.
+    /// The main revision as seen by this transaction. It increases by one with the transaction's first
+    /// change.
     pub fn revision(&self) -> i64 {
         self.head.current + i64::from(self.has_changes())
     }
@@ -164,8 +164,8 @@ impl WriteTxn<'_> {
         deleted
     }
 
-    /// Like [`delete_range`](Self::delete_range), but passes the keys on in slices, so that they need not be
-    /// kept.
+    /// Like [`delete_range`](Self::delete_range), but passes the deleted keys to `on_deleted` in slices, so
+    /// that they need not all be in memory.
     pub fn delete_in_slices(&mut self, range: &KeyRange, mut on_deleted: impl FnMut(Vec<(Key, KeyMeta)>)) {
         let mut cursor = Cursor::default();
         while !cursor.is_done() {
@@ -218,7 +218,7 @@ impl WriteTxn<'_> {
         }
     }
 
-    /// Ends the transaction. Returns the main revision after it, which is unchanged if the transaction
+    /// Ends the transaction and returns the resulting main revision, which is unchanged if the transaction
     /// changed nothing.
     pub fn finish(self) -> i64 {
         self.revision()

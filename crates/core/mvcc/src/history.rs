@@ -6,7 +6,6 @@ use types::Revision;
 use crate::range::Reader;
 use crate::{Change, KvRef, Mvcc, RangeError, ReadError, Wait};
 
-/// A part of the history.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// Changes in revision order.
@@ -16,9 +15,9 @@ pub struct History {
 }
 
 impl Mvcc {
-    /// Returns the changes of complete main revisions from `from` up to `upto`, and the last main revision
-    /// covered. Stops early at about `max_bytes`, or before a damaged revision. Fails if `from` itself is
-    /// damaged.
+    /// Returns all changes of the main revisions `from..=upto`, and the last main revision covered. Never
+    /// splits a transaction. Stops early at about `max_bytes`, or before a damaged revision. Fails if `from`
+    /// itself is damaged.
     pub fn whole_revisions(
         &self,
         from: i64,
@@ -46,8 +45,8 @@ impl Mvcc {
         Ok((changes, reached))
     }
 
-    /// Returns the changes from `from` up to and including main revision `upto_main` (or the current one, if
-    /// that is lower), in parts of about `max_bytes`. A part may end within a transaction.
+    /// Returns about `max_bytes` of the changes from `from` up to and including main revision `upto_main` (or
+    /// the current revision, if that is lower). The result may end within a transaction.
     ///
     /// Returns [`RangeError::Compacted`] if `from` is below the compact revision. Of the compact revision
     /// itself, only the changes that the compaction kept are returned. May wait for the disk.

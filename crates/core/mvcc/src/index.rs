@@ -11,18 +11,18 @@
 //!                                          +-> older revisions of the key, if there are any
 //! ```
 //!
-//! A key that was put once takes 12 bytes, plus the bytes in which it differs from adjacent keys. One that
+//! A key that was put once takes 12 bytes, plus the bytes in which it differs from adjacent keys. A key that
 //! was put again takes up to 19 more. Leaves grow by an eighth instead of doubling, so a half-full leaf
 //! wastes little. Three levels are enough: with a billion keys, the top is a list of some hundred thousand
-//! fences.
+//! fences (separator keys).
 //!
 //! Every leaf stores its newest revision and the number of its deleted keys. So counting a range at the
 //! current revision needs only the leaves, and a compaction skips leaves without history.
 //!
 //! Invariants, run by `check` in the tests:
-//! * the keys of a child lie between its fences; keys are sorted within a leaf;
+//! * the keys of a child lie between its fences (separator keys); keys are sorted within a leaf;
 //! * a leaf is never empty, unless the index is;
-//! * the revisions of a key ascend, and within a generation versions ascend by one;
+//! * the revisions of a key ascend, and its version increases by one with each put from creation to deletion;
 //! * the counts in a leaf match its slots.
 //!
 //! Deliberately missing: branches are never joined. A branch that has lost most of its leaves wastes a few
@@ -52,7 +52,7 @@ const LEAVES_MAX: usize = 128;
 /// A key's state at some revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyMeta {
-    /// The revision of the last put. The value is stored under it.
+    /// The revision of the last put, under which the value is stored.
     pub mod_rev: Revision,
     /// Main revision of the put that created the key.
     pub create_rev: i64,
@@ -63,7 +63,7 @@ pub struct KeyMeta {
 /// The progress of a walk, so that it can continue after the lock was released.
 #[derive(Clone, Debug, Default)]
 pub struct Cursor {
-    /// All keys up to and including this one are done.
+    /// All keys up to and including this key have been visited.
     after: Option<Vec<u8>>,
     done: bool,
 }
@@ -97,8 +97,8 @@ pub struct KeyIndex {
     len: usize,
 }
 
-/// The leaves of a branch, in key order. They are boxed, because a leaf takes 800 bytes and an insertion
-/// moves up to a hundred of them.
+/// The leaves of a branch, in key order. Boxed, because a leaf takes 800 bytes and an insertion moves up to a
+/// hundred leaves.
 type Leaves = Vec<Box<Leaf>>;
 
 #[derive(Debug, Default)]
@@ -111,7 +111,6 @@ struct Branch {
 type KeySet = u128;
 const _: () = assert!(KEYS_MAX <= KeySet::BITS as usize);
 
-/// Position of a leaf.
 #[derive(Clone, Copy, Debug)]
 struct IndexPosition {
     branch: usize,
@@ -144,8 +143,8 @@ impl KeyIndex {
         self.len == 0
     }
 
-    /// Records a put at `rev`, which must be above all revisions of the key. Returns the key's state after
-    /// and before it.
+    /// Records a put at `rev`, which must be above all revisions of the key. Returns the key's new state and
+    /// its previous state.
     pub fn put(&mut self, key: &[u8], rev: Revision) -> (KeyMeta, Option<KeyMeta>) {
         let place = self.locate(key);
         let leaf = &mut self.branches[place.branch].leaves[place.leaf];
@@ -163,7 +162,7 @@ impl KeyIndex {
     }
 
     /// Records the deletion of a key at `rev`, which must be above all revisions of the key. Returns the
-    /// key's state before it. If the key does not exist, returns `None` and changes nothing.
+    /// key's previous state. If the key does not exist, returns `None` and changes nothing.
     pub(crate) fn tombstone(&mut self, key: &[u8], rev: Revision) -> Option<KeyMeta> {
         let IndexPosition { branch, leaf } = self.locate(key);
         let leaf = &mut self.branches[branch].leaves[leaf];
@@ -245,9 +244,8 @@ impl KeyIndex {
         count
     }
 
-    /// Whether the change of `key` at `rev` still belongs to the history after a compaction to `compacted`:
-    /// either it is newer, or it is the key's state at `compacted`. A tombstone older than `compacted` does
-    /// not belong to it.
+    /// Whether a compaction to `compacted` keeps the change of `key` at `rev`. It keeps later changes and the
+    /// key's state at `compacted`, but no tombstone older than `compacted`.
     pub fn retains(&self, key: &[u8], rev: Revision, compacted: i64) -> bool {
         let Some(slot) = self.slot(key) else { return false };
         if rev.main > compacted {
@@ -259,8 +257,8 @@ impl KeyIndex {
 
     /// Records a change that was read from the store. The changes of a key must come in revision order.
     ///
-    /// Changes up to `compacted` that the compaction made obsolete may be missing, with one rule: a tombstone
-    /// may be missing only if the puts that it deleted are missing too, or the key would exist again. The
+    /// Changes up to `compacted` that the compaction made obsolete may be missing. But a tombstone may be
+    /// missing only if the puts that it deleted are missing too; otherwise the key would exist again. The
     /// revisions of obsolete changes that are still present are appended to `dropped`.
     pub fn restore(
         &mut self,
@@ -283,8 +281,8 @@ impl KeyIndex {
                 }
             }),
             Ok(at) => {
-                // This change is not newer than `compacted`, so it makes the key's previous change obsolete.
-                // The key has no older revisions: they were dropped in the same way.
+                // This change is at or before `compacted`, so it makes the key's previous change obsolete.
+                // Any older changes were already dropped in the same way.
                 dropped.push(leaf.slot(at).newest.rev());
                 if dead {
                     dropped.push(rev);
@@ -316,7 +314,7 @@ impl KeyIndex {
     }
 
     /// Recomputes the key's versions and create revision from `put`, if the index
-    /// [contradicts](Self::contradicts) it. Returns whether the index was wrong.
+    /// [contradicts](Self::contradicts) `put`. Returns whether the index was wrong.
     pub fn correct(&mut self, key: &[u8], put: &RestoredChange) -> bool {
         let IndexPosition { branch, leaf } = self.locate(key);
         let is_wrong = self.contradicts(key, put);
@@ -333,8 +331,8 @@ impl KeyIndex {
     }
 
     /// Drops the history that a compaction to `compacted` makes obsolete, from `cursor` on, in about `budget`
-    /// steps of work. The dropped revisions are appended to `dropped`. Returns how many keys were passed; a
-    /// whole walk passes each key once.
+    /// steps of work. The dropped revisions are appended to `dropped`. Returns the number of keys visited; a
+    /// whole walk counts each key once.
     pub fn compact(
         &mut self,
         compacted: i64,
@@ -405,9 +403,9 @@ impl KeyIndex {
         Some(leaf.slot(leaf.find(key).ok()?))
     }
 
-    /// Calls `visit` with each leaf and the positions in it that are in the range. `visit` returns `Break`
-    /// with the position of the key to stop at, or `Continue` with its steps of work. Stops when the steps
-    /// reach `budget`.
+    /// Calls `visit` with each leaf and the positions of the leaf's keys that are in `range`. `visit` returns
+    /// `Break` with the position of the key to stop at, or `Continue` with the steps of work it took. Stops
+    /// when the steps reach `budget`.
     fn runs(
         &self,
         range: &KeyRange,
@@ -469,7 +467,7 @@ impl KeyIndex {
         self.branches[place.branch].leaves[place.leaf..].iter().chain(rest)
     }
 
-    /// The fence on the right of a leaf, which is the lowest key that may be in the next one.
+    /// The separator on the right of a leaf: the lowest key that may be in the next leaf.
     fn right_of(&self, place: IndexPosition) -> Option<&[u8]> {
         self.branches[place.branch].fences.right_of(place.leaf).or(self.top.right_of(place.branch))
     }
@@ -510,8 +508,8 @@ impl KeyIndex {
         }
     }
 
-    /// Removes keys from a leaf, and the leaf if it becomes empty. If it becomes small, it is joined with the
-    /// one on its left.
+    /// Removes the keys `gone` from a leaf. An empty leaf is then removed, and a small one is merged with its
+    /// left neighbor.
     fn remove_keys(&mut self, place: IndexPosition, gone: KeySet) {
         let branch = &mut self.branches[place.branch];
         let leaf = &mut branch.leaves[place.leaf];
@@ -543,7 +541,7 @@ impl KeyIndex {
         }
     }
 
-    /// Joins a leaf with the one on its left, if they fit into one.
+    /// Merges a leaf with its left neighbor, if their keys fit into one leaf.
     fn join(&mut self, place: IndexPosition) {
         let branch = &mut self.branches[place.branch];
         let mut both = Unpacked::default();
@@ -568,7 +566,8 @@ fn end_in(leaf: &Leaf, range: &KeyRange) -> usize {
     }
 }
 
-/// Packs keys into as many leaves as needed. If they need more than one, they are split at `middle` first.
+/// Packs the keys at `which` into as many leaves as needed. If one leaf is not enough, the first split is at
+/// `middle`.
 fn pack(all: &Unpacked, which: Range<usize>, middle: usize, pieces: &mut Leaves) {
     match all.pack(which.clone()) {
         Some(leaf) => pieces.push(leaf),

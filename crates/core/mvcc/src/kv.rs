@@ -1,7 +1,7 @@
 //! `mvccpb.KeyValue` as bytes.
 //!
 //! A change is stored as the same bytes that Go etcd would store: fields 1 to 6 in order, without zero
-//! fields. They are encoded once, when a put is applied, and are then used unchanged in the store, in
+//! fields. The bytes are encoded once, when a put is applied, and are then used unchanged in the store, in
 //! responses and watch events, and in the hash that members compare. [`KvRef`] reads the fields without
 //! copying them.
 //!
@@ -59,7 +59,6 @@ impl<'a> KvFields<'a> {
         KvFields { key, ..Default::default() }
     }
 
-    /// Length of the encoded message in bytes.
     pub(crate) fn encoded_len(&self) -> usize {
         let bytes = |b: &[u8]| {
             if b.is_empty() { 0 } else { 1 + varint_len(b.len() as u64) + b.len() }

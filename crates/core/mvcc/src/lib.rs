@@ -22,8 +22,8 @@
 //! Invariants:
 //! * revisions ascend: by one main revision per modifying transaction, by one sub revision per change in it;
 //! * `compacted <= current`, and neither ever decreases;
-//! * the values contain the bytes of every revision in the index;
-//! * what a view at revision `r >= compacted` reads depends only on the history up to `r`.
+//! * `Values` has the bytes of every revision in the index;
+//! * a view at revision `r >= compacted` returns results that depend only on the history up to `r`.
 
 mod batch;
 mod cost;

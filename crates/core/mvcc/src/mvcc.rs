@@ -14,8 +14,7 @@ use crate::{
     Cursor, KeyIndex, KeyMeta, KeyParts, RangeError, RangeOptions, RangeResult, RestoredChange, Values, Wait,
 };
 
-/// The key index and the values, with the current and the compact revision, between which revisions can be
-/// read.
+/// The key index and the values. Revisions from the compact revision to the current one can be read.
 pub struct Mvcc {
     pub(crate) index: RwLock<KeyIndex>,
     pub(crate) values: Arc<dyn Values>,
@@ -28,20 +27,19 @@ pub struct Mvcc {
     pub(crate) replaced_at: AtomicI64,
 }
 
-/// The result of one step of a compaction.
 #[derive(Clone, Debug, Default)]
 pub struct CompactStep {
     /// Revisions that the index has dropped. The store may discard their records.
     pub dropped: Vec<Revision>,
-    /// Number of keys passed in this step, out of [`Mvcc::keys`].
+    /// Number of keys visited in this step, out of [`Mvcc::keys`].
     pub passed: usize,
     /// Whether the whole index has been walked.
     pub done: bool,
 }
 
 impl Mvcc {
-    /// Combines an index with the values of all revisions in it. A new store is at revision
-    /// [`Revision::FIRST`] and compacted to -1.
+    /// Combines `index` with the `values` of all its revisions. For a new store, `current` is
+    /// [`Revision::FIRST`] and `compacted` is -1.
     pub fn new(index: KeyIndex, values: Arc<dyn Values>, current: i64, compacted: i64) -> Arc<Self> {
         Arc::new(Mvcc {
             index: RwLock::new(index),
@@ -55,9 +53,9 @@ impl Mvcc {
         })
     }
 
-    /// Sets the function with which a [`WriteTxn`](crate::WriteTxn) waits for the repair of a damaged value,
-    /// because it cannot be undone. `wait` gets the number of earlier attempts, and returns whether to read
-    /// the value again. Only the first call has an effect.
+    /// Sets the function with which a [`WriteTxn`](crate::WriteTxn) waits for the repair of a damaged value.
+    /// A transaction has to wait because it cannot be rolled back. `wait` gets the number of earlier
+    /// attempts, and returns whether to read the value again. Only the first call has an effect.
     pub fn set_wait_for_repair(&self, wait: fn(u32) -> bool) {
         let _ = self.wait_for_repair.set(wait);
     }
@@ -93,12 +91,12 @@ impl Mvcc {
     }
 
     /// Replaces the history by that of another member: the same history up to a later revision, possibly with
-    /// a later compact revision. `swap` replaces the values. After it they must contain everything that is in
+    /// a later compact revision. `swap` must replace the values, so that they contain every revision in
     /// `index`.
     ///
-    /// A reader at a revision that both histories contain reads the same from either, even if it uses the
-    /// index of one and the values of the other. A reader below the new compact revision gets an error, as
-    /// after any compaction.
+    /// A reader at a revision that both histories contain gets the same result from either, even if it uses
+    /// the old index with the new values or the reverse. A reader below the new compact revision gets an
+    /// error, as after any compaction.
     pub fn replace(&self, index: KeyIndex, current: i64, compacted: i64, swap: impl FnOnce()) {
         debug_assert!(compacted <= current && current >= self.current() && compacted >= self.compacted());
         let mut live = self.index.write();
@@ -119,8 +117,8 @@ impl Mvcc {
         View { mvcc: Arc::clone(self), rev: self.current() }
     }
 
-    /// A view of an older revision. Returns `FutureRev` or `Compacted` if it cannot be read. Unlike with
-    /// [`RangeOptions::revision`], the view's current revision is the older one.
+    /// A view of the older revision `rev`. Returns `FutureRev` or `Compacted` if `rev` cannot be read. Unlike
+    /// with [`RangeOptions::revision`], results report `rev` as the current revision.
     pub fn view_at(self: &Arc<Self>, rev: i64) -> Result<View, ErrorKind> {
         if rev > self.current() {
             return Err(ErrorKind::FutureRev);
@@ -137,8 +135,8 @@ impl Mvcc {
     }
 
     /// Like [`range`](Self::range), but can raise `max_bytes` during the read. If all keys are found and the
-    /// result exceeds the limit, `reserve` is called with the result's size or an estimate. If it returns
-    /// `true`, that size becomes the limit, which avoids repeating the read.
+    /// result exceeds the limit, `reserve` is called with the result's size or an estimate. If `reserve`
+    /// returns `true`, that size becomes the limit, so the read need not be repeated.
     pub fn range_reserving(
         self: &Arc<Self>,
         options: &RangeOptions,
@@ -155,19 +153,18 @@ impl Mvcc {
         }
     }
 
-    /// Bytes of memory that a range would take, in a time that hardly depends on its size. This is exact for
-    /// up to 1024 keys. For more, it assumes that the others are like the first ones. 0 if the range cannot
-    /// be read.
+    /// Bytes of memory that a range's result would take, or 0 if the range cannot be read. Exact for up to
+    /// 1024 keys, and extrapolated from the first keys beyond that, so the call is quick for any range.
     pub fn memory_bytes(self: &Arc<Self>, options: &RangeOptions) -> u64 {
         let view = self.view();
         let at = options.at(view.rev, self.compacted());
         at.and_then(|at| view.reader(at).memory_bytes(options)).unwrap_or(0)
     }
 
-    /// Whether the change of `key` at `rev` still belongs to the history. If not, the store may drop it,
-    /// because readers no longer need it.
+    /// Whether the change of `key` at `rev` still belongs to the history. If not, readers no longer need the
+    /// change, and the store may drop it.
     ///
-    /// However, a tombstone must stay in the files as long as an earlier put of the key does. Without it,
+    /// However, a tombstone must stay in the files as long as an earlier put of the key does. Otherwise
     /// rebuilding the index would restore the deleted key, see [`KeyIndex::restore`].
     pub fn retains(&self, key: &[u8], rev: Revision) -> bool {
         self.index.read().retains(key, rev, self.compacted())
@@ -191,8 +188,9 @@ impl Mvcc {
         self.index.read().export(upto, cursor, budget, visit);
     }
 
-    /// Drops a part of the history below the published compact revision, with about `budget` steps while the
-    /// index is locked. Start with a new cursor after each published compaction, and repeat until it is done.
+    /// Drops a part of the history below the published compact revision. Locks the index for about `budget`
+    /// steps of work. Start with a new cursor after each published compaction, and repeat until the cursor is
+    /// done.
     pub fn compact_step(&self, cursor: &mut Cursor, budget: usize) -> CompactStep {
         let mut dropped = vec![];
         let passed = self.index.write().compact(self.compacted(), cursor, budget, &mut dropped);
@@ -202,7 +200,7 @@ impl Mvcc {
 
 /// The store as of one revision.
 ///
-/// If a compaction passes its revision, reads through the view fail with [`RangeError::Compacted`].
+/// Once a compaction passes the view's revision, reads through the view fail with [`RangeError::Compacted`].
 #[derive(Clone)]
 pub struct View {
     mvcc: Arc<Mvcc>,
@@ -210,7 +208,6 @@ pub struct View {
 }
 
 impl View {
-    /// The main revision of the view.
     pub fn revision(&self) -> i64 {
         self.rev
     }
@@ -251,7 +248,7 @@ impl View {
         self.reader(self.rev).count(range, &mut Cursor::default(), &mut Slices::new(wait))
     }
 
-    /// Returns the next `limit` keys of a range in key order, and moves `cursor` after them. This splits a
+    /// Returns the next `limit` keys of a range in key order, and moves `cursor` after them. Used to split a
     /// range that is too large for one response. After an error the cursor is unchanged.
     pub fn chunk(
         &self,
@@ -264,8 +261,8 @@ impl View {
         self.reader(self.rev).chunk(range, keys_only, cursor, limit, wait)
     }
 
-    /// Lowers `limit` until the next [`chunk`](Self::chunk) takes at most `max_bytes` or has only one key,
-    /// and returns it. May wait for the disk.
+    /// Returns `limit`, lowered until the next [`chunk`](Self::chunk) takes at most `max_bytes` or has only
+    /// one key. May wait for the disk.
     pub fn chunk_limit(
         &self,
         range: &KeyRange,

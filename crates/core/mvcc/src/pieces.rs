@@ -14,7 +14,7 @@ use crate::{Cursor, Mvcc, RangeError, RangeOptions, RangeResult, Wait};
 pub struct Pieces {
     mvcc: Arc<Mvcc>,
     options: RangeOptions,
-    /// The store's revision when the read began. It may be later than `at`, the revision that is read.
+    /// The store's revision when the read began. May be later than `at`, the revision that is read.
     current: i64,
     at: i64,
     cursor: Cursor,
@@ -59,7 +59,7 @@ impl Pieces {
         }
     }
 
-    /// Returns the result without its key-values. Call it after all of them are read.
+    /// Returns the range's result without key-values. Call this after `read` has returned all key-values.
     pub fn summary(&self) -> Result<RangeResult, RangeError> {
         let (mut start, mut slices) = (Cursor::default(), Slices::new(Wait::Yes));
         Ok(RangeResult {
@@ -70,7 +70,7 @@ impl Pieces {
         })
     }
 
-    /// Finds up to this many further keys. Also returns the position after them.
+    /// Finds up to `keys` further keys. Also returns the position after them.
     fn gather(&self, keys: usize) -> Result<(Gathered, Cursor), RangeError> {
         let (mut gathered, mut cursor) = (Gathered::new(&self.options), self.cursor.clone());
         gathered.limit = keys;

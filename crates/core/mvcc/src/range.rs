@@ -1,8 +1,8 @@
 //! Range reads: etcd's rules for selecting, counting, filtering, sorting and limiting.
 //!
-//! The index alone determines which keys are returned, so values are read only for those, except when sorting
-//! by value. A walk locks the index for a slice of [`SLICE_KEYS`] at a time, releases it, and then reads the
-//! values of the slice with one call.
+//! The index alone determines which keys are returned, so values are read only for those keys, except when
+//! sorting by value. A walk locks the index for one slice of [`SLICE_KEYS`] keys, releases the lock, and then
+//! reads the slice's values with one call.
 
 use std::cmp::Reverse;
 use std::ops::{ControlFlow, Range};
@@ -13,24 +13,22 @@ use types::{ErrorKind, KeyRange, Revision};
 use crate::cost::Slices;
 use crate::{Batch, Cursor, KeyIndex, KeyMeta, KeyParts, KvFields, KvRef, Mvcc, ReadError, Wait};
 
-/// Number of keys that are checked per acquisition of the index lock. This takes about 20 µs, so a large
-/// range never delays a put by more than about the put's own fsync.
+/// Number of keys that are checked per acquisition of the index lock. One such slice takes about 20 µs, so a
+/// large range never delays a put by more than about the put's own fsync.
 pub(crate) const SLICE_KEYS: usize = 1024;
 
 /// Number of values that are read in one call. A non-blocking read checks the result's size after each call.
 const PIECE_KEYS: usize = 64;
 
-/// Bytes of values after which a thread that reads a large range lets others run.
+/// A thread that reads a large range yields the CPU each time it has read this amount of values.
 const YIELD_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SortOrder {
-    /// The default order of the target: key order, or ascending for all other targets.
+    /// No order was requested. Keys are sorted ascending by the target.
     #[default]
     None,
-    /// Smallest first.
     Ascend,
-    /// Largest first.
     Descend,
 }
 
@@ -38,7 +36,7 @@ pub enum SortOrder {
 pub enum SortTarget {
     #[default]
     Key,
-    /// Number of puts since the creation.
+    /// Number of puts since the key was created.
     Version,
     Create,
     Mod,
@@ -119,8 +117,8 @@ impl RangeOptions {
     }
 
     /// Returns the number of keys to collect before sorting and limiting: all, or one more than the limit, to
-    /// detect whether there are more. Sorting needs all keys, with one exception copied from etcd: given a
-    /// target but no order, it sorts only the keys that it found first.
+    /// detect whether there are more. Sorting needs all keys, with one exception copied from etcd: a request
+    /// with a sort target but no order and no filters sorts only the keys found first.
     fn gather_limit(&self) -> usize {
         let sorts_all = match (self.target, self.order) {
             (_, SortOrder::None) => self.target != SortTarget::Key && self.has_filters(),
@@ -134,7 +132,6 @@ impl RangeOptions {
     }
 }
 
-/// The result of a range read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeResult {
     /// Stored `KeyValue` bytes.
@@ -152,11 +149,11 @@ pub struct RangeResult {
 pub enum RangeError {
     #[error("the revision is in the future")]
     FutureRev,
-    /// The revision is compacted, possibly since the read began.
+    /// The revision is compacted. The compaction may have happened during the read.
     #[error("the revision is compacted")]
     Compacted,
-    /// The result would take about this many bytes, which is above the limit. It is not kept in memory. The
-    /// number is exact with [`Wait::Yes`], and otherwise an estimate.
+    /// The result would exceed `max_bytes` and was discarded. Holds the result's size in bytes: exact with
+    /// [`Wait::Yes`], otherwise an estimate.
     #[error("the response would take {0} bytes, which is above the limit")]
     TooLarge(u64),
     #[error(transparent)]
@@ -164,7 +161,7 @@ pub enum RangeError {
 }
 
 impl RangeError {
-    /// The error to return to the client, or `None` if the client did not cause it.
+    /// The error to return to the client, or `None` if the request was not at fault.
     pub fn kind(&self) -> Option<ErrorKind> {
         match self {
             RangeError::FutureRev => Some(ErrorKind::FutureRev),
@@ -174,7 +171,7 @@ impl RangeError {
     }
 }
 
-/// Reads at one revision. In a write transaction this includes changes that are not sealed yet.
+/// Reads at revision `at`. In a write transaction, also sees the changes in the `pending` batch.
 pub(crate) struct Reader<'a> {
     pub mvcc: &'a Mvcc,
     pub pending: Option<&'a Batch>,
@@ -265,8 +262,8 @@ impl Reader<'_> {
         Ok(result)
     }
 
-    /// Like [`fetch`](Self::fetch), but returns an error if the result takes more than `max_bytes`, and
-    /// `reserve` does not grant it.
+    /// Like [`fetch`](Self::fetch), but fails if the result takes more than `max_bytes` and `reserve` does
+    /// not grant the larger size.
     fn fetch_within(
         &self,
         mut max_bytes: u64,
@@ -281,8 +278,8 @@ impl Reader<'_> {
             bytes if bytes <= max_bytes || reserve(bytes) => Ok(bytes),
             bytes => Err(RangeError::TooLarge(bytes)),
         };
-        // A blocking read can be large, so its size is checked before any value is read. A non-blocking one
-        // is small, and looks up the exact size only after it has exceeded the limit.
+        // A blocking read can be large, so check its size before reading any value. A non-blocking read is
+        // small, so look up its exact size only once the values exceed the limit.
         if gathered.wants_keys || wait == Wait::Yes {
             exact_limit(max_bytes)?;
             return if gathered.wants_keys {
@@ -304,9 +301,9 @@ impl Reader<'_> {
         Ok(kvs)
     }
 
-    /// Reads values in the order in which they are stored, and returns them in the order of `found`. The
-    /// values of adjacent keys that were overwritten are scattered in the files, so in key order each would
-    /// take its own system call.
+    /// Reads values in the order in which they are stored, and returns them in the order of `found`.
+    /// Overwritten values of adjacent keys are scattered in the files, so reading in key order would take one
+    /// system call each.
     fn fetch_in_revision_order(&self, found: &[FoundKey]) -> Result<Vec<Bytes>, RangeError> {
         let mut order: Vec<_> = found.iter().map(|found| found.meta.mod_rev).zip(0..).collect();
         order.sort_unstable();
@@ -358,8 +355,9 @@ impl Reader<'_> {
         Ok(kvs)
     }
 
-    /// Walks until enough keys are collected or the range ends. Returns the number of existing keys that were
-    /// passed. With [`Wait::No`], it also ends when the keys alone take more than the limit for the result.
+    /// Walks the index until enough keys are collected or the range ends. With [`Wait::No`], also stops when
+    /// the keys alone exceed `max_bytes`. Returns the number of existing keys visited, including those that
+    /// the filters reject.
     pub(crate) fn gather(
         &self,
         options: &RangeOptions,
@@ -444,15 +442,15 @@ impl Reader<'_> {
         }
     }
 
-    /// Locks the index and calls `look` with it. Fails if a compaction has passed the revision, because the
-    /// result may then be incomplete.
+    /// Calls `look` with the locked index. Fails if a compaction has passed `self.at`, because the result may
+    /// then be incomplete.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&KeyIndex) -> T) -> Result<T, RangeError> {
         let seen = look(&self.mvcc.index.read());
         if self.at < self.mvcc.compacted() { Err(RangeError::Compacted) } else { Ok(seen) }
     }
 
-    /// Converts a read error. A missing value becomes `Compacted` if a compaction has passed the revision,
-    /// because it may have dropped the value between the index lookup and the read.
+    /// Converts a read error. A missing value becomes `Compacted` if a compaction has passed `self.at`,
+    /// because the compaction may have dropped the value between the index lookup and the read.
     pub(crate) fn explain(&self, err: ReadError) -> RangeError {
         match err {
             ReadError::Gone(_) if self.at < self.mvcc.settled_compacted() => RangeError::Compacted,
@@ -489,7 +487,8 @@ impl Gathered {
         self.found.push(FoundKey { meta, key: start..self.keys.len() });
     }
 
-    /// Sorts by everything except the value. Equal elements stay in key order.
+    /// Sorts the keys by `target`. Equal elements stay in key order. Sorting by value is left to
+    /// `sort_by_value`.
     pub(crate) fn sort(&mut self, target: SortTarget, order: SortOrder) {
         let by: fn(&KeyMeta) -> i64 = match target {
             SortTarget::Version => |meta| meta.version,
@@ -574,7 +573,7 @@ fn parse(kv: &Bytes) -> Result<KvRef<'_>, ReadError> {
     KvRef::parse(kv).map_err(|err| ReadError::Damaged(err.to_string()))
 }
 
-/// Applies the limit. Returns whether it removed anything.
+/// Truncates `found` to `limit`, if `limit` is positive. Returns whether anything was removed.
 pub(crate) fn cut<T>(found: &mut Vec<T>, limit: i64) -> bool {
     match usize::try_from(limit) {
         Ok(limit @ 1..) if found.len() > limit => {

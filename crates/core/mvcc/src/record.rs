@@ -1,7 +1,7 @@
 //! The encoding of records in segment files.
 //!
-//! `docs/formats/store.md` describes it. A record is a 24-byte header and a body. Its checksum covers
-//! everything after the checksum itself. Records are encoded in memory in their final form (see
+//! `docs/formats/store.md` describes the format. A record is a 24-byte header and a body. The checksum covers
+//! everything after the checksum field. Records are encoded in memory in their final form (see
 //! [`Batch`](crate::Batch)), and the store writes them unchanged.
 //!
 //! Decoding never panics, and distinguishes what recovery must treat differently: the file ends within a
@@ -26,13 +26,13 @@ pub enum RecordKind {
     Put = 1,
     /// The deletion of a key: `mvccpb.KeyValue` with only the key.
     Tombstone = 2,
-    /// A new value in a small table.
+    /// A new value in one of etcd's buckets other than `key`.
     TablePut = 3,
-    /// The deletion of a key in a small table.
+    /// A deletion in one of etcd's buckets other than `key`.
     TableDelete = 4,
     /// The end of a batch: `storepb.Commit`.
     Commit = 5,
-    /// The first record of a compressed segment: the dictionary of the others.
+    /// The first record of a compressed segment: the compression dictionary for the other records.
     Dictionary = 6,
 }
 
@@ -59,7 +59,7 @@ pub enum DecodeError {
     /// The bytes end within the record.
     #[error("the record is incomplete: it needs {needed} bytes")]
     Incomplete {
-        /// Length of the record, as far as it is known; at least that of the header.
+        /// The record's length if the header is complete, and otherwise the header's length.
         needed: u64,
     },
     #[error("the record's checksum does not match")]
@@ -75,12 +75,12 @@ pub struct Frame<'a> {
     pub kind: RecordKind,
     pub rev: Revision,
     pub body: &'a [u8],
-    /// Whether the body is compressed. The store decompresses it.
+    /// Whether the body is compressed. Decompression is left to crate `store`.
     pub is_compressed: bool,
 }
 
 impl<'a> Frame<'a> {
-    /// Decodes the record at the start of `buf`, and ignores what follows it.
+    /// Decodes the record at the start of `buf`. Any bytes after the record are ignored.
     pub fn decode(buf: &'a [u8]) -> Result<Self, DecodeError> {
         let Some((header, rest)) = buf.split_first_chunk::<HEADER_LEN>() else {
             return Err(DecodeError::Incomplete { needed: HEADER_LEN as u64 });
@@ -112,19 +112,19 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// A decoded record. It shares the bytes that it was read from.
+/// A decoded record, which shares the buffer that it was read from.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Content {
     /// A put or a tombstone.
     Change(Change),
-    /// A change of a small table.
+    /// A change in one of etcd's buckets other than `key`.
     Table(TableChange),
     /// The end of a batch.
     Commit(Commit),
 }
 
 impl Content {
-    /// Decodes the record at `offset` of `buf`. Returns it and the offset after it.
+    /// Decodes the record at `offset` of `buf`. Returns the record and the offset of the next one.
     pub fn read(buf: &Bytes, offset: usize) -> Result<(Content, usize), DecodeError> {
         let frame = Frame::decode(buf.get(offset..).unwrap_or_default())?;
         if frame.is_compressed {
@@ -148,7 +148,7 @@ impl Content {
     }
 }
 
-/// The body of a table record: table number, key length, key, value.
+/// Decodes the body of a table record: table number, key length, key, value.
 fn read_table(kind: RecordKind, body: &Bytes) -> Option<TableChange> {
     let (&table, rest) = body.split_first()?;
     let (len, rest) = rest.split_first_chunk::<4>()?;
@@ -182,13 +182,12 @@ pub fn encode_compressed(out: &mut BytesMut, rev: Revision, tombstone: bool, kv_
     });
 }
 
-/// Appends a dictionary record.
 pub fn encode_dictionary(out: &mut BytesMut, dictionary: &[u8]) {
     let rev = Revision::default();
     encode(out, RecordKind::Dictionary, 0, rev, dictionary.len(), |out| out.put_slice(dictionary));
 }
 
-/// Appends a table record. `None` deletes the key.
+/// Appends a table record. A `value` of `None` deletes the key.
 pub(crate) fn encode_table(
     out: &mut BytesMut,
     rev: Revision,
@@ -206,7 +205,6 @@ pub(crate) fn encode_table(
     });
 }
 
-/// Appends a commit record.
 pub(crate) fn encode_commit(out: &mut BytesMut, commit: &Commit) {
     let rev = Revision::new(commit.revision, 0);
     encode(out, RecordKind::Commit, 0, rev, commit.encoded_len(), |out| {

@@ -6,8 +6,8 @@ use types::{KeyRange, Revision};
 
 use crate::{Cursor, Mvcc, ReadError};
 
-/// Number of keys that one call of `group_sizes` adds up. That takes about 100 µs, because their changes are
-/// scattered in memory.
+/// Number of keys that one call of `group_sizes` adds up. A call takes about 100 µs, because the keys'
+/// changes are scattered in memory.
 const STEP_KEYS: usize = 128;
 
 /// The number and total size of adjacent keys that belong to one group.

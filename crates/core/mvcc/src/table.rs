@@ -40,7 +40,7 @@ impl Table {
         Table::Meta,
     ];
 
-    /// The table with this number in the store's files.
+    /// The table that `number` stands for in the store's files.
     pub fn from_number(number: u8) -> Option<Table> {
         Self::ALL.get(usize::from(number).checked_sub(1)?).copied()
     }
@@ -61,7 +61,7 @@ impl Table {
     }
 }
 
-/// One change of a small table.
+/// One change in one of etcd's buckets other than `key`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableChange {
     pub table: Table,

@@ -1,7 +1,7 @@
 //! [`Values`]: access to the bytes of a revision.
 //!
-//! The index has the revision of a key's value, and the bytes are in the store's segments. The store
-//! implements this trait with files.
+//! The index has only the revision of a key's value. The bytes are in the store's segment files, and the
+//! store provides them by implementing this trait.
 
 use bytes::Bytes;
 use types::Revision;
@@ -21,7 +21,7 @@ pub enum Wait {
 /// Why a value could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// The value is not in memory, or finding the keys takes long, and the caller does not want to wait.
+    /// With `Wait::No`: the value is not in memory, or finding the keys would take too long.
     #[error("the read takes too long for this thread")]
     WouldBlock,
     /// The store does not have the revision, or no longer has it.
@@ -32,14 +32,14 @@ pub enum ReadError {
     Damaged(String),
 }
 
-/// Values by revision.
+/// Provides the stored `KeyValue` bytes of each revision.
 pub trait Values: Send + Sync {
     /// Appends the `KeyValue` bytes of each revision to `out`, in the order of `revs`. After an error `out`
-    /// may contain some of them.
+    /// may contain a partial result.
     fn get_many(&self, revs: &[Revision], wait: Wait, out: &mut Vec<Bytes>) -> Result<(), ReadError>;
 
-    /// Approximate number of bytes that [`get_many`](Self::get_many) would append. The default reads the
-    /// values, so an implementation that serves clients has to replace it by one that does not wait for the
+    /// Approximate number of bytes that [`get_many`](Self::get_many) would append. An implementation that
+    /// serves clients must override this method, because the default reads the values and may wait for the
     /// disk.
     fn memory_bytes(&self, revs: &[Revision]) -> Result<u64, ReadError> {
         let mut kvs = Vec::new();
@@ -47,10 +47,10 @@ pub trait Values: Send + Sync {
         Ok(kvs.iter().map(|kv| kv.len() as u64).sum())
     }
 
-    /// Appends changes in revision order, from `from` up to and including the transaction `upto_main`, until
-    /// `out` has about `max_bytes` of records, but at least one change if there is one. Returns where to
-    /// continue, or `None` when `upto_main` is reached. May wait for the disk. Changes that the index has
-    /// dropped may be included.
+    /// Appends changes to `out` in revision order, from `from` up to and including main revision `upto_main`.
+    /// Stops at about `max_bytes` of records, but appends at least one change if there is one. Returns where
+    /// to continue, or `None` when `upto_main` is reached. May wait for the disk, and may include compacted
+    /// changes.
     fn scan(
         &self,
         from: Revision,

@@ -1,4 +1,4 @@
-//! Adds up the keys of a store by directory.
+//! Adds up the number and size of a store's keys by directory, the part of a key up to its last `/`.
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
@@ -7,14 +7,14 @@ use std::ops::AddAssign;
 /// fits.
 const DIRECTORY_BYTES_MAX: usize = 256;
 
-/// Maximum number of directories in a census. Beyond it, the smaller half of them is merged into their
-/// parents.
+/// Maximum number of directories in a census. Above the limit, the smaller half of the directories is merged
+/// into their parents.
 const DIRECTORIES_MAX: usize = 4096;
 
 /// Bytes that are added for each key when sizes are compared, because many small keys cost memory, too.
 const KEY_WEIGHT: u64 = 256;
 
-/// The directory of a key: everything up to its last `/`. It is empty for a key without one.
+/// The directory of a key: everything up to and including its last `/`. Empty if the key has no `/`.
 pub fn directory(key: &[u8]) -> &[u8] {
     let start = &key[..key.len().min(DIRECTORY_BYTES_MAX)];
     let end = start.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1);

@@ -5,11 +5,11 @@
 //! prefixes to report:
 //!
 //! * the first two levels, such as `/registry/` and `/registry/pods/`;
-//! * deeper ones, as long as their parent directory holds more than half of the store.
+//! * deeper prefixes, as long as their parent directory holds more than half of the store.
 //!
-//! A prefix of the first two levels is also listed from its first write on, and for as long as it is written
-//! to. Otherwise its parent would be charged with the writes before the next census, and with those of
-//! short-lived keys.
+//! A prefix of the first two levels is also reported from its first write on, and for as long as it is
+//! written to. Otherwise the writes before the next census, and those of short-lived keys, would be counted
+//! under its parent.
 //!
 //! Each key is counted under the longest selected prefix that it begins with, so the statistics of all
 //! prefixes add up to those of the store. [`Usage`] keeps the statistics of the last hour, and computes rates
@@ -19,8 +19,8 @@
 //! * a census never loses keys or bytes: a small directory is merged into its parent;
 //! * the number of directories, prefixes and stored samples is bounded, whatever the keys are.
 //!
-//! This crate reads no clock: the caller passes the time in. The caller also counts reads and writes where
-//! they happen, by the prefix numbers of [`Prefixes::find`].
+//! This crate reads no clock: the caller passes the time in. The caller also counts reads and writes as they
+//! happen, under the prefix numbers that [`Prefixes::find`] returns.
 
 mod census;
 mod prefixes;

@@ -20,7 +20,7 @@ pub struct Prefixes {
     above: Vec<usize>,
     /// Length of the common prefix of all names except the first, which is empty.
     shared_len: usize,
-    /// The eight bytes after the common prefix of each of those names, as a number. Every request searches
+    /// For each non-empty name, the eight bytes after the common prefix, as a number. Every request searches
     /// this list, and comparing numbers is fast.
     heads: Vec<u64>,
 }
@@ -76,8 +76,8 @@ impl Prefixes {
         Prefixes::new(selected.into_iter().map(<[u8]>::to_vec).collect())
     }
 
-    /// Returns the key's prefix within the first `LEVELS` levels, if it is not listed yet and the list has
-    /// room for it. `number` is the result of [`find`](Self::find) for the key.
+    /// Returns the key's prefix of at most `LEVELS` directory levels, if that prefix is not listed yet and
+    /// the list has room. `number` is the result of [`find`](Self::find) for the key.
     pub fn unlisted<'k>(&self, key: &'k [u8], number: usize) -> Option<&'k [u8]> {
         let listed = &self.names[number];
         if self.len() >= PREFIXES_MAX || level(listed) >= LEVELS {
@@ -102,7 +102,7 @@ impl Prefixes {
         Prefixes::new(names)
     }
 
-    /// The number of the longest prefix that the key begins with.
+    /// The position in the list of the longest prefix that `key` begins with.
     pub fn find(&self, key: &[u8]) -> usize {
         let Some(last) = self.names.last().filter(|_| self.names.len() > 1) else {
             return 0;
@@ -123,7 +123,7 @@ impl Prefixes {
         at
     }
 
-    /// The number of the longest prefix that all keys from `first` up to `end` begin with, excluding `end`.
+    /// The position in the list of the longest prefix that all keys in `first..end` begin with.
     pub fn find_range(&self, first: &[u8], end: &[u8]) -> usize {
         let shared = first.iter().zip(end).take_while(|(a, b)| a == b).count();
         // Recognize a prefix range: its end is its start with the last byte incremented, as in `/a/` to

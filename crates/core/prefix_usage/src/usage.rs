@@ -9,11 +9,11 @@ use crate::prefixes::{LEVELS, PREFIXES_MAX, Prefixes, level};
 
 /// The period over which growth is measured.
 const HOUR_MS: u64 = 3_600_000;
-/// Minimum time between two censuses that are kept for computing growth.
+/// Minimum time between two censuses (counts of all keys by directory) that are kept for computing growth.
 const KEPT_EVERY_MS: u64 = HOUR_MS / 12;
-/// A census that is kept is shrunk to this many directories.
+/// Maximum number of directories in a census that is kept for computing growth.
 const KEPT_DIRECTORIES_MAX: usize = 512;
-/// Growth is reported only after this time, because a shorter period says little about an hour.
+/// Minimum period of observation before growth is reported. A shorter period says little about an hour.
 const GROWTH_KNOWN_MS: u64 = HOUR_MS / 60;
 /// Rates are averaged over about this period.
 const RATE_MS: u64 = 30_000;
@@ -42,13 +42,13 @@ impl AddAssign for Activity {
 pub struct PrefixUsage {
     pub prefix: Vec<u8>,
     pub size: Size,
-    /// All activity since the prefix was selected.
+    /// All activity since the prefix was first reported.
     pub total: Activity,
     pub reads_per_sec: f64,
     pub writes_per_sec: f64,
     pub written_bytes_per_sec: f64,
     pub watchers: u64,
-    /// Change of the size in the last hour, or in the time since the start, if that is shorter. `None` in the
+    /// Change in size over the last hour, or since the first census if that is more recent. `None` in the
     /// first minute.
     pub growth: Option<Growth>,
 }
@@ -65,7 +65,8 @@ struct Totals {
     by_prefix: Vec<Activity>,
 }
 
-/// The usage of a store by prefix. The caller adds a census and the activity from time to time.
+/// The usage of a store by prefix. The caller periodically adds a census (a count of all keys by directory)
+/// and the recent reads and writes.
 #[derive(Default)]
 pub struct Usage {
     prefixes: Arc<Prefixes>,
@@ -75,7 +76,8 @@ pub struct Usage {
     censuses: VecDeque<(u64, Census)>,
     /// Samples of the cumulative activity, oldest first. They cover about the last `RATE_MS`.
     totals: VecDeque<Totals>,
-    /// The first [`PREFIXES_MAX`] prefixes that were ever selected.
+    /// The first [`PREFIXES_MAX`] prefixes that were ever selected. These qualify for metrics at once, see
+    /// `lasting`.
     first_prefixes: BTreeSet<Vec<u8>>,
 }
 
@@ -96,7 +98,7 @@ impl Usage {
         &self.prefixes
     }
 
-    /// Adds a new census, which may change the prefixes.
+    /// Adds a new count of all keys, and selects the reported prefixes again.
     pub fn add_census(&mut self, now_ms: u64, mut census: Census) {
         self.select(Prefixes::select(&census).with(self.recently_written()));
         self.sizes = self.prefixes.sizes(&census);
@@ -142,8 +144,8 @@ impl Usage {
         self.watchers = self.prefixes.reassign(&old, &self.watchers);
     }
 
-    /// Lists prefixes that were [unlisted](Prefixes::unlisted) when they were written to, and adds these
-    /// writes.
+    /// Starts to report the prefixes in `writes`, which were [unlisted](Prefixes::unlisted) when they were
+    /// written to, and counts their writes.
     pub fn add_unlisted(&mut self, now_ms: u64, writes: &BTreeMap<Vec<u8>, Activity>) {
         if writes.is_empty() {
             return;
@@ -157,7 +159,7 @@ impl Usage {
         self.add_activity(now_ms, &prefixes, &activity);
     }
 
-    /// Adds the activity since the last call. It is indexed by `prefixes`, which may be an outdated
+    /// Adds the activity since the last call. `activity` is indexed by `prefixes`, which may be an outdated
     /// selection.
     pub fn add_activity(&mut self, now_ms: u64, prefixes: &Prefixes, activity: &[Activity]) {
         let mut by_prefix = self.prefixes.reassign(prefixes, activity);
@@ -211,8 +213,8 @@ impl Usage {
     }
 
     /// Returns the part of the report that is exported as metrics: the prefixes in `first_prefixes`, and
-    /// others that already had keys five minutes ago. Otherwise each lock that is named by an ID would leave
-    /// a time series in the monitoring system.
+    /// others that already had keys five minutes ago. Short-lived prefixes are left out, or each lock that is
+    /// named by an ID would leave a time series in the monitoring system.
     pub fn lasting(&self, now_ms: u64) -> Vec<PrefixUsage> {
         let earlier = self.censuses.iter().rfind(|(at_ms, _)| at_ms + KEPT_EVERY_MS <= now_ms);
         let sizes = earlier.map(|(_, census)| self.prefixes.sizes(census));
@@ -238,8 +240,8 @@ impl PrefixUsage {
 }
 
 impl Prefixes {
-    /// Converts counts that are indexed by the prefixes `old` to these prefixes. If a prefix was split, its
-    /// whole count stays with that prefix, and the new ones below it start at zero.
+    /// Converts `counts` from the prefix list `old` to the list `self`. If a prefix was split, it keeps its
+    /// whole count, and the new prefixes below it start at zero.
     fn reassign<T: AddAssign + Copy + Default>(&self, old: &Prefixes, counts: &[T]) -> Vec<T> {
         let mut by_prefix = vec![T::default(); self.len()];
         for (name, count) in old.names().zip(counts) {

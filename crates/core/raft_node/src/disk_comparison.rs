@@ -1,10 +1,11 @@
 //! Decides when a leader with a slow disk hands over its leadership.
 //!
-//! A leader applies, and so acknowledges, only entries that are on its own disk. So its disk delays every
-//! write, while a single slow follower delays none. For a sample of its appends, the leader measures the time
-//! until they are on its own disk, and until each voter has acknowledged them. The voters' times include the
-//! network, so a disk that is only a little slower than the round trip to another member causes no transfer.
-//! If all disks are slow, the leader stays.
+//! A leader applies, and so acknowledges, only entries that are on its own disk. So a slow leader disk delays
+//! every write, while a single slow follower delays none.
+//!
+//! For a sample of appends, the leader measures the time until they are on its own disk, and until each voter
+//! has acknowledged them. The voters' times include the network round trip, so a slightly slower disk causes
+//! no transfer. If all disks are slow, the leader keeps its role.
 //!
 //! A leader hands over only after several consecutive periods with a slow disk, and at most
 //! [`HANDOVERS_PER_HOUR`] times per hour.
@@ -13,9 +14,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use types::{Index, MemberId};
 
-/// The leader's disk counts as slow if an append takes at least this many times as long as on another voter.
+/// The leader's disk counts as slow if the median append time is at least this multiple of another voter's.
 const SLOW_FACTOR: u64 = 3;
-/// The leader's disk must also be slower by at least this much, whatever the factor.
+/// The leader's median append time must also exceed the other voter's by this margin.
 const SLOW_DIFFERENCE_MS: u64 = 10;
 /// The number of consecutive periods with a slow disk after which the leadership is handed over.
 const SLOW_PERIODS: u32 = 3;
@@ -38,7 +39,7 @@ pub struct DiskComparisonConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Handover {
     pub to: MemberId,
-    /// The median append times of this member and of its successor. `None` if this member's disk hangs.
+    /// The median append time of this member, then that of its successor. `None` if this member's disk hangs.
     pub medians_ms: Option<(u64, u64)>,
 }
 
@@ -54,7 +55,7 @@ pub(crate) struct DiskComparison {
     config: DiskComparisonConfig,
     probe: Option<Probe>,
     next_probe_ms: u64,
-    /// `None` unless this member leads.
+    /// The start of the current measuring period. `None` unless this member leads.
     period_began_ms: Option<u64>,
     own_ms: Vec<u64>,
     voters_ms: BTreeMap<MemberId, Vec<u64>>,
@@ -124,7 +125,7 @@ impl DiskComparison {
         let own_ms = median(&mut std::mem::take(&mut self.own_ms));
         let mut voters_ms = std::mem::take(&mut self.voters_ms);
         // Ignore a voter that acknowledged fewer than half of the samples before the leader's own write
-        // finished: it is not faster.
+        // finished. Such a voter is not faster than the leader.
         let voters =
             voters_ms.iter_mut().filter(|(id, times)| candidates.contains(id) && times.len() * 2 >= samples);
         let fastest = voters.map(|(id, times)| (median(times), *id)).min();

@@ -18,10 +18,9 @@ pub struct ReadId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransferId(pub u64);
 
-/// The result of a pending read: its read index, which is applied by now, or the reason why the read fails.
+/// The result of a pending read: its read index, which this member has applied, or an error.
 pub type ReadOutcome = (ReadId, Result<Index, ErrorKind>);
 
-/// A payload for the log.
 #[derive(Clone, Debug)]
 pub struct Proposal {
     /// Chosen by the caller, and returned in [`Effects::refused`].
@@ -29,14 +28,15 @@ pub struct Proposal {
     /// When the caller began to wait for the result. See [`Effects::lost`].
     pub began_ms: u64,
     pub payload: Payload,
-    /// Whether the proposal is still accepted with a larger backlog of unapplied entries. Set for requests
-    /// that add no data: deletions, compactions and revocations free space, and a cluster may need a
-    /// membership change to recover.
+    /// Whether to accept the proposal up to a larger backlog of unapplied entries (`URGENT_BACKLOG_MAX`). Set
+    /// for requests that add no data: deletions, compactions and revocations free space, and a cluster may
+    /// need a membership change to recover.
     pub urgent: bool,
-    /// If set, the proposal is accepted only while this member leads in this term. Otherwise it is refused
-    /// with `NotPrimary`, and never forwarded to another leader. For decisions that a leader bases on its own
-    /// clock: a leader that was paused during an election must not revoke leases that clients have renewed
-    /// since (etcd issue 15247).
+    /// If set, the proposal is accepted only while this member leads in the given term. Otherwise it is
+    /// refused with `NotPrimary`, and never forwarded to another leader.
+    ///
+    /// Use this for decisions based on the leader's own clock. For example, a leader that was paused during
+    /// an election must not revoke leases that clients have renewed since (etcd issue 15247).
     pub only_in: Option<Term>,
 }
 
@@ -54,16 +54,16 @@ pub enum Input {
     Tick,
     /// A raft message from another member.
     Message(Message),
-    /// Puts proposals into the log. Refused ones are returned in [`Effects::refused`]. The others are not
-    /// confirmed: their result is known when they are applied.
+    /// Puts proposals into the log. Refused proposals are returned in [`Effects::refused`]. Accepted
+    /// proposals get no confirmation: their result is known only when they are applied.
     Propose(Vec<Proposal>),
     /// `Gather(true)` holds proposals back, including those that followers forward, until `Gather(false)`.
     /// They then share one append, or one message to the leader. Commits and reads are not delayed.
     Gather(bool),
     /// Requests the read index for a linearizable read. The result is returned in [`Effects::reads`].
     ReadIndex { id: ReadId },
-    /// Like `ReadIndex`, but the result comes as soon as a quorum has confirmed the leader, even if its index
-    /// is not applied.
+    /// Like `ReadIndex`, but the result comes as soon as a quorum has confirmed the leader, without waiting
+    /// until the read index is applied.
     ConfirmLeader { id: ReadId },
     /// The append with this number is durable.
     Persisted(u64),
@@ -75,9 +75,8 @@ pub enum Input {
     },
     /// A snapshot from the leader has replaced the state machine.
     Installed {
-        /// The index of the snapshot.
         index: Index,
-        /// All members that were removed up to this index.
+        /// All members that were removed up to `index`.
         removed: Vec<MemberId>,
     },
     /// A snapshot of the state machine is durable. Older entries are dropped from memory, except for some
@@ -88,25 +87,24 @@ pub enum Input {
     SnapshotReplacesLog(SnapshotMetadata),
     /// Transfers the leadership. The result is returned in [`Effects::transfers`].
     TransferLeader { id: TransferId, to: MemberId },
-    /// A message to this member was lost.
+    /// A message to the given peer was lost.
     Unreachable(MemberId),
-    /// The process of this member has ended: its machine refuses connections. If it was the leader, an
+    /// The given peer's process has ended: its machine refuses connections. If that peer was the leader, an
     /// election starts without waiting for the timeout.
     ProcessEnded(MemberId),
     /// The result of sending a snapshot.
     SnapshotSent { to: MemberId, arrived: bool },
     /// Write the commit index now, instead of with the next append or at the next tick.
     WriteCommit,
-    /// The server shuts down. Everything that waits fails with `Stopped`, and so does everything that comes
-    /// later.
+    /// The server is shutting down. All pending and later requests fail with `Stopped`.
     Stop,
 }
 
-/// Everything to do after a round of inputs. The rules of [`consensus::Effects`] apply to the fields with the
-/// same names.
+/// The actions that the driver must carry out after a round of inputs. The rules of [`consensus::Effects`]
+/// apply to the fields with the same names.
 ///
-/// In addition, `status` has to be published before anything else of the same effects is done. Otherwise a
-/// read could still rely on `lone_leader` when another member can already be elected.
+/// In addition, the driver must publish `status` before it carries out the other fields. Otherwise a read
+/// could still rely on `lone_leader` when another member can already be elected.
 #[derive(Debug, Default)]
 pub struct Effects {
     pub status: Status,
@@ -114,7 +112,8 @@ pub struct Effects {
     pub append: Option<Append>,
     /// To be sent now.
     pub send: Vec<Message>,
-    /// To be sent after the state machine's data is added, and reported by [`Input::SnapshotSent`].
+    /// Snapshot messages. The driver adds the state machine's data, sends them, and reports each result with
+    /// [`Input::SnapshotSent`].
     pub send_snapshots: Vec<Message>,
     /// Replaces the state machine before `committed` is applied. To be reported by [`Input::Installed`].
     pub restore: Option<Snapshot>,
@@ -124,10 +123,11 @@ pub struct Effects {
     pub reads: Vec<ReadOutcome>,
     /// Proposals that were not put into the log, by ID.
     pub refused: Vec<(u64, ErrorKind)>,
-    /// Identifies the proposals that may have been lost with an earlier leader. Those that have no result yet
-    /// will get none, so their outcome is unknown.
+    /// Identifies the proposals that may have been lost with an earlier leader. The driver should fail those
+    /// that still have no result, with an error that means an unknown outcome.
     pub lost: Option<LostProposals>,
-    /// Set if this member transfers its leadership because of its disk, to be logged.
+    /// Set if this member transfers its leadership because its disk is slow or hangs. The driver logs the
+    /// transfer.
     pub handover: Option<Handover>,
     /// Results of leadership transfers.
     pub transfers: Vec<(TransferId, Result<(), ErrorKind>)>,
@@ -140,15 +140,15 @@ pub struct Effects {
 /// The role of the lessor. Leases expire only on the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lessor {
-    /// This member leads and has applied everything that was committed before its term. From now on it
-    /// watches the expiry of all leases. Each one is extended by an election timeout, to make up for the time
-    /// that the election took.
+    /// This member leads and has applied everything that was committed before its term, so it now tracks the
+    /// expiry of all leases. Each lease is extended by an election timeout, to make up for the time that the
+    /// election took.
     Promote,
     /// This member has lost the leadership, so no lease expires here any more.
     Demote,
 }
 
-/// The state of a member, small enough to be copied to every thread that needs it.
+/// The raft state of a member, small enough to be copied to every thread that needs it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     pub term: Term,
@@ -162,9 +162,9 @@ pub struct Status {
     /// The last index applied.
     pub applied: Index,
     /// This member leads, is the only voter, and has applied everything that was committed before its term.
-    /// So a linearizable read that begins while this is set needs no read index, if `committed` is applied.
+    /// While this flag is set, a linearizable read needs no read index once `committed` is applied.
     pub lone_leader: bool,
-    /// When the current leader became known, in the driver's time; `None` before the first one.
+    /// When the current leader became known, on the driver's clock. `None` until a first leader is known.
     pub leader_since_ms: Option<u64>,
     /// Set while writes do not complete because a disk hangs.
     pub stall: Option<Stall>,

@@ -1,18 +1,19 @@
 //! One member's control plane: raft, and the requests that wait for it.
 //!
 //! [`RaftNode`] wraps a [`Consensus`](consensus::Consensus) and adds what a server needs around it, still
-//! without I/O: [`RaftNode::step`] takes the time and one [`Input`], [`RaftNode::take_effects`] returns
-//! [`Effects`]. A single event loop owns it. The data is not here but in the state machine.
+//! without I/O. [`RaftNode::step`] takes the time and one [`Input`], and [`RaftNode::take_effects`] returns
+//! [`Effects`]. A single event loop, the driver, owns the node. Keys and values live in the state machine,
+//! not in this crate.
 //!
-//! * **Proposals** are queued until the effects are taken and the previous append is synced, so that all of
-//!   them go to raft as one batch. If the sync takes more than 2 ms, they no longer wait for it. Without a
-//!   leader they wait until there is one, or until their deadline. They are refused while more than
-//!   [`BACKLOG_MAX`] committed entries are not applied.
+//! * **Proposals** are queued until the effects are taken and the previous append is synced, so that they go
+//!   to raft as one batch. They wait at most 2 ms for that sync. Without a leader, they wait for an election,
+//!   or until their deadline. They are refused while more than [`BACKLOG_MAX`] committed entries are not
+//!   applied.
 //! * **Pending reads** are linearizable reads that wait for their read index, each with a [`ReadId`]. One
-//!   request to the leader serves all that wait. A read may continue when the state machine has applied its
-//!   index. A lone voter needs no request.
+//!   request to the leader serves all waiting reads. A read may continue when the state machine has applied
+//!   its index. A lone voter needs no request.
 //! * **Leases** expire only on a leader that has applied an entry of its own term: [`Effects::lessor`].
-//! * **Proposals that were lost** with an earlier leader are reported as soon as that is known:
+//! * **Proposals that were lost** with an earlier leader are reported as soon as the loss is known:
 //!   [`Effects::lost`].
 //! * **A leader whose disk hangs**, or is slower than those of others, transfers its leadership to a follower
 //!   that can write.

@@ -1,18 +1,18 @@
 //! Finds proposals that were lost together with an earlier leader.
 //!
-//! A follower sends proposals to the leader, which appends them to its log. If another leader is elected,
-//! some of them may be missing from the new leader's log. Everything from earlier terms that will ever be
-//! applied comes before the first entry of the new leader. So when this entry is applied, an earlier proposal
-//! without a result is lost, with one exception: a message to the former leader may still be in flight, and
-//! the former leader forwards it to the new one. So the error for clients must say that the outcome is
-//! unknown.
+//! After a leader change, proposals that were sent to the old leader may be missing from the new leader's
+//! log. All surviving entries of earlier terms come before the new leader's first entry. So once that entry
+//! is applied, an earlier proposal without a result is lost.
+//!
+//! There is one exception: a proposal may still be in flight to the old leader, which then forwards it to the
+//! new leader. So the error for clients must say that the outcome is unknown.
 
 use std::collections::BTreeSet;
 
 use types::Term;
 
-/// The proposals that began before the current leader was known, except for those that were sent to this
-/// leader. Any of them that has no result by now will not get one.
+/// The proposals that began before the current leader was known, and were not sent to that leader. Those that
+/// have no result yet count as lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LostProposals {
     began_until_ms: u64,
@@ -20,7 +20,7 @@ pub struct LostProposals {
 }
 
 impl LostProposals {
-    /// Whether the proposal with this ID, which began at this time, is lost if it has no result.
+    /// Whether proposal `id`, which began at `began_ms`, counts as lost if it has no result yet.
     pub fn contains(&self, id: u64, began_ms: u64) -> bool {
         began_ms <= self.began_until_ms && !self.received.contains(&id)
     }
@@ -31,7 +31,7 @@ impl LostProposals {
 pub(crate) struct LeaderProposals {
     /// The last term in which a leader was known.
     term: Term,
-    /// The proposals of earlier terms. `None` if they have been reported.
+    /// The proposals that may have been lost with earlier leaders. `None` once they have been reported.
     earlier: Option<LostProposals>,
 }
 
@@ -52,8 +52,8 @@ impl LeaderProposals {
         }
     }
 
-    /// Records that an entry of `term` is applied. Returns the lost proposals at the first such entry of the
-    /// current leader.
+    /// Records that an entry of `term` is applied. Returns the lost proposals if this is the first applied
+    /// entry of the current leader's term.
     pub(crate) fn applied_in_term(&mut self, term: Term) -> Option<LostProposals> {
         if term == self.term { self.earlier.take() } else { None }
     }

@@ -21,14 +21,14 @@ pub const BACKLOG_MAX: u64 = 5000;
 /// Like `BACKLOG_MAX`, for urgent proposals.
 pub const URGENT_BACKLOG_MAX: u64 = 10_000;
 
-/// Maximum number and bytes of proposals that wait for a leader. Beyond that, proposals are refused with
-/// `TooManyRequests`. If there is no leader for so long, a longer queue would not help: most of its requests
-/// would time out.
+/// The maximum number and bytes of proposals that wait for a leader. Further proposals are refused with
+/// `TooManyRequests`. A longer queue would not help: in such a long outage, most of its requests would time
+/// out.
 const LEADERLESS_MAX: usize = 5000;
 const LEADERLESS_BYTES_MAX: usize = 64 << 20;
 
-/// Maximum time that proposals and new commit indexes wait for an append to be synced, so that they are sent
-/// in larger batches. After that, the local disk is slow, and the other members may be faster.
+/// The maximum time for which proposals and new commit indexes are held back to batch them while an append is
+/// being synced. A longer sync means that the local disk is slow, and the other members may be faster.
 const BATCH_WAIT_MS: u64 = 2;
 
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ pub struct Config {
     pub raft: consensus::Config,
     /// Timeout for a request that waits for a leader or a response.
     pub request_timeout_ms: u64,
-    /// Applied entries that are kept in memory for lagging followers.
+    /// The number of applied entries that are kept in memory for lagging followers.
     pub snapshot_catchup_entries: u64,
     /// Time that a leader waits for its own disk before it transfers its leadership.
     pub disk_timeout_ms: u64,
@@ -47,10 +47,11 @@ pub struct Config {
 }
 
 impl Config {
-    /// Returns etcd's settings: a request may take five seconds plus two election timeouts (`tick_ms` is the
-    /// heartbeat interval), and 5000 entries are kept for lagging followers. The disk may hang for one
-    /// election timeout. A Go leader sends no heartbeats while it waits for its disk, and so loses its
-    /// leadership after the same time.
+    /// Returns etcd's settings. `tick_ms` is the heartbeat interval. A request may take five seconds plus two
+    /// election timeouts, and 5000 entries are kept for lagging followers.
+    ///
+    /// The leader's disk may hang for one election timeout. An etcd leader loses its leadership after the
+    /// same time, because it sends no heartbeats while it waits for its disk.
     pub fn new(raft: consensus::Config, tick_ms: u64) -> Self {
         let election_timeout_ms = raft.election_tick as u64 * tick_ms;
         Config {
@@ -105,8 +106,8 @@ pub struct RaftNode {
     appending: VecDeque<PendingAppend>,
     disk_comparison: Option<DiskComparison>,
     stalls: StallDetector,
-    /// The applied index, and the time since which this leader has been stuck at it although later entries
-    /// are committed. Detects a store that hangs.
+    /// The applied index, and since when this leader has been stuck at that index although later entries are
+    /// committed. Used to detect a hanging store.
     applying: (Index, u64),
     leader_proposals: LeaderProposals,
     leadership: Leadership,
@@ -114,7 +115,7 @@ pub struct RaftNode {
     /// The term for which the lessor was promoted.
     promoted_in: Option<Term>,
     stopped: bool,
-    /// The status in the last effects.
+    /// The status that `take_effects` last returned.
     published: Status,
     /// Effects that do not come from `raft`.
     pending_effects: Effects,
@@ -148,7 +149,8 @@ impl RaftNode {
         })
     }
 
-    /// Handles one input. If `now_ms` is less than in an earlier call, the earlier time still counts.
+    /// Handles one input. The node's clock never goes back: a `now_ms` lower than in an earlier call is
+    /// ignored.
     pub fn step(&mut self, now_ms: u64, input: Input) {
         self.now_ms = self.now_ms.max(now_ms);
         match input {
@@ -212,10 +214,12 @@ impl RaftNode {
             || self.pending_effects.lost.is_some()
     }
 
-    /// Returns everything that is to be done now. More inputs may come before it is done.
+    /// Returns the actions that the driver must carry out now. The driver may pass more inputs before it has
+    /// finished them.
     pub fn take_effects(&mut self) -> Effects {
         self.propose();
-        // A change of the leader has to be handled first, because a read-index request belongs to one leader.
+        // Send no read-index request while a leader change is still unhandled, because each request belongs
+        // to one leader.
         if self.raft.status().leadership == self.leadership {
             self.reads.send_request(&mut self.raft, self.now_ms);
         }
@@ -227,8 +231,8 @@ impl RaftNode {
             self.reads.confirm(state.id, state.index, &mut self.pending_effects.reads);
         }
         if raft.committed.iter().any(|entry| self.is_first_of_term(entry)) {
-            // The leader may have dropped a read-index request that came before this entry. Now it would
-            // respond.
+            // A leader may drop read-index requests until its first entry is committed, so repeat the request
+            // now.
             self.reads.repeat_request(&mut self.raft, self.now_ms);
         }
         let mut effects = mem::take(&mut self.pending_effects);
@@ -438,9 +442,9 @@ impl RaftNode {
         self.pending_effects.transfers.push((id, outcome));
     }
 
-    /// Transfers the leadership if the disk hangs, or is slower than those of others. A leader that cannot
-    /// write its log or its store still commits what the others have written, but it applies nothing, so no
-    /// lease expires.
+    /// Transfers the leadership if this member's disk hangs, or is slower than other voters' disks. A leader
+    /// that can't write its log or store still commits what the followers have written, but applies nothing,
+    /// so no lease expires.
     fn hand_over_if_disk_is_slow(&mut self) {
         let raft = self.raft.status();
         let leads = self.leadership.role == Role::Leader;
@@ -538,7 +542,7 @@ impl RaftNode {
     }
 }
 
-/// The index up to which the sender of this message has the log on its disk.
+/// If `message` acknowledges an append, returns the index up to which its sender's log is durable.
 fn acknowledged_index(message: &Message) -> Option<Index> {
     (message.r#type() == MessageType::MsgAppResp && !message.reject).then_some(message.index)
 }

@@ -1,9 +1,9 @@
 //! Pending reads: linearizable reads that wait for their read index.
 //!
-//! A member may serve a linearizable read from its own state machine once that has applied everything that
-//! was committed when the read arrived. The leader responds with that index, after it has made sure that it
-//! still leads. One request to the leader is in progress at a time, and serves all reads that were waiting
-//! when it was sent:
+//! A member may serve a linearizable read from its own state machine once it has applied everything that was
+//! committed when the read arrived. The leader responds with that commit index after confirming that it still
+//! leads. Only one request to the leader is in progress at a time. It serves all reads that were waiting when
+//! it was sent:
 //!
 //! ```text
 //!   add ──► waiting ──(leader known, no request in progress)──► request ──(response)──► confirmed
@@ -12,9 +12,9 @@
 //!                                         another leader: LeaderChanged            deadline: Timeout
 //! ```
 //!
-//! A read that arrives later waits for the next request, because a response says nothing about what was
-//! committed after its request. A request without a response is repeated every [`RETRY_MS`]. The response to
-//! any of these attempts will do, because all reads of the request arrived before the first attempt.
+//! A read that arrives later waits for the next request, because a response does not cover entries committed
+//! after its request was sent. An unanswered request is repeated every [`RETRY_MS`]. The response to any
+//! attempt is valid, because all reads of the request arrived before the first attempt.
 
 use std::collections::VecDeque;
 
@@ -26,8 +26,8 @@ use crate::effects::{ReadId, ReadOutcome};
 /// Time after which a request without a response is repeated. The value is etcd's.
 const RETRY_MS: u64 = 500;
 
-/// Maximum number of pending reads. Even a busy server has fewer connections open. Beyond it, reads are
-/// refused with `TooManyRequests`.
+/// The maximum number of pending reads, which is more than even a busy server has connections. Further reads
+/// are refused with `TooManyRequests`.
 const PENDING_READS_MAX: usize = 1 << 16;
 
 struct PendingRead {
@@ -161,7 +161,6 @@ impl Reads {
         outcomes.extend(released.map(|(index, read)| (read.id, Ok(index))));
     }
 
-    /// Fails all reads.
     pub(crate) fn fail(&mut self, error: ErrorKind, outcomes: &mut Vec<ReadOutcome>) {
         let confirmed = self.confirmed.drain(..).map(|(_, read)| read);
         let requested = self.request.take().map(|request| request.reads);

@@ -1,4 +1,4 @@
-//! Notices that writes can't complete although raft seems to work.
+//! Detects that writes can't complete although raft appears healthy.
 //!
 //! Heartbeats and read indexes do not wait for a disk. So a cluster whose disks hang keeps its leader and
 //! serves linearizable reads, and only its writes time out.
@@ -8,7 +8,7 @@ use types::{ErrorKind, Index};
 /// The reason why writes do not complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stall {
-    /// An append to this member's log is not durable after the request timeout.
+    /// An append to this member's log has not become durable within the request timeout.
     OwnLog,
     /// This member leads and has uncommitted entries, but has committed none within the request timeout.
     Quorum,
@@ -25,9 +25,9 @@ impl From<Stall> for ErrorKind {
 
 /// The operations that are pending at a tick.
 pub(crate) struct Waits {
-    /// When the oldest append that is not durable was handed out.
+    /// When the oldest append that is not yet durable was given to the driver.
     pub appending_since_ms: Option<u64>,
-    /// The commit index, if this member leads and has later entries.
+    /// The commit index, if this member leads and has uncommitted entries.
     pub committing_after: Option<Index>,
 }
 

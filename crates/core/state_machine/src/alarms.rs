@@ -11,7 +11,8 @@ use crate::RestoreError;
 
 /// The active alarms.
 ///
-/// In the table each alarm is a key, the encoded `AlarmMember` message, with an empty value.
+/// In the store's alarm table, each alarm is a row whose key is the encoded `AlarmMember` and whose value is
+/// empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Alarms {
     /// The type and the member ID of each alarm.
@@ -26,7 +27,7 @@ impl<'a> FromIterator<&'a AlarmMember> for Alarms {
 }
 
 impl Alarms {
-    /// Loads a row of the table.
+    /// Loads a row of the store's alarm table.
     pub(crate) fn load(&mut self, key: &Bytes) -> Result<(), RestoreError> {
         let alarm =
             AlarmMember::decode(&key[..]).map_err(|error| RestoreError::new(Table::Alarm, key, error))?;
@@ -34,7 +35,6 @@ impl Alarms {
         Ok(())
     }
 
-    /// Whether any member has an alarm of this type.
     pub fn any(&self, alarm: AlarmType) -> bool {
         self.of_type(alarm as i32).next().is_some()
     }
@@ -44,8 +44,8 @@ impl Alarms {
         self.matching(alarm as i32)
     }
 
-    /// Carries out a request, and returns the alarms that it concerns. `ACTIVATE` and `DEACTIVATE` name
-    /// exactly one pair of member and type: member 0 does not mean all members.
+    /// Executes an alarm request, and returns the alarms that were listed or changed. `ACTIVATE` and
+    /// `DEACTIVATE` name exactly one pair of member and type: member 0 does not mean all members.
     pub(crate) fn apply(&mut self, head: &mut Head, request: &AlarmRequest) -> Vec<AlarmMember> {
         let pair = (request.alarm, request.member_id);
         let row = message(&pair);

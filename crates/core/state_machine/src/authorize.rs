@@ -1,12 +1,11 @@
 //! Checks whether the user in a request's header is permitted to make the request.
 //!
-//! Entries of the log are checked when they are applied, where all members come to the same result. Reads
-//! that do not go through the log are checked before they run. In a transaction both branches and all
-//! compares count, whichever branch will run.
+//! Log entries are checked when they are applied, so all members reach the same result. Reads that do not go
+//! through the log are checked before they run. A transaction needs permission for all its compares and both
+//! branches, whichever branch runs.
 //!
-//! A lease connects its keys: revoking it deletes all of them, and a key that is attached to it expires
-//! together with the others. So both operations need permission to write every key that is attached to the
-//! lease.
+//! Revoking a lease deletes all its keys, and attaching a key makes that key expire together with the others.
+//! So both operations need permission to write every key that is attached to the lease.
 
 use auth::{Access, Auth, Principal};
 use bytes::Bytes;
@@ -20,11 +19,11 @@ use crate::request::Request;
 
 type Check = Result<(), ErrorKind>;
 
-/// A user, and the state that its permissions depend on.
+/// A user, together with the state that decides the user's permissions.
 pub struct Caller<'a> {
     pub auth: &'a Auth,
     pub identity: &'a Principal,
-    /// It is locked only for single operations.
+    /// Locked only briefly, for one lookup of a lease's keys at a time.
     pub lessor: &'a Mutex<Lessor>,
 }
 
@@ -39,7 +38,8 @@ impl Caller<'_> {
             Request::Txn(request) => self.may_run(request),
             Request::LeaseRevoke(request) => self.may_write_keys_of(LeaseId(request.id)),
             Request::Auth(request) if request.needs_root() => self.auth.require_root(self.identity),
-            // The others need no permission here. Some are refused earlier, before they are proposed.
+            // Other requests need no permission at apply time. Some of them are checked before they are
+            // proposed.
             _ => Ok(()),
         }
     }

@@ -1,12 +1,11 @@
 //! Checks the form of requests before they are executed or proposed.
 //!
-//! The checks are pure functions of the request. A request that passes them may still be refused by apply,
-//! which knows the state. One that fails never enters the log. The order of the checks is etcd's, because
-//! clients see the first failure.
+//! The checks are pure functions of the request. A request that fails them never enters the log. A request
+//! that passes may still be refused at apply time, depending on the state. The checks run in etcd's order,
+//! because clients see only the first failure.
 //!
-//! A few checks are not in etcd. They refuse requests that etcd members accept into the log, and which then
-//! crash them or are applied differently by different members: [`name`], [`alarm`], and in [`txn`] some
-//! deletions and puts of the same key.
+//! A few checks are not in etcd: [`name`], [`alarm`], and in [`txn`] some deletions and puts of the same key.
+//! etcd members accept these requests into the log, and then crash or apply them inconsistently.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,9 +17,9 @@ use proto::etcdserverpb::{
 };
 use types::ErrorKind;
 
-/// Maximum depth of nested transactions. Each level takes two levels in protobuf, and the log adds one more.
-/// Protobuf decoders reject more than a hundred levels, and apply must be able to decode every transaction
-/// that passes here.
+/// Maximum depth of nested transactions, chosen so that apply can decode every accepted transaction. Protobuf
+/// decoders reject more than 100 levels of messages. Each nested transaction takes two levels, and the log
+/// entry adds one more.
 pub const TXN_DEPTH_MAX: usize = 48;
 
 /// The maximum length of the name of a user or role. It is the limit for a key in bbolt, etcd's database.
@@ -32,8 +31,8 @@ const PUT_OVERHEAD_BYTES: u64 = 256;
 /// Bytes that a lease counts against the quota.
 pub const LEASE_COST_BYTES: u64 = 64;
 
-/// A branch with up to this many operations is checked for duplicate keys pair by pair, without building
-/// sets.
+/// In a branch with at most this many operations, duplicate keys are found by pairwise comparison, without
+/// building sets.
 const FEW_OPS_MAX: usize = 8;
 
 type Check = Result<(), ErrorKind>;
@@ -46,9 +45,9 @@ pub fn range(request: &RangeRequest) -> Check {
     refuse_if(!known, ErrorKind::InvalidSortOption)
 }
 
-/// Checks a range whose response is sent in pieces. Its keys come in key order and unfiltered, so the request
-/// must not specify another order or a filter. A sort target without a sort order has no effect, and is
-/// allowed.
+/// Checks a range request whose response is streamed. Keys are streamed in key order and unfiltered, so the
+/// request must not specify another order or a filter. A sort target without a sort order has no effect, and
+/// is allowed.
 pub fn range_stream(request: &RangeRequest) -> Check {
     range(request)?;
     let key_order = request.sort_order == SortOrder::None as i32
@@ -75,13 +74,13 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Check {
     refuse_if(request.key.is_empty(), ErrorKind::EmptyKey)
 }
 
-/// Checks the name of a new user or role. etcd members use it as a key of their database, and crash if it is
-/// too long for one.
+/// Checks the length of a new user's or role's name. etcd members use the name as a bbolt key, and crash if
+/// it is too long.
 pub fn name(name: &str) -> Check {
     refuse_if(name.len() > NAME_BYTES_MAX, ErrorKind::NameTooLong)
 }
 
-/// Checks an alarm request: an alarm that is raised has a known type. etcd 3.5 crashes at any other.
+/// Refuses to raise an alarm of an unknown type, which would crash etcd 3.5.
 pub fn alarm(request: &AlarmRequest) -> Check {
     let is_raised = request.action == AlarmAction::Activate as i32;
     refuse_if(is_raised && AlarmType::try_from(request.alarm).is_err(), ErrorKind::UnknownAlarm)
@@ -90,9 +89,9 @@ pub fn alarm(request: &AlarmRequest) -> Check {
 /// Checks a transaction: it has no more than `ops_max` operations, each of them is valid, and no branch puts
 /// a key twice, or puts a key that it also deletes, before or after the put.
 ///
-/// etcd members accept two of these cases: a put of a key that a deletion without upper end (`\0`) covers,
-/// and a nested transaction that deletes what another one has put. A later compaction to that revision then
-/// loses the key, or watchers miss the put.
+/// etcd members miss two such conflicts: a put of a key that an open-ended deletion (range end `\0`) covers,
+/// and a nested transaction that deletes what another nested transaction has put. A later compaction to that
+/// revision then loses the key, or watchers miss the put.
 pub fn txn(request: &TxnRequest, ops_max: usize) -> Check {
     refuse_if(depth(request, TXN_DEPTH_MAX) > TXN_DEPTH_MAX, ErrorKind::TooManyOps)?;
     fields(request, ops_max)?;
@@ -123,8 +122,9 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
     ops(request).all(|op| matches!(op.request, Some(Op::RequestRange(_))))
 }
 
-/// Whether a read-only transaction may be served from this member's state: it has operations, and all of them
-/// allow that. Compares alone do not, because a client may use them to find out who holds a lock.
+/// Whether a read-only transaction may be served from this member's local state: it has at least one
+/// operation, and all operations are serializable ranges. A transaction with only compares stays
+/// linearizable, because a client may use it to find out who holds a lock.
 pub fn is_serializable(request: &TxnRequest) -> bool {
     let allows = |op: &RequestOp| matches!(&op.request, Some(Op::RequestRange(range)) if range.serializable);
     ops(request).next().is_some() && ops(request).all(allows)
@@ -135,8 +135,8 @@ pub fn put_cost(request: &PutRequest) -> u64 {
     PUT_OVERHEAD_BYTES + request.key.len() as u64 + request.value.len() as u64
 }
 
-/// Counts the operations of a large transaction before it is decoded, because decoding makes an empty
-/// operation a hundred times larger.
+/// Refuses a large encoded transaction with too many operations. This check runs before decoding, which makes
+/// an empty operation a hundred times larger.
 pub fn encoded_txn(message: &[u8], ops_max: usize) -> Check {
     const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
     // The decoder refuses deeper messages.
@@ -146,7 +146,8 @@ pub fn encoded_txn(message: &[u8], ops_max: usize) -> Check {
     refuse_if(has_too_many, ErrorKind::TooManyOps)
 }
 
-/// Bytes that a transaction counts against the quota: those of its larger branch, nested puts included.
+/// Returns the bytes that a transaction counts against the quota: the cost of its more expensive branch,
+/// including nested puts.
 pub fn txn_cost(request: &TxnRequest) -> u64 {
     let branch = |ops: &[RequestOp]| ops.iter().map(op_cost).sum();
     u64::max(branch(&request.success), branch(&request.failure))
@@ -165,7 +166,7 @@ pub(crate) fn ops(request: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
     request.success.iter().chain(&request.failure)
 }
 
-/// Depth of nested transactions, this one included. Counting stops at `max + 1`.
+/// Returns the nesting depth of `request`: 1 if it has no nested transactions. Counting stops at `max + 1`.
 fn depth(request: &TxnRequest, max: usize) -> usize {
     let nested = ops(request).filter_map(|op| match &op.request {
         Some(Op::RequestTxn(nested)) if max > 0 => Some(depth(nested, max - 1)),
@@ -174,8 +175,8 @@ fn depth(request: &TxnRequest, max: usize) -> usize {
     1 + nested.max().unwrap_or(0)
 }
 
-/// Checks the number of operations and their fields. A nested transaction may use only what the longest list
-/// of its parent leaves over, which limits the depth as well.
+/// Checks the number of operations and their fields. A nested transaction's limit is `ops_max` minus the
+/// length of its parent's longest list (compare, success or failure). This also limits the depth.
 fn fields(request: &TxnRequest, ops_max: usize) -> Check {
     let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
     let budget = ops_max.checked_sub(longest).ok_or(ErrorKind::TooManyOps)?;
@@ -198,8 +199,8 @@ struct Writes<'a> {
 }
 
 impl<'a> Writes<'a> {
-    /// Collects the writes of a branch, and checks each against those before it. Deletions may overlap each
-    /// other.
+    /// Collects the writes of a branch, and fails if a write conflicts with an earlier one. Deletions may
+    /// overlap each other.
     fn of_branch(branch: &'a [RequestOp]) -> Result<Self, ErrorKind> {
         let mut writes = Writes::default();
         for op in branch {
@@ -217,7 +218,8 @@ impl<'a> Writes<'a> {
         Ok(writes)
     }
 
-    /// Adds a nested transaction. Only one of its branches runs, so they may write the same keys.
+    /// Adds the writes of a nested transaction. Its two branches may write the same keys, because only one
+    /// branch runs.
     fn nested(&mut self, request: &'a TxnRequest) -> Check {
         let then = Writes::of_branch(&request.success)?;
         let or_else = Writes::of_branch(&request.failure)?;
@@ -247,7 +249,7 @@ impl<'a> Writes<'a> {
 #[derive(Default)]
 struct Deletes<'a> {
     keys: BTreeSet<&'a [u8]>,
-    /// Start and end of each span. There is a gap between any two spans.
+    /// Maps the start of each span to its end. Spans never overlap or touch.
     spans: BTreeMap<&'a [u8], End<'a>>,
 }
 
@@ -269,7 +271,7 @@ impl<'a> Deletes<'a> {
         }
     }
 
-    /// Joins the span with those it overlaps or touches.
+    /// Adds a span, and merges it with all spans that it overlaps or touches.
     fn add_span(&mut self, mut start: &'a [u8], mut end: End<'a>) {
         loop {
             let before = match end {
@@ -300,7 +302,6 @@ impl<'a> Deletes<'a> {
         self.keys.contains(key) || span.is_some_and(|(_, end)| End::Before(key) < *end)
     }
 
-    /// Whether any of these keys is in the set.
     fn contains_any(&self, keys: &BTreeSet<&'a [u8]>) -> bool {
         let in_span = |(start, end): (&&'a [u8], &End<'a>)| {
             let first = keys.range(*start..).next();

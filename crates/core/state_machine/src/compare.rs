@@ -1,8 +1,8 @@
 //! Compares: the conditions of a transaction.
 //!
-//! A compare checks one key, or every key of a range, and must hold for each of them. A missing key and an
-//! empty range are treated as one key whose version, revisions and lease are 0. A compare of values never
-//! holds for it, because an absent value could not be distinguished from an empty one.
+//! A compare checks one key, or every key of a range, and must hold for each key. A missing key or an empty
+//! range is treated as one key whose version, revisions and lease are 0. A compare of values never holds for
+//! a missing key, because an absent value could not be distinguished from an empty value.
 
 use std::cmp::Ordering;
 
@@ -14,7 +14,7 @@ use types::KeyRange;
 
 use crate::state::TxnState;
 
-/// A compare of a range reads this many values into memory at once.
+/// A compare over a range reads at most this many values into memory at once.
 const VALUES_AT_ONCE: usize = 8;
 
 /// Whether all compares hold in `state`.
@@ -73,7 +73,8 @@ fn parse(kv: &Bytes) -> Result<KvRef<'_>, ReadError> {
     KvRef::parse(kv).map_err(|error| ReadError::Damaged(error.to_string()))
 }
 
-/// An unknown target compares as equal, and an unknown result always holds.
+/// Evaluates `compare` for one key. An unknown `target` compares as equal, and an unknown `result` operator
+/// always holds.
 fn holds_for(compare: &Compare, kv: &KvFields<'_>) -> bool {
     let ordering = match target(compare) {
         Some(CompareTarget::Version) => kv.version.cmp(&number(compare)),
@@ -96,7 +97,7 @@ fn target(compare: &Compare) -> Option<CompareTarget> {
     CompareTarget::try_from(compare.target).ok()
 }
 
-/// The number to compare with; 0 if there is no operand, or one for another target.
+/// Returns the numeric operand, or 0 if the operand is missing or does not match the compare's target.
 fn number(compare: &Compare) -> i64 {
     match (target(compare), &compare.target_union) {
         (Some(CompareTarget::Version), Some(TargetUnion::Version(number)))
@@ -107,7 +108,7 @@ fn number(compare: &Compare) -> i64 {
     }
 }
 
-/// The value to compare with; empty if there is no operand, or one for another target.
+/// Returns the value operand, or an empty value if the operand is missing or belongs to another target.
 fn value(compare: &Compare) -> &[u8] {
     match &compare.target_union {
         Some(TargetUnion::Value(value)) => value,

@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 
-/// Like [`serde_json::to_string`], but `<`, `>`, `&` and the two line separators of Unicode are escaped, as
-/// Go does by default. They can only occur inside strings.
+/// Like [`serde_json::to_string`], but escapes `<`, `>`, `&`, U+2028 and U+2029, as Go does by default. These
+/// characters occur only inside JSON strings, so the whole output can be scanned for them.
 pub(crate) fn to_go_json(value: &impl Serialize) -> String {
     let json = serde_json::to_string(value).expect("strings, numbers and lists always have a JSON form");
     let special = |c| matches!(c, '<' | '>' | '&' | '\u{2028}' | '\u{2029}');

@@ -18,7 +18,7 @@ pub fn first_of_txn(request: &TxnRequest) -> Bytes {
     compared.or_else(operated_on).unwrap_or_default()
 }
 
-/// The first key of the request in a log entry. Empty if it has none.
+/// Returns the first key of the request in a log entry, or an empty key if the request has none.
 pub fn first_of_entry(data: &Bytes) -> Bytes {
     match Request::decode(data).map(|decoded| decoded.request) {
         Ok(Request::Put(put)) => put.key,

@@ -1,8 +1,8 @@
 //! Leases in the log: how grants, revokes and checkpoints change the lessor and the lease table.
 //!
-//! A row of the table is a `leasepb.Lease` under the lease's id in eight bytes, big-endian. The attached keys
-//! are not stored there, because every `KeyValue` names its lease. Checkpoints are stored at every cluster
-//! version, so that table and lessor always agree; etcd stores them from 3.6 on.
+//! A row of the table is a `leasepb.Lease`, keyed by the lease ID as eight big-endian bytes. The attached
+//! keys are not stored in the table, because every `KeyValue` names its lease. Keelson stores checkpoints at
+//! every cluster version, so that table and lessor always agree. etcd stores them only from 3.6 on.
 
 use bytes::Bytes;
 use lease::{AttachedKey, Lease, Lessor};

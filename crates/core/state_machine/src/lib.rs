@@ -13,26 +13,26 @@
 //! ```
 //!
 //! [`Machine::apply`] is a pure function of the state and the entry. It does not depend on which member
-//! proposed the entry, on the disk, or on the clock (a time is passed on to the lessor, where it only moves
-//! the leader's deadlines). So members that apply the same entries hold the same state, however the entries
-//! are batched. etcd had bugs of each of these kinds.
+//! proposed the entry, on the disk, or on the clock (the time argument only moves the leader's lease
+//! deadlines). So members that apply the same entries hold the same state, however the entries are batched.
+//! In etcd, each of these dependencies has caused bugs.
 //!
-//! The outcome in [`Applied`], an error included, is the same on all members. [`Fatal`] means that *this*
-//! member cannot continue, because it cannot read its own data or does not understand the entry. It must stop
-//! before any effect of the entry becomes visible.
+//! The outcome in [`Applied`], even an error, is the same on all members. [`Fatal`] means that *this* member
+//! cannot continue, because it cannot read its own data or does not understand the entry. The member must
+//! stop before any effect of the entry becomes visible.
 //!
 //! The machine keeps the members, alarms, versions and users in memory. Each of these is also a table of the
-//! store, in etcd's own encoding. A change is written through the head, in the batch of the entry that made
-//! it, and [`Machine::restore`] reads the tables back.
+//! store, in etcd's own encoding. Changes are written through `Head`, the store's writer, in the same batch
+//! as their entry. [`Machine::restore`] reads the tables back.
 //!
-//! Some functions that do not need the log are here too, so that there is only one implementation of them:
-//! checks of a request's form ([`check`]), permissions ([`authorize`]) and reads ([`read`]).
+//! This crate also has the logic that apply shares with request handlers, so that it is implemented only
+//! once: checks of a request's form ([`check`]), permissions ([`authorize`]) and reads ([`read`]).
 //!
 //! # What is deliberately missing
 //!
-//! * The quota. The size of a member's store is a local fact. It is checked before a proposal, and an
-//!   exceeded quota enters the log as an alarm. (etcd also checks it at apply, and adds an error to the
-//!   response of a request that was carried out.)
+//! * The quota, because store sizes differ between members. The quota is checked before a proposal, and an
+//!   exceeded quota enters the log as an alarm. (etcd also checks the quota at apply, and adds an error to
+//!   the response of a request that was carried out.)
 
 mod alarms;
 pub mod authorize;
@@ -82,7 +82,7 @@ impl From<ReadError> for Fatal {
     }
 }
 
-/// Why a table cannot be read back.
+/// A row of a store table that cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 #[error("table {}, row {}: {reason}", table.name(), key.escape_ascii())]
 pub struct RestoreError {

@@ -21,10 +21,10 @@ use crate::request::{DecodedRequest, Request};
 use crate::wire::txn_depth;
 use crate::{Alarms, ClusterVersion, Fatal, MemberChange, Membership, RestoreError, Stop, leases, txn};
 
-/// Stack space for one level of nested transactions. A level needs much less.
+/// The stack space reserved per level of nested transactions, with a wide safety margin.
 const STACK_BYTES_PER_LEVEL: usize = 32 << 10;
 
-/// Settings of the machine. Entries are applied according to them, so they must be equal on all members.
+/// Settings that affect how entries are applied, so they must be equal on all members.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
     /// Maximum number of learners: `--max-learners`.
@@ -41,7 +41,6 @@ pub struct Machine {
     auth: Arc<Auth>,
 }
 
-/// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
     /// ID by which the proposer finds the waiting caller; 0 if no caller waits.
@@ -51,13 +50,13 @@ pub struct Applied {
     pub outcome: Result<Outcome, ErrorKind>,
     /// Main revision after the entry.
     pub revision: i64,
-    /// Further actions of the apply loop, besides sending the response.
+    /// The action that the apply loop must take, besides sending the response.
     pub effect: Effect,
     /// Hash of the changes that the entry made: see `cluster_policy::state_hash`.
     pub digest: u64,
 }
 
-/// The response to a request. Headers in it hold only the revision.
+/// The response to a request. Its headers hold only the revision.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
     /// The request was carried out, and the response holds nothing but the revision.
@@ -110,11 +109,11 @@ impl Operations {
     }
 }
 
-/// An action of the apply loop that follows from an entry.
+/// An action that an entry requires of the apply loop.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     None,
-    /// The entry is the first of its leader's term: on the leader, start the lease clock.
+    /// The entry is the first of its leader's term. The leader now starts to track lease deadlines.
     FirstOfTerm,
     /// Pass this change to raft. If the change was refused, its node ID is 0, which raft ignores.
     ConfChange(ConfChangeV2),
@@ -143,8 +142,8 @@ impl Machine {
         }
     }
 
-    /// Restores the machine from the tables of a store, and the leases into `lessor`. The keys of the leases
-    /// are attached afterwards, by [`crate::attach`].
+    /// Restores the machine from the rows of a store's tables, and loads the leases into `lessor`. The caller
+    /// must then attach the leases' keys with [`crate::attach`].
     pub fn restore(
         config: Config,
         lessor: &mut Lessor,
@@ -199,8 +198,8 @@ impl Machine {
         self.apply_for(head, lessor, entry, now_ms, &|_| true)
     }
 
-    /// Like [`apply`](Self::apply), with the same changes and errors. The response to a transaction or
-    /// deletion has keys and values only if `is_awaited` holds for its request ID.
+    /// Like [`apply`](Self::apply), with the same changes and errors. But the response to a transaction or
+    /// deletion omits keys and values unless `is_awaited` returns `true` for its request ID.
     pub fn apply_for(
         &mut self,
         head: &mut Head,
@@ -213,12 +212,12 @@ impl Machine {
         if depth <= TXN_DEPTH_MAX + 1 {
             return self.apply_here(head, lessor, entry, now_ms, is_awaited);
         }
-        // etcd members accept deeper nesting than Keelson does, and each level needs stack space.
+        // Apply a deeply nested transaction on a thread with a larger stack. etcd members accept deeper
+        // nesting than Keelson does, and each level needs stack space.
         let applied = with_stack(depth * STACK_BYTES_PER_LEVEL, || {
             let mut applied = self.apply_here(head, lessor, entry, now_ms, is_awaited)?;
-            // The response is nested just as deeply, so it is dropped here. Keelson members refuse such a
-            // request, so an etcd member has proposed it, and no caller waits for the response on this
-            // member.
+            // Drop the equally deep response here, on the large stack. No caller on this member waits for it:
+            // only etcd members propose such a request.
             applied.outcome = applied.outcome.map(|_| Outcome::Done);
             Ok(applied)
         });
@@ -249,8 +248,8 @@ impl Machine {
                 kind = Some(request.kind());
                 let auth = &self.auth;
                 let admitted = admit(&self.alarms, &Caller { auth, identity: &identity, lessor }, &request);
-                // Results that no caller awaits are dropped only after the admission, because requesting
-                // previous values needs a permission.
+                // Omit unawaited results only after `admit`, because `prev_kv` affects which permissions the
+                // request needs.
                 match &mut request {
                     Request::DeleteRange(delete) if delete.prev_kv => delete.prev_kv = is_awaited(id),
                     Request::Txn(request) if !is_awaited(id) => txn::omit_results(request),
@@ -378,7 +377,7 @@ impl Machine {
         mut change: ConfChangeV2,
     ) -> Result<(Result<Outcome, ErrorKind>, Effect), String> {
         let outcome = match change.changes.as_slice() {
-            // Raft's own change, which leaves a joint configuration.
+            // An empty change is proposed by raft itself, to leave a joint configuration.
             [] => Ok(Outcome::Done),
             [single] => {
                 let parsed = MemberChange::parse(single, change.context.as_deref().unwrap_or_default())?;
@@ -401,7 +400,7 @@ impl Machine {
     }
 }
 
-/// Runs `work` on a thread with a stack of this size, and waits for it.
+/// Runs `work` on a new thread with a stack of `bytes` bytes, and waits for the result.
 fn with_stack<T: Send>(bytes: usize, work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
     thread::scope(|scope| {
         let worker = thread::Builder::new().stack_size(bytes).spawn_scoped(scope, work)?;
@@ -421,9 +420,10 @@ fn admit(alarms: &Alarms, caller: &Caller<'_>, request: &Request) -> Result<(), 
     caller.may(request)
 }
 
-/// Whether [`Machine::apply`] would accept the request of an entry, as far as alarms and permissions go.
-/// While an alarm is active this is checked before a proposal, because members of 3.5 have two bugs then:
-/// until they restart they do not check permissions, and clearing one alarm makes them forget the other one.
+/// Checks the alarms and permissions for an entry's request, as [`Machine::apply`] would.
+///
+/// While an alarm is active, call this before proposing, because etcd 3.5 members then have two bugs: they
+/// skip permission checks until they restart, and clearing one alarm makes them forget the other alarm.
 pub fn admits(
     data: &Bytes,
     alarms: &[AlarmMember],
@@ -451,7 +451,6 @@ fn write(head: &mut Head, table: Table, key: &[u8], value: Option<Bytes>) {
     }
 }
 
-/// Converts a change to the second version of the message, which can express everything that the first can.
 fn to_v2(change: ConfChange) -> ConfChangeV2 {
     ConfChangeV2 {
         transition: 0,

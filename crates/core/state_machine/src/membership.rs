@@ -1,8 +1,8 @@
 //! The members of the cluster.
 //!
 //! A running member keeps the membership twice: here, with addresses and names, and in the raft group, as
-//! bare ids. An entry changes both or neither: all members judge a change by the same rules, and then pass
-//! raft either the change or, if it was refused, a change of node 0, which raft ignores.
+//! bare ids. An entry changes both or neither. All members validate a change by the same rules. They pass an
+//! accepted change to raft, and replace a refused one by a change of node 0, which raft ignores.
 //!
 //! # Invariants
 //!
@@ -12,9 +12,9 @@
 //!
 //! # Identity
 //!
-//! A member's id is a hash of its first peer URLs and of its cluster's token, so that all members of a new
-//! cluster compute the same ids without communicating: [`member_id`], [`cluster_id`]. The ids of a new
-//! cluster's members enter the log as its first entries: [`bootstrap_entries`].
+//! A member's id is a hash of its initial peer URLs and its cluster's token, so that all members of a new
+//! cluster compute the same ids without communicating: [`member_id`], [`cluster_id`]. The first entries of a
+//! new cluster's log add these members: [`bootstrap_entries`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +31,8 @@ use crate::{RestoreError, json::to_go_json};
 /// The value of each row in the table `members_removed`.
 const REMOVED: &[u8] = b"removed";
 
-/// A member. The tables, the log and `/members` on the peer port use its JSON form.
+/// A cluster member. Its JSON form is used in the store's tables, in the log, and by `/members` on the peer
+/// port.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// In JSON, the ID is a number.
@@ -41,13 +42,13 @@ pub struct Member {
     pub peer_urls: Vec<String>,
     #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_learner: bool,
-    /// Whether this learner becomes a voter as soon as it has caught up. etcd members do not store this.
+    /// Whether this learner becomes a voter as soon as it has caught up. etcd members do not store this flag.
     #[serde(rename = "promoteWhenReady", default, skip_serializing_if = "std::ops::Not::not")]
     pub promote_when_ready: bool,
-    /// Empty until the member has started and published it.
+    /// Empty until the member has started and published its name.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// Empty until the member has started and published them.
+    /// Empty until the member has started and published its URLs.
     #[serde(rename = "clientURLs", default, deserialize_with = "null_as_empty")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub client_urls: Vec<String>,
@@ -112,8 +113,8 @@ impl MemberChange {
         }
     }
 
-    /// The change as it is proposed. When it is applied, the proposer finds the waiting caller by
-    /// `request_id`.
+    /// Encodes the change for a proposal. `request_id` lets the proposing member find the waiting caller when
+    /// the change is applied.
     pub fn to_conf_change(&self, request_id: u64) -> raftpb::ConfChange {
         use raftpb::ConfChangeType::*;
         let (kind, context) = match self {
@@ -139,7 +140,7 @@ impl MemberChange {
         }
     }
 
-    /// Decodes a change from the log. The error describes what is wrong with it.
+    /// Decodes a change from the log. On failure, returns a description of the problem.
     pub fn parse(change: &raftpb::ConfChangeSingle, context: &[u8]) -> Result<Self, String> {
         use raftpb::ConfChangeType::*;
         let id = MemberId(change.node_id);
@@ -149,8 +150,8 @@ impl MemberChange {
         }
         let Context { member, is_promote } =
             serde_json::from_slice(context).map_err(|error| format!("member of a change: {error}"))?;
-        // etcd members accept an update of member 0 into the log. There is no such member, and raft ignores
-        // changes of node 0.
+        // Allow ID 0 except for a new member, because etcd members accept an update of member 0 into the log.
+        // That is harmless: there is no such member, and raft ignores changes of node 0.
         let is_new = kind != ConfChangeUpdateNode && !is_promote;
         if member.id != id || is_new && id == MemberId(0) {
             return Err(format!("the change of node {id} has the data of member {}", member.id));
@@ -208,7 +209,7 @@ impl Membership {
         self.members.get(&id)
     }
 
-    /// Whether the member with this id was removed. If its process still connects, it has to be notified.
+    /// Whether member `id` was removed. A removed member that still connects must be notified of its removal.
     pub fn is_removed(&self, id: MemberId) -> bool {
         self.removed.contains(&id)
     }
@@ -325,8 +326,8 @@ impl Membership {
 /// The rules of `--strict-reconfig-check`, which apply before a change is proposed: after the change, the
 /// started members have to form a quorum.
 impl Membership {
-    /// Checks whether a voter may be added. A single started member may always get a second one, because that
-    /// is how a restored cluster grows again.
+    /// Checks whether a voter may be added. A cluster with a single, started voter may always add a second,
+    /// because that is how a restored cluster grows again.
     pub fn may_add_voter(&self) -> Result<(), ErrorKind> {
         let (voters, started) = self.count_voters(None);
         if started == 1 && voters == 1 {
@@ -335,7 +336,7 @@ impl Membership {
         enough_started(started, voters + 1)
     }
 
-    /// Checks whether a member may be removed. A learner always may.
+    /// Checks whether member `id` may be removed. A learner can always be removed.
     pub fn may_remove(&self, id: MemberId) -> Result<(), ErrorKind> {
         if self.get(id).is_some_and(|member| member.is_learner) {
             return Ok(());
@@ -361,8 +362,8 @@ fn enough_started(started: usize, voters: usize) -> Result<(), ErrorKind> {
     if started > voters / 2 { Ok(()) } else { Err(ErrorKind::NotEnoughStarted) }
 }
 
-/// The id of a member whose first peer URLs are `peer_urls`. For the members of a new cluster, `token` is the
-/// cluster's token. For a member that is added later the token is empty, and the time makes the id unique
+/// Computes a member's id from its initial `peer_urls`. For the members of a new cluster, `token` is the
+/// cluster's token. For a member that is added later, `token` is empty, and `unix_secs` makes the id unique
 /// even if an earlier member had the same URLs.
 pub fn member_id(peer_urls: &[String], token: &str, unix_secs: Option<u64>) -> MemberId {
     let mut urls: Vec<&str> = peer_urls.iter().map(String::as_str).collect();

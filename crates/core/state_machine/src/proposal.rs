@@ -16,13 +16,13 @@ const HEADER: u32 = 100;
 
 /// A request that becomes the data of a log entry.
 ///
-/// An entry always holds an `InternalRaftRequest`. That type has a field for each of thirty kinds of
-/// requests, so the most frequent ones are encoded without building it.
+/// An entry always holds an encoded `InternalRaftRequest`. That struct is large, with a field for each of
+/// thirty kinds of requests, so the most frequent requests are encoded without building the struct.
 pub trait Proposable {
     /// One of [`KINDS`](crate::KINDS).
     fn kind(&self) -> &'static str;
 
-    /// Whether it may add data, which is refused while the store is full.
+    /// Whether the request may add data, and so is refused while the store is full.
     fn adds_data(&self) -> bool;
 
     fn into_entry_data(self, header: RequestHeader, arena: &mut Arena) -> Bytes;

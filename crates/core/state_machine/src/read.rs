@@ -1,8 +1,8 @@
 //! Reads that do not go through the log.
 //!
-//! They run the same ranges and compares as entries of the log, but on the newest published revision. With
-//! [`Wait::No`] they fail with `WouldBlock` instead of waiting for the disk. The caller then repeats them
-//! with [`Wait::Yes`], where it may block.
+//! These reads run the same ranges and compares as log entries, but on the newest published revision. With
+//! [`Wait::No`], a read fails with `WouldBlock` instead of waiting for the disk. The caller then repeats the
+//! read with [`Wait::Yes`] on a thread that may block.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use types::KeyRange;
 use crate::state::Published;
 use crate::txn;
 
-/// The memory that a change takes in addition to its bytes: in the batch, the index and the events for
+/// The memory overhead of one change beyond its own bytes: in the batch, the index and the events for
 /// watchers.
 const CHANGE_BYTES: u64 = 300;
 
@@ -32,15 +32,16 @@ pub fn txn(mvcc: &Arc<Mvcc>, request: &TxnRequest, wait: Wait) -> Result<raw::Tx
     newest(mvcc, wait, |state| txn::read(state, request))
 }
 
-/// Memory that the response to a transaction would take if it ran now, in bytes: its ranges, and the pairs
-/// that its deletions return. The larger branch counts.
+/// Returns the bytes of memory that the response to a transaction would take if it ran now. Counts the ranges
+/// and the deletions' `prev_kvs` of the larger branch.
 pub fn txn_bytes(mvcc: &Arc<Mvcc>, request: &TxnRequest) -> u64 {
     let branch = |ops: &[RequestOp]| ops.iter().map(|op| op_bytes(mvcc, op)).sum::<u64>();
     branch(&request.success).max(branch(&request.failure))
 }
 
-/// The least memory that the response to a transaction would take if it ran now, in bytes. Unlike
-/// [`txn_bytes`], it evaluates the compares and visits every key, so it may take long and wait for the disk.
+/// Returns a lower bound on the bytes of memory that the response to a transaction would take if it ran now.
+/// Unlike [`txn_bytes`], this function evaluates the compares and visits every key, so it may be slow and
+/// wait for the disk.
 pub fn txn_bytes_min(mvcc: &Arc<Mvcc>, request: &TxnRequest) -> u64 {
     let measure = |state: &Published| {
         txn::TxnPlan::resolve(state, request).map(|plan| plan.bytes_min(state, &mut Vec::new()))
@@ -59,7 +60,7 @@ pub fn may_change_much(request: &TxnRequest) -> bool {
 }
 
 /// Whether the changes of a transaction would take more than `bytes_max` of memory if it ran now. Their bytes
-/// count twice, because a growing batch is copied. It may wait for the disk.
+/// count twice, because a growing batch is copied. This function may wait for the disk.
 pub fn changes_exceed(mvcc: &Arc<Mvcc>, request: &TxnRequest, bytes_max: u64) -> bool {
     let measure = |state: &Published| {
         let mut bytes = 0;
@@ -93,8 +94,8 @@ pub fn delete_bytes(mvcc: &Arc<Mvcc>, request: &DeleteRangeRequest) -> u64 {
     if request.prev_kv { mvcc.memory_bytes(&RangeOptions::new(range())) } else { 0 }
 }
 
-/// Reads from the newest revision. If a compaction runs in the meantime, the read is repeated, because the
-/// compaction may have removed data that the request was entitled to see.
+/// Runs `read` on the newest revision. Retries if a concurrent compaction has removed data that the request
+/// was entitled to see.
 fn newest<T>(
     mvcc: &Arc<Mvcc>,
     wait: Wait,

@@ -1,14 +1,15 @@
 //! Requests in log entries.
 //!
 //! A normal entry carries an `InternalRaftRequest` in etcd's encoding, so that etcd members and Keelson
-//! members apply the same log. It is decoded once, here, into a [`Request`], by etcd's rules (see
-//! [`wire`](crate::wire)). Its byte fields remain slices of the entry.
+//! members apply the same log. This module decodes it into a [`Request`], by etcd's rules (see
+//! [`wire`](crate::wire)). The request's byte fields remain slices of the entry.
 //!
-//! Members up to 3.5 also log bare `etcdserverpb.Request` messages of the v2 API, which are recognized by
-//! their method. Two of them are still in use: a member publishes its attributes, and the leader sets the
-//! cluster version. They are converted to the requests that 3.6 logs instead. The others read, write or
-//! maintain v2 data, which exists only where `--enable-v2` is set. They change nothing here, as etcd has had
-//! no v2 data since 3.6.
+//! etcd members up to 3.5 also log bare `etcdserverpb.Request` messages of the v2 API, which are recognized
+//! by their method. Two such requests are still in use: a member publishes its attributes, and the leader
+//! sets the cluster version. Both are converted to the requests that 3.6 logs instead.
+//!
+//! All other v2 requests concern v2 data, which exists only with `--enable-v2`. They have no effect here, as
+//! etcd has had no v2 data since 3.6.
 
 use auth::Principal;
 use bytes::Bytes;
@@ -77,7 +78,6 @@ kinds! {
     downgrade_version_test: "DowngradeVersionTest",
 }
 
-/// One request of the log.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Request {
     Put(PutRequest),
@@ -110,7 +110,7 @@ pub(crate) struct DecodedRequest {
 }
 
 impl Request {
-    /// Decodes the data of a normal entry. The error describes what is wrong with it.
+    /// Decodes the data of a normal entry. On failure, returns a description of the problem.
     pub(crate) fn decode(data: &Bytes) -> Result<DecodedRequest, String> {
         let message: entry::Request = read(data)?;
         if !message.v2_method.is_empty() {

@@ -1,4 +1,4 @@
-//! The state that compares and ranges read: the head of the log, or a reader's view.
+//! The state that compares and ranges read: either the transaction being applied, or a published revision.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(crate) struct Published {
 }
 
 impl Published {
-    /// The newest published revision. Reads from it fail if it is compacted in the meantime.
+    /// Returns the newest published revision. Later reads fail if that revision is compacted in the meantime.
     pub(crate) fn newest(mvcc: &Arc<Mvcc>, wait: Wait) -> Self {
         Published { compacted: mvcc.compacted(), view: mvcc.view(), wait }
     }

@@ -13,10 +13,9 @@
 //! Plain puts and deletions run the same operations without these passes. A read-only transaction runs the
 //! same way on a reader's view (see [`crate::read`]).
 //!
-//! One rule is stricter than etcd's. A transaction may delete a key and then put it with the option to keep
-//! its value or lease. etcd members accept this into the log, and all panic when they apply it. Here such a
-//! transaction is refused with `KeyNotFound`. (Keelson members refuse it before it is proposed: see
-//! [`crate::check`].)
+//! One rule is stricter than etcd's. A transaction that deletes a key and then puts it with `ignore_value` or
+//! `ignore_lease` is refused with `KeyNotFound`. etcd members accept such a transaction into the log, and all
+//! panic when they apply it. (Keelson members already refuse it before it is proposed: see [`crate::check`].)
 
 use bytes::Bytes;
 use lease::Lessor;
@@ -65,7 +64,8 @@ impl<'r> TxnPlan<'r> {
         Ok(TxnPlan { succeeded, steps: branch.iter().map(step).collect::<Result<_, RangeError>>()? })
     }
 
-    /// The stored data that the operations write again: deleted keys, and values that a put keeps.
+    /// Returns the ranges of stored data that the plan writes again: the keys of deletions, and the values of
+    /// puts with `ignore_value`.
     pub(crate) fn rewritten(&self) -> Vec<RangeOptions> {
         let of_step = |step: &Step<'_>| match step {
             Step::Put(put) if put.ignore_value => vec![RangeOptions::new(KeyRange::One(put.key.clone()))],
@@ -78,8 +78,9 @@ impl<'r> TxnPlan<'r> {
         self.steps.iter().flat_map(of_step).collect()
     }
 
-    /// Returns the least memory that the responses take. An operation on keys that earlier operations have
-    /// `changed` does not count, because it may find less than `state` has.
+    /// Returns a lower bound on the memory of the responses. `changed` collects the ranges that earlier
+    /// operations write. An operation that overlaps them counts as 0, because it may find less data than
+    /// `state` has.
     pub(crate) fn bytes_min(&self, state: &impl TxnState, changed: &mut Vec<KeyRange>) -> u64 {
         let measure = |options: RangeOptions, changed: &[KeyRange]| {
             let overlaps = |other: &KeyRange| {
@@ -179,9 +180,8 @@ pub(crate) fn range(state: &impl TxnState, request: &RangeRequest) -> Result<raw
     })
 }
 
-/// Attaches a key to the lease that its `KeyValue` names, and detaches it from any other lease. If the lease
-/// does not exist, which is always the case for 0, the key ends up without one. A restarting member restores
-/// its leases by calling this for all keys that name one.
+/// Attaches `key` to `lease`, and detaches it from any other lease. If `lease` is 0 or does not exist, the
+/// key ends up without a lease. On a restart, this is called for every stored key that names a lease.
 pub fn attach(lessor: &mut Lessor, key: &[u8], lease: LeaseId) {
     if lessor.attach(key, lease).is_err() {
         lessor.detach(key);
@@ -252,8 +252,8 @@ impl<S: TxnState> Validation<'_, S> {
     }
 }
 
-/// Checks the revision of a range in a transaction. Unlike in a plain range, a negative revision is not
-/// ignored, and the revision must exist before the transaction.
+/// Checks the revision of a range in a transaction. The revision must exist before the transaction. Unlike in
+/// a plain range, a negative revision is not ignored.
 fn check_revision(state: &impl TxnState, request: &RangeRequest) -> Result<(), RangeError> {
     match request.revision {
         0 => Ok(()),
@@ -263,7 +263,7 @@ fn check_revision(state: &impl TxnState, request: &RangeRequest) -> Result<(), R
     }
 }
 
-/// Checks that the lease of a put exists, and also the key if the put keeps its value or lease.
+/// Checks that a put's lease exists. With `ignore_value` or `ignore_lease`, the key must exist too.
 fn check_put(state: &impl TxnState, lessor: &Mutex<Lessor>, request: &PutRequest) -> Result<(), Stop> {
     if request.lease != 0 && lessor.lock().get(LeaseId(request.lease)).is_none() {
         return Err(Stop::Refuse(ErrorKind::LeaseNotFound));

@@ -1,14 +1,14 @@
 //! The cluster version, the storage version, and downgrades.
 //!
 //! The cluster version is the lowest minor version among the members. It decides which kinds of requests may
-//! go into the log. The storage version follows it, decides which records may be in the tables, and is stored
-//! from 3.6 on. In etcd each member updates its own storage version some seconds later. Here the entry that
-//! sets the cluster version changes it on all members.
+//! go into the log. The storage version follows the cluster version, decides which records may be in the
+//! tables, and is stored from 3.6 on. In etcd, each member updates its storage version some seconds after the
+//! cluster version. In Keelson, the same entry sets both on all members.
 //!
-//! The leader decides what to do by these versions and by those that the members report: see
-//! [`ClusterVersion::next`] and [`ClusterVersion::is_downgraded`]. The cluster version only rises, except in
-//! a downgrade, which lowers it by one minor version so that older members can join again. It does not rise
-//! while a downgrade is in progress.
+//! The leader compares these versions with those that the members report: see [`ClusterVersion::next`] and
+//! [`ClusterVersion::is_downgraded`]. The cluster version only rises, except in a downgrade, which lowers it
+//! by one minor version so that older members can join again. It does not rise while a downgrade is in
+//! progress.
 //!
 //! Every kind of request that Keelson proposes is known to etcd 3.5. So a Keelson member can run at an older
 //! cluster version without being replaced, and several downgrades can follow each other. etcd allows the next
@@ -28,11 +28,11 @@ const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 const DOWNGRADE: &[u8] = b"downgrade";
 const STORAGE_VERSION: &[u8] = b"storageVersion";
 
-/// The version of this release, and the highest that it gives to a cluster.
+/// The etcd version of this release, and the highest cluster version that it sets.
 pub const NEWEST: Version = Version::minor(3, 7);
 
-/// The newest cluster version whose entries and tables this machine understands. Version 3.8 has the same
-/// ones as 3.7.
+/// The newest cluster version whose entries and tables this machine understands. Version 3.8 uses the same
+/// formats as 3.7.
 const NEWEST_READABLE: Version = Version::minor(3, 8);
 
 /// The oldest cluster version at which Keelson members can run.
@@ -44,7 +44,7 @@ const LOWEST: Version = Version::minor(3, 0);
 /// The first version that records its storage version.
 const FIRST_STORAGE_VERSION: Version = Version::minor(3, 6);
 
-/// The first version whose members order permissions by start and end.
+/// The first etcd version that orders its permission tree by both the start and the end of each key range.
 const FIRST_TREE_BY_START_AND_END: Version = Version::minor(3, 7);
 
 /// The storage version of data that does not record one.
@@ -82,8 +82,8 @@ impl Version {
         format!("{}.{}", self.major, self.minor)
     }
 
-    /// The version one minor version below. It is the only possible target of a downgrade, and the oldest
-    /// cluster version at which etcd of this release can run.
+    /// Returns the previous minor version. That is the only valid target of a downgrade from `self`, and the
+    /// oldest cluster version at which etcd release `self` can run.
     pub fn below(self) -> Option<Self> {
         Some(Version::minor(self.major, self.minor.checked_sub(1)?))
     }
@@ -133,7 +133,8 @@ pub struct BadTarget {
     target: String,
 }
 
-/// The rows of the tables `cluster` and `meta`.
+/// The cluster version, the storage version and the downgrade state, as stored in the tables `cluster` and
+/// `meta`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterVersion {
     version: Option<Version>,
@@ -166,8 +167,8 @@ impl ClusterVersion {
         self.version
     }
 
-    /// Returns the order in which the cluster's etcd members keep permissions. It changed with 3.7. The
-    /// cluster version shows which applies, because it stays below 3.7 as long as any member is older.
+    /// Returns the order in which the cluster's etcd members keep permissions, which changed in 3.7. The
+    /// cluster version selects the order, because it stays below 3.7 as long as any member is older.
     pub(crate) fn tree_order(&self) -> TreeOrder {
         match self.version {
             Some(version) if version >= FIRST_TREE_BY_START_AND_END => TreeOrder::StartAndEnd,
@@ -175,7 +176,7 @@ impl ClusterVersion {
         }
     }
 
-    /// The downgrade in progress, or one that is not enabled.
+    /// The state of the downgrade. `enabled` is `false` if none is in progress.
     pub fn downgrade(&self) -> &Downgrade {
         &self.downgrade
     }
@@ -185,8 +186,8 @@ impl ClusterVersion {
         self.storage.or(self.version.map(|_| DEFAULT_STORAGE_VERSION))
     }
 
-    /// The cluster version that the leader has to set, if any. `servers` are the versions of the members,
-    /// `None` for an unknown one.
+    /// Returns the cluster version that the leader has to set, if it must change. `servers` has each member's
+    /// version, or `None` if that version is unknown.
     pub fn next(
         &self,
         servers: impl IntoIterator<Item = Option<Version>>,

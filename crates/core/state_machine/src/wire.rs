@@ -1,16 +1,16 @@
 //! Decodes protobuf messages by the rules of etcd members.
 //!
-//! The member that proposed a request has decoded it and encoded it again. So every field that this member
-//! knows is well-formed and present once. After these come the fields that it does not know, as its client
-//! sent them. prost rejects three things that can occur there:
+//! The proposing member has decoded the request and encoded it again. So every field that the proposer knows
+//! is well-formed and present once. The fields that it does not know follow, exactly as the client sent them.
+//! prost rejects three things that can occur in those fields:
 //!
 //! * A known field with another wire type. etcd 3.7 treats it as unknown.
-//! * An unknown field whose number is too large, or a group that ends with the number of another one. etcd up
+//! * An unknown field whose number is too large, or a group whose end tag has another group's number. etcd up
 //!   to 3.6 skips them.
 //! * Transactions nested more than [`TXN_DEPTH_MAX`](crate::check::TXN_DEPTH_MAX) levels deep.
 //!
-//! So prost decodes first, and what it accepts has the same meaning for Go. Only what it rejects is read
-//! field by field.
+//! So prost decodes first: a message that it accepts has the same meaning for Go. Only a message that prost
+//! rejects is read field by field.
 
 use std::borrow::Cow;
 
@@ -32,8 +32,8 @@ const REQUEST_PUT: u32 = 2;
 const REQUEST_DELETE_RANGE: u32 = 3;
 const REQUEST_TXN: u32 = 4;
 
-/// Decodes a message that holds at most one further level of messages. The error describes what is wrong with
-/// it.
+/// Decodes a message with at most one level of nested messages. On failure, returns a description of the
+/// problem.
 pub(crate) fn read<M: Message + Default>(data: &Bytes) -> Result<M, String> {
     M::decode(data.clone()).or_else(|error| decode_by_fields(data).ok_or_else(|| error.to_string()))
 }
@@ -66,7 +66,8 @@ pub(crate) fn txn_depth(entry: &[u8]) -> usize {
     depth
 }
 
-/// Whether a transaction has more operations than `check::txn` permits. Only `levels` of nesting are counted.
+/// Whether an encoded transaction has more operations than `check::txn` permits. Looks at most `levels`
+/// levels deep.
 pub(crate) fn has_too_many_ops(txn: &[u8], ops_max: usize, levels: usize) -> bool {
     let counts = [COMPARE, SUCCESS, FAILURE].map(|list| values(txn, |number| number == list).count());
     let Some(budget) = ops_max.checked_sub(counts.into_iter().fold(0, usize::max)) else {
@@ -77,7 +78,8 @@ pub(crate) fn has_too_many_ops(txn: &[u8], ops_max: usize, levels: usize) -> boo
     levels > 1 && nested.any(|nested| has_too_many_ops(nested, budget, levels - 1))
 }
 
-/// Values of the wanted fields, up to the first byte that does not belong to a field.
+/// Returns the values of the length-delimited fields whose number satisfies `is_wanted`. Stops at the first
+/// malformed field.
 fn values(message: &[u8], is_wanted: impl Fn(u32) -> bool) -> impl Iterator<Item = &[u8]> {
     let fields = Fields(message).map_while(|field| field);
     fields.filter_map(move |field| field.value.filter(|_| is_wanted(field.number)))
@@ -90,8 +92,8 @@ fn decode_by_fields<M: Message + Default>(data: &[u8]) -> Option<M> {
         if M::decode(field.whole).is_ok() {
             message.merge(field.whole).ok()?;
         } else if let Some(value) = field.value {
-            // Either this field has the wrong wire type, and every merge fails, or it is a message that holds
-            // such a field.
+            // Merge the value's parts one by one. If the field is a message, this skips only its parts with a
+            // wrong wire type. If the field itself has the wrong wire type, every merge fails.
             let mut merge = |part: &[u8]| message.merge(&field.with_value(part)[..]).is_ok();
             merge(&[]);
             for part in Fields(value).map_while(|part| part) {
@@ -116,8 +118,8 @@ fn decode_txn_by_fields(data: &[u8]) -> Option<TxnRequest> {
     Some(request)
 }
 
-/// Decodes an operation. If there are several, the last one counts. Several pieces of the same kind form one
-/// message.
+/// Decodes a `RequestOp`. If several variants of its `oneof` are present, the last one counts. Repeated
+/// occurrences of the same variant are merged into one message.
 fn decode_op_by_fields(data: &[u8]) -> Option<RequestOp> {
     let mut last: Option<(u32, Cow<'_, [u8]>)> = None;
     for field in Fields(data) {
@@ -154,7 +156,7 @@ const FIXED_32: u64 = 5;
 
 /// One field of a message.
 struct Field<'a> {
-    /// Field number; 0 if it is not a valid one.
+    /// The field number, or 0 if the number is invalid.
     number: u32,
     /// The value, if it is length-delimited.
     value: Option<&'a [u8]>,
@@ -208,7 +210,8 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Length of the first field. A group ends when as many groups have ended as have begun.
+/// Returns the length in bytes of the first field in `data`. Groups are matched by nesting depth only, not by
+/// field number.
 fn field_len(data: &[u8]) -> Option<usize> {
     let (mut at, mut groups) = (0, 0usize);
     loop {

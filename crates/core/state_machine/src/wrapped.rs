@@ -1,14 +1,16 @@
-//! Wraps transactions that etcd members up to 3.6 would otherwise carry out although all other members refuse
-//! them.
+//! Wraps certain transactions in an outer transaction. Unwrapped, they would be applied by some etcd members
+//! up to 3.6 although all other members refuse them.
 //!
-//! There are two such cases. On members up to 3.6 that did not propose a transaction, apply drops its ranges,
-//! because no caller needs the results, and does so before it checks whether the transaction may run. So if a
-//! range has a compacted revision, or the user may not read it, the proposing member refuses the transaction,
-//! and the others carry out its writes. And while the alarm NOSPACE is active, members of 3.5 accept a
-//! transaction whose puts are all in nested transactions.
+//! There are two such cases. First, a member up to 3.6 drops the ranges of a transaction that it did not
+//! propose, because no caller needs their results. It does so before checking whether the transaction may
+//! run. So if a range has a compacted revision, or the user may not read it, the proposing member refuses the
+//! transaction while the others apply its writes.
 //!
-//! Both rules look only at the outermost transaction. So a transaction that they could affect goes into the
-//! log as the only operation of another one, which has a put in the branch that never runs.
+//! Second, while the alarm NOSPACE is active, 3.5 members accept a transaction whose puts are all in nested
+//! transactions.
+//!
+//! Both etcd behaviors look only at the outermost transaction. So an affected transaction goes into the log
+//! as the only operation of a wrapper transaction, which also has a put in the branch that never runs.
 
 use auth::Principal;
 use proto::etcdserverpb::request_op::Request as Op;

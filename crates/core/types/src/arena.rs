@@ -1,6 +1,6 @@
 //! Memory for many short byte strings that are created and dropped in about the same order.
 //!
-//! Allocating a string by itself costs two calls of the allocator, for the bytes and for their reference
+//! Allocating a string on its own costs two allocator calls, one for the bytes and one for their reference
 //! count, and each is likely to miss the CPU caches. Strings in an arena lie next to each other, and share
 //! one allocation and one reference count.
 
@@ -29,8 +29,8 @@ impl Arena {
         buffer.split().freeze()
     }
 
-    /// Returns a chunk with room for `length` bytes. Reuses the current chunk from its start if all its
-    /// strings were dropped, because it is still in the CPU cache.
+    /// Returns a chunk with room for `length` bytes. If all strings of the current chunk were dropped, that
+    /// chunk is reused from its start, because it is still in the CPU cache.
     fn chunk_with_room(&mut self, length: usize) -> &mut BytesMut {
         if !self.0.try_reclaim(CHUNK_BYTES) && self.0.capacity() < length {
             // Zeroing loads the whole chunk into the CPU cache at once.

@@ -1,8 +1,8 @@
 //! All errors that clients can see: one enum, and one table of their codes and texts.
 //!
-//! Clients match on these texts, so they are identical to etcd's. Four errors reach clients of etcd with
-//! another code than etcd's own table gives them (`etcdserver: too many requests` with `Unknown`, for
-//! example). Here they have the code that clients receive.
+//! Clients match on these texts, so they are identical to etcd's. For four errors, etcd sends a different
+//! code than its own table lists (`Unknown` for `etcdserver: too many requests`, for example). The table here
+//! has the codes that etcd actually sends.
 
 use std::fmt;
 
@@ -138,8 +138,8 @@ error_kinds! {
     ClusterVersionUnavailable: FailedPrecondition, "etcdserver: cluster version not found during downgrade";
     DowngradeInProcess: FailedPrecondition, "etcdserver: cluster has a downgrade job in progress";
     NoInflightDowngrade: FailedPrecondition, "etcdserver: no inflight downgrade job";
-    /// A membership change was refused, because too few of the resulting members would be started. The code
-    /// on the wire is `Unknown`.
+    /// A membership change was refused, because too few members of the resulting cluster would have started.
+    /// The code on the wire is `Unknown`.
     NotEnoughStarted: Unknown, "etcdserver: re-configuration failed due to not enough started members";
     /// Too many committed entries are waiting to be applied. The code on the wire is `Unknown`.
     TooManyRequests: Unknown, "etcdserver: too many requests";
@@ -172,23 +172,23 @@ error_kinds! {
     StreamFilterUnsupported: Unimplemented, "RangeStream does not support revision filters";
     /// A health check named a service. Only the empty service name is known.
     UnknownService: NotFound, "unknown service";
-    /// This member's log contradicts its leader's, so it follows no leader. Other members can serve the
-    /// request.
+    /// This member's log contradicts its leader's, so this member follows no leader. Other members can serve
+    /// the request.
     LogsContradict: Unavailable, "etcdserver: the log of this member contradicts that of its leader";
-    /// This member is the only voter in its own history of the cluster, but has met a member with a different
-    /// history that also counts it as a member.
+    /// The cluster has split into two diverged copies. This member is the only voter in its copy, but has met
+    /// a member of another copy that also lists this member.
     TwoLineages: Unavailable, "etcdserver: another member has a different history of this cluster";
     /// A watcher needs a change whose record is damaged on this member. Other members can serve the watch.
     HistoryUnreadable: Unavailable, "etcdserver: a change that the watch needs is damaged on this member";
-    /// For health checks: a write to this member's raft log hangs.
+    /// Reported by health checks: a write to this member's raft log hangs.
     LogStalled: Unavailable, "etcdserver: the disk of this member does not finish writing the raft log";
-    /// For health checks: this member leads, and no quorum acknowledges its entries.
+    /// Reported by health checks: this member is the leader, but no quorum acknowledges its entries.
     CommitStalled: Unavailable, "etcdserver: no quorum of the members finishes writing the raft log";
 }
 
 impl ErrorKind {
-    /// The errors after which a write may have taken effect, or may still do so. After any other error it has
-    /// not, and never will. `docs/reference/write-errors.md` is the table for users.
+    /// The errors after which a write may have taken effect, or may still do so. After any other error, the
+    /// write has not taken effect and never will. `docs/reference/write-errors.md` lists them for users.
     pub const UNKNOWN_OUTCOME: [ErrorKind; 4] = [
         ErrorKind::Timeout,
         ErrorKind::TimeoutDueToLeaderFail,
@@ -205,8 +205,8 @@ impl ErrorKind {
         self.parts().1
     }
 
-    /// Returns the error with this text. Only the text of [`ErrorKind::TooManyRequests`] may be followed by
-    /// details.
+    /// Returns the error whose text is exactly `text`. As the only exception, details may follow the text of
+    /// [`ErrorKind::TooManyRequests`].
     pub fn from_text(text: &str) -> Option<Self> {
         let details = text.strip_prefix(ErrorKind::TooManyRequests.text());
         if details.is_some_and(|details| details.starts_with(": ")) {

@@ -15,7 +15,6 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// Why a number could not be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NumberError {
     /// The text is not a number.
@@ -65,7 +64,7 @@ pub fn parse_int(text: &str) -> Result<i64, NumberError> {
     i64::try_from(if negative { -magnitude } else { magnitude }).map_err(|_| NumberError::Range)
 }
 
-/// Units of a duration in nanoseconds.
+/// The units of a duration, each with its length in nanoseconds.
 const UNITS: [(&str, u64); 8] = [
     ("ns", 1),
     ("us", 1_000),
@@ -172,8 +171,8 @@ pub fn duration(value: Duration) -> impl fmt::Display {
     Show(value)
 }
 
-/// Formats a float like Go's encoder of the Prometheus text format: the shortest digits, with an exponent
-/// from 1e6 up and below 1e-4.
+/// Formats a float like Go's encoder of the Prometheus text format: with as few digits as possible, and with
+/// an exponent if the magnitude is at least 1e6 or below 1e-4.
 pub fn float(value: f64) -> impl fmt::Display {
     struct Show(f64);
     impl fmt::Display for Show {

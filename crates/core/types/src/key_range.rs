@@ -8,8 +8,8 @@ use crate::Key;
 
 /// A set of adjacent keys in byte order.
 ///
-/// On the wire a range consists of two byte strings. An empty `range_end` means a single key, a single zero
-/// byte means no upper end, and zero bytes in both mean the whole key space (etcd's API page, "key ranges").
+/// On the wire a range consists of two byte strings. An empty `range_end` means a single key, a `range_end`
+/// of `\0` means no upper end, and `\0` in both means the whole key space (etcd's API page, "key ranges").
 /// Only [`KeyRange::from_wire`] deals with these conventions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum KeyRange {

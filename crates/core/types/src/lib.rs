@@ -20,7 +20,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
-/// The etcd release whose behaviour Keelson implements. Clients use it to decide which features to enable.
+/// The etcd release whose behaviour Keelson implements. Clients use this version to decide which features to
+/// enable.
 pub const VERSION: &str = "3.7.1";
 
 /// A key. The empty key is not valid, and requests that contain it are refused.
@@ -44,8 +45,8 @@ impl Revision {
         Revision { main, sub }
     }
 
-    /// The key of this revision in etcd's bbolt bucket `key`: main as big-endian number, `_`, sub as
-    /// big-endian number.
+    /// Encodes the revision as a key of etcd's bbolt bucket `key`: `main`, `_` and `sub`, with each number as
+    /// eight big-endian bytes.
     pub fn to_bolt_key(self) -> [u8; 17] {
         let mut key = [b'_'; 17];
         key[..8].copy_from_slice(&self.main.to_be_bytes());
@@ -86,15 +87,15 @@ macro_rules! id {
 }
 
 id!(
-    /// A lease. Any number but 0 is a valid id, including negative ones. On the wire 0 means no lease.
+    /// The ID of a lease. Any number but 0 is valid, including negative ones. On the wire 0 means no lease.
     LeaseId(i64)
 );
 id!(
-    /// A member of the cluster, which is also a node of the raft group.
+    /// The ID of a cluster member, which is also its raft node ID.
     MemberId(u64)
 );
 id!(
-    /// The cluster. The id is fixed when the cluster is created.
+    /// The ID of a cluster. It is fixed when the cluster is created.
     ClusterId(u64)
 );
 

@@ -1,7 +1,8 @@
 //! Bytes, sizes and URLs in messages, as etcd prints them.
 
 /// Removes users and passwords from URLs: `http://root:secret@host:1` becomes `http://host:1`. Everything
-/// before the last `@` is removed, because a password may contain an `@`, even if URLs do not allow it there.
+/// between the scheme and the last `@` is removed, because a password may contain an `@`, although URL syntax
+/// forbids that.
 pub fn without_user(urls: &str) -> String {
     let mut shown = String::new();
     for part in urls.split_inclusive("://") {
@@ -14,7 +15,7 @@ pub fn without_user(urls: &str) -> String {
     shown
 }
 
-/// A string or bytes in the format of Go's `%q`.
+/// Quotes and escapes `bytes` as Go's `%q` does.
 pub fn quoted(bytes: &[u8]) -> String {
     let mut text = String::from("\"");
     for chunk in bytes.utf8_chunks() {

@@ -1,13 +1,13 @@
 //! Random numbers from a seed: SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number
 //! generators", 2014).
 //!
-//! The numbers are the same on every machine and in every release, which recorded seeds rely on. They are not
-//! secret.
+//! The numbers are the same on every machine and in every release, so that recorded seeds stay reproducible.
+//! They must not be used as secrets.
 
 /// The increment of the generator's state: 2^64 divided by the golden ratio.
 const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The number at a position in the sequence of a seed. Positions count from 0.
+/// Returns the number at `position`, counted from 0, in the sequence that `seed` generates.
 #[inline]
 pub fn nth(seed: u64, position: u64) -> u64 {
     let z = seed.wrapping_add(position.wrapping_add(1).wrapping_mul(STEP));
@@ -16,7 +16,8 @@ pub fn nth(seed: u64, position: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// The next number of a sequence. `state` begins as the seed, which may be any number.
+/// Returns the next random number and advances `state`. Initialize `state` with the seed, which may be any
+/// number.
 #[inline]
 pub fn next(state: &mut u64) -> u64 {
     let number = nth(*state, 0);

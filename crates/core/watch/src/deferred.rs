@@ -1,8 +1,8 @@
 //! A response that is too large to be encoded at once under a memory limit.
 //!
-//! It is encoded in parts while the client reads them: as fragments if the watcher has enabled them, and
-//! otherwise as whole revisions. Meanwhile the outbox accepts no other response, because clients expect
-//! fragments to follow each other.
+//! The response is encoded in parts while the client reads: as fragments if the watcher has enabled them, and
+//! otherwise as whole revisions. Meanwhile the stream's outbox (its send queue) accepts no other response,
+//! because clients expect fragments to be consecutive.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,9 +23,9 @@ pub(crate) struct Deferred {
     /// The header of the last part.
     pub header: ResponseHeader,
     pub events: Arc<[Event]>,
-    /// Indexes of the events that the watcher still has to get.
+    /// Indexes into `events` of the events that are not queued yet.
     pub rest: VecDeque<usize>,
-    /// The next part, if its size is already computed but it has to wait for memory.
+    /// The next part, if it is already measured but has to wait for memory.
     pub next: Option<Part>,
 }
 
@@ -38,7 +38,8 @@ pub(crate) struct Part {
 }
 
 pub(crate) enum DeferredProgress {
-    /// The response has to wait for room in the outbox or for memory. The hub is woken when it can continue.
+    /// The response has to wait for room in the outbox or for memory. The hub is woken when the response can
+    /// continue.
     Waiting,
     Done,
     /// The events of this revision exceed the memory limit and can't be sent. All earlier events are queued.
@@ -83,8 +84,9 @@ impl Deferred {
         Ok(DeferredProgress::Done)
     }
 
-    /// Sizes the next part: as many events as fit into `target` bytes, but at least one indivisible unit (an
-    /// event with fragments, otherwise a revision). Stops measuring that unit once it exceeds `bytes_max`.
+    /// Sizes the next part: as many events as fit into `target` bytes, but at least one indivisible unit.
+    /// That unit is one event if fragments are enabled, and otherwise one revision. Measuring stops once the
+    /// unit exceeds `bytes_max`.
     fn measure(&self, target: usize, bytes_max: usize, prev: Lookup<'_>) -> Result<Part, Unreadable> {
         let (mut part, mut bytes) = (Part::default(), 0);
         for nth in 0..self.rest.len() {
@@ -115,8 +117,8 @@ impl Deferred {
         Ok(event.encode(event.previous(self.options.prev_kv, prev)?.as_deref()))
     }
 
-    /// Builds the head for the part that was just taken from `rest`. Clients resume after the revision in its
-    /// header, so that revision is below all remaining events.
+    /// Builds the response, without events, for the part that was just taken from `rest`. Its header revision
+    /// is below all remaining events, because clients resume after that revision.
     fn head(&self) -> WatchResponse {
         let next = self.rest.front().map(|&event| self.events[event].revision);
         let revision = next.map_or(self.header.revision, |next| next - 1);

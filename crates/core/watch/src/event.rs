@@ -1,4 +1,4 @@
-//! A change of the store, in the form in which it is stored and in the form in which it is sent.
+//! Parses a stored change, and encodes it as a watch event.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::DecodeError;
@@ -10,7 +10,7 @@ use prost::encoding::{
 /// not exist then or that revision is compacted.
 pub type Lookup<'a> = &'a mut dyn FnMut(&Bytes, i64) -> Result<Option<Bytes>, Unreadable>;
 
-/// A value exists, but its record is damaged.
+/// The error for a value that exists, but whose stored record is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unreadable;
 
@@ -74,12 +74,11 @@ impl Event {
         Ok(Event { revision: main, kind, key, kv })
     }
 
-    /// The revision (main) of the change.
+    /// The main revision of the change.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// The key that changed.
     pub fn key(&self) -> &Bytes {
         &self.key
     }

@@ -1,8 +1,8 @@
 //! Builds the responses that deliver events to watchers.
 //!
-//! Each event is encoded once, or twice if some watchers want the previous value as well. The events that a
-//! watcher gets in one response are a *body*, and watchers with the same body share its bytes. Two watchers
-//! of a range have different bodies only if one has a filter or a later start.
+//! Each event is encoded once, or twice if some watchers also want the previous value. A *body* is the
+//! encoded events of one response, and watchers with the same body share its bytes. Two watchers of a range
+//! have different bodies only if their filters, `prev_kv` or start revisions differ.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -21,7 +21,7 @@ pub(crate) struct FannedOut {
     /// Number of responses that were queued.
     pub responses: usize,
     /// Watchers whose outbox is full, or that need an unreadable value. They were removed from the index, and
-    /// their `next_revision` is the first one that they did not get.
+    /// their `next_revision` is the first revision that they missed.
     pub refused: Vec<usize>,
     /// The streams of the watchers that need an unreadable value.
     pub unreadable: Vec<StreamId>,
@@ -31,8 +31,8 @@ pub(crate) struct FannedOut {
 
 /// Delivers `events` to the watchers in `index`. `events` must be complete up to the revision in `header`.
 ///
-/// Clients resume after the revision in a header, so each response's header has a revision below the events
-/// of the next response.
+/// The revision in each response's header is below the events of the next response, because clients resume
+/// after that revision.
 pub(crate) fn fan_out(
     index: &mut Index,
     watchers: &mut Slab<Watcher>,
@@ -92,7 +92,7 @@ pub(crate) fn fan_out(
     FannedOut { responses: queued, refused, unreadable, deferred }
 }
 
-/// Removes a watcher from the index that it is in.
+/// Removes the watcher `key` from `index`, and updates the position of the watcher that takes its slot.
 pub(crate) fn remove_from_index(index: &mut Index, watchers: &mut Slab<Watcher>, key: usize) {
     let Watcher { range, place, .. } = &watchers[key];
     let place = *place;
@@ -115,7 +115,7 @@ impl Watcher {
     }
 }
 
-/// Cuts `events` into responses: at the boundaries of revisions, each of about `max_bytes`.
+/// Splits `events` into responses of about `max_bytes` each, without splitting a revision.
 fn responses(events: &[Event], max_bytes: usize) -> impl Iterator<Item = Range<usize>> {
     let mut start = 0;
     std::iter::from_fn(move || {
@@ -161,7 +161,8 @@ struct Bodies<'a, 'p> {
     prev: Lookup<'p>,
     /// Each event encoded without and with the previous value.
     single: [Vec<Option<Bytes>>; 2],
-    /// Bodies with several events, by (whether previous values are included, indexes of the events).
+    /// Bodies with several events. The key is whether previous values are included, and the indexes of the
+    /// events.
     joined: HashMap<(bool, Vec<usize>), Bytes>,
     /// Bytes that may still be encoded.
     room: usize,

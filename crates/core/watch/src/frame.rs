@@ -11,9 +11,9 @@ use crate::event::EVENTS;
 
 /// A `WatchResponse` whose events are encoded already.
 ///
-/// It has the same encoding as the plain message: the events are the last field, so the bytes of the head
-/// followed by the shared bytes of the events *are* the message. A thousand watchers of one key hold a
-/// thousand heads and one body.
+/// A `Frame` has the same encoding as the plain message: the events are the last field, so the encoded head
+/// followed by the shared event bytes is the whole message. A thousand watchers of one key hold a thousand
+/// heads, but only one copy of the events.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Frame {
     /// Everything but the events; `head.events` stays empty.
@@ -29,7 +29,6 @@ impl Frame {
         Frame { head, ..Frame::default() }
     }
 
-    /// A response with `count` encoded events.
     pub(crate) fn new(head: WatchResponse, events: Bytes, count: u32) -> Self {
         Frame { head, events, count }
     }
@@ -39,7 +38,6 @@ impl Frame {
         &self.head
     }
 
-    /// The number of events in the response.
     pub fn event_count(&self) -> u32 {
         self.count
     }
@@ -60,8 +58,8 @@ impl Frame {
         Ok(response)
     }
 
-    /// Splits the response into fragments of less than `max_bytes`, each with at least one event. All but the
-    /// last have `fragment` set, and a header revision below that of the next event.
+    /// Splits the response into fragments of less than `max_bytes`, each with at least one event. Every
+    /// fragment but the last has `fragment` set, and a header revision below the next event's revision.
     pub(crate) fn fragments(self, max_bytes: usize) -> Vec<Frame> {
         if self.encoded_len() < max_bytes {
             return vec![self];

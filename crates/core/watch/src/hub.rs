@@ -1,4 +1,4 @@
-//! The owner of all streams and watchers.
+//! The hub, which owns all watch streams and watchers, and delivers events to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -17,7 +17,8 @@ use crate::ready::Ready;
 use crate::stream::{Stream, Watcher};
 use crate::{Create, Event, Frame, Limits, Lookup, Outbox, StreamId, Unreadable};
 
-/// The id in responses that concern no single watcher: refused creates, and progress of a stream.
+/// The watch ID in responses that concern no single watcher: a refused create request, or the progress of a
+/// whole stream.
 const NO_WATCHER: i64 = -1;
 
 /// All watchers of this member. See the [crate's page](crate).
@@ -25,16 +26,17 @@ const NO_WATCHER: i64 = -1;
 pub struct Hub {
     options: Options,
     opener: Opener,
-    /// The header for new responses. Its revision is the hub's.
+    /// The header for new responses. Its revision is the hub's revision, up to which synced watchers have
+    /// been served.
     header: ResponseHeader,
     compacted: i64,
     streams: BTreeMap<StreamId, Stream>,
     watchers: Slab<Watcher>,
-    /// The synced watchers, by key range.
+    /// The synced watchers (those that have all events up to the hub's revision), by key range.
     index: Index,
-    /// The streams whose watchers need history and whose outbox has room for it.
+    /// The streams that have watchers catching up, and room in their outbox for the missed events.
     ready: Ready,
-    /// The next progress tick of every stream.
+    /// When each stream's next progress notifications are due, in milliseconds.
     ticks: BTreeSet<(u64, StreamId)>,
     /// The watchers whose start revision was beyond the store's next revision when they were created, as
     /// (start revision, watcher key).
@@ -51,7 +53,6 @@ pub struct HeaderFields {
     pub raft_term: u64,
 }
 
-/// Settings of a hub.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     pub limits: Limits,
@@ -66,8 +67,8 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Sets the progress interval, and adds up to a tenth of it, chosen by the random number `chance`, so
-    /// that the members of a cluster do not send notifications at the same time.
+    /// Sets the progress interval to `interval_ms` plus a jitter of up to 10%, derived from the random number
+    /// `chance`. The jitter keeps the members of a cluster from sending notifications at the same time.
     pub fn with_progress_interval(self, interval_ms: u64, chance: u64) -> Self {
         let jitter_ms = chance % (interval_ms / 10).max(1);
         Options { progress_interval_ms: interval_ms.saturating_add(jitter_ms), ..self }
@@ -79,7 +80,7 @@ impl Options {
 pub struct CatchUp {
     /// The first revision that is needed.
     pub from: i64,
-    /// The last revision that is needed, at most the hub's.
+    /// The last revision that is needed, at most the hub's revision.
     pub upto: i64,
     /// About how many bytes to read. At least one revision has to be read, whatever its size.
     pub max_bytes: usize,
@@ -88,19 +89,18 @@ pub struct CatchUp {
 /// The history that was read for a [`CatchUp`].
 #[derive(Clone, Copy, Debug)]
 pub struct MissedEvents<'a> {
-    /// All changes from `from` to `reached`, in order.
+    /// All changes from the request's `from` to `reached`, in order.
     pub events: &'a [Event],
-    /// The last revision that was read completely; less than `from` if nothing could be read.
+    /// The last revision that was read completely; less than the request's `from` if nothing could be read.
     pub reached: i64,
-    /// The store's compact revision as seen *after* reading. Events below it may be missing, so the hub uses
-    /// only the events at or above it.
+    /// The store's compact revision as seen *after* reading. Earlier events may be missing, so the hub uses
+    /// only events at or above this revision.
     pub compacted: i64,
 }
 
 /// Counts for the metrics endpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Metrics {
-    /// Open streams.
     pub streams: usize,
     /// Watchers on all streams.
     pub watchers: usize,
@@ -110,7 +110,7 @@ pub struct Metrics {
     pub pending_events: u64,
     /// Events taken out of outboxes so far.
     pub sent_events: u64,
-    /// The highest start revision of any watcher, if it is beyond the next revision.
+    /// The highest start revision of any watcher, if that is beyond the hub's next revision.
     pub future_start: Option<i64>,
 }
 
@@ -178,9 +178,8 @@ impl Hub {
     }
 }
 
-/// Requests of clients. They are ignored if the stream no longer exists.
+/// Client requests. A request is ignored if its stream no longer exists.
 impl Hub {
-    /// Adds a new stream.
     pub fn open(&mut self, outbox: Outbox, now_ms: u64) {
         if outbox.is_gone() {
             return;
@@ -191,8 +190,9 @@ impl Hub {
         self.streams.insert(id, Stream::new(outbox, next_tick_ms));
     }
 
-    /// Creates a watcher. `current` is the store's revision when the request arrived. It may be ahead of the
-    /// hub's, and "from now on" must not include changes that the client has already seen.
+    /// Creates a watcher. `current` is the store's revision when the request arrived, which may be ahead of
+    /// the hub's revision. A watcher without a start revision begins after the later of the two, so that it
+    /// gets no changes that the client has already seen.
     pub fn create(&mut self, stream: StreamId, request: Create, current: i64) {
         let now = current.max(self.revision());
         let header = ResponseHeader { revision: now, ..self.header };
@@ -238,7 +238,7 @@ impl Hub {
         self.place(key);
     }
 
-    /// Refuses a create for which the client has no permission. The stream stays open.
+    /// Refuses to create a watcher for which the client has no permission. The stream stays open.
     pub fn refuse(&mut self, stream: StreamId, error: ErrorKind) {
         if let Some(to) = self.streams.get(&stream) {
             // etcd sends the error as text here, formatted the way Go formats a gRPC status.
@@ -264,9 +264,10 @@ impl Hub {
         }
     }
 
-    /// Answers a progress request with the revision that all watchers of the stream have reached. This
-    /// requires that the stream has watchers, all are synced, and none starts in the future. Otherwise, or if
-    /// the outbox is full, the request is dropped, and clients repeat it.
+    /// Answers a progress request with the revision that all watchers of the stream have reached.
+    ///
+    /// The request is dropped if the stream has no watchers, a watcher is catching up or starts in the
+    /// future, or the outbox is full. Clients then repeat the request.
     pub fn progress(&mut self, stream: StreamId) {
         let Some(of) = self.streams.get_mut(&stream) else {
             return;
@@ -284,8 +285,10 @@ impl Hub {
     }
 
     /// Records that the client sends no more requests. Its watchers continue, and the stream ends with its
-    /// last watcher: some clients never close a stream in any other way, and the number of streams per
-    /// connection is limited.
+    /// last watcher.
+    ///
+    /// The stream must end then, because some clients never close it in any other way, and the number of
+    /// streams per connection is limited.
     pub fn half_close(&mut self, id: StreamId) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.is_half_closed = true;
@@ -312,11 +315,11 @@ impl Hub {
 
 /// Input from the member: changes, compactions, the time.
 impl Hub {
-    /// Delivers the changes up to `revision`: those of one revision, or of several in order, each of them
-    /// complete. Changes that the hub has already seen are ignored. Returns the number of responses.
+    /// Delivers the changes up to `revision`, and returns the number of responses queued. `events` must
+    /// consist of whole revisions, in order. Changes that the hub has already seen are ignored.
     ///
-    /// Changes have to be published before the response to the write is sent. Then a client that requests
-    /// progress after its write gets a revision that includes it.
+    /// Publish a write's changes before responding to the write. A client that requests progress after its
+    /// write then gets a revision that includes the write.
     pub fn publish(&mut self, revision: i64, events: &[Event], prev_kv: Lookup<'_>) -> usize {
         if revision <= self.revision() {
             return 0;
@@ -337,8 +340,8 @@ impl Hub {
         responses
     }
 
-    /// Continues the responses that were too large for [`Limits::memory_bytes`] to be encoded at once. This
-    /// has to be called after events are delivered, and after the hub is woken.
+    /// Continues the responses that are sent in parts because they are too large for
+    /// [`Limits::memory_bytes`]. Call this after delivering events, and whenever the hub is woken.
     pub fn send_deferred(&mut self, prev_kv: Lookup<'_>) {
         for mut deferred in std::mem::take(&mut self.deferred) {
             match deferred.advance(&self.options.limits, prev_kv) {
@@ -347,16 +350,16 @@ impl Hub {
                 Ok(DeferredProgress::TooLarge(revision)) => self.cancel_too_large(&deferred, revision),
                 Err(Unreadable) => {
                     self.end_unreadable(vec![deferred.outbox.id()]);
-                    // End the parts here too. `end_unreadable` does nothing to the outbox of a stream that
-                    // was already closed, whose reader would wait for parts forever.
+                    // Call `end_parts` too. `end_unreadable` leaves the outbox of an already closed stream
+                    // untouched, and its reader would wait for parts forever.
                     deferred.outbox.end_parts();
                 }
             }
         }
     }
 
-    /// Skips to `revision`, because the events up to it were lost, or because a snapshot at it has replaced
-    /// the store. All watchers that need some of these events read them from the store.
+    /// Advances the hub to `revision` without the events up to there: either they were lost, or a snapshot
+    /// has replaced the store. Watchers that need those events catch up from the store.
     pub fn overflow(&mut self, revision: i64) {
         if revision <= self.revision() {
             return;
@@ -389,7 +392,7 @@ impl Hub {
     }
 
     /// Sends a progress notification to each watcher with `progress_notify` whose resume revision is now
-    /// compacted. Without it, the client could not resume after a broken connection.
+    /// compacted. Otherwise the client could not resume after a broken connection.
     fn notify_of_compaction(&mut self) {
         for &key in self.streams.values().flat_map(|stream| &stream.notified) {
             let watcher = &mut self.watchers[key];
@@ -422,7 +425,7 @@ impl Hub {
         self.ticks.first().map(|&(due_ms, _)| due_ms)
     }
 
-    /// Resumes the streams that have drained, and removes those whose reader is gone.
+    /// Resumes the streams whose outbox has drained, and removes the streams whose reader was dropped.
     pub fn collect(&mut self) {
         for id in self.opener.signals().take() {
             let Some(stream) = self.streams.get_mut(&id) else {
@@ -443,8 +446,8 @@ impl Hub {
     /// Returns the range of history to read next, or `None` if no watcher that is catching up has room in its
     /// outbox. The result stays the same until history is delivered.
     ///
-    /// The history should be delivered before the next [`publish`](Self::publish) where possible: a watcher
-    /// is synced when it has reached the hub's revision, and every publish increases that.
+    /// Where possible, deliver the history before the next [`publish`](Self::publish). A watcher is synced
+    /// only once it reaches the hub's revision, and every publish raises that revision.
     pub fn next_job(&self) -> Option<CatchUp> {
         let from = self.ready.next()?;
         let limits = &self.options.limits;
@@ -485,8 +488,8 @@ impl Hub {
         self.end_unreadable(unreadable);
     }
 
-    /// Call this if a record of the job's first revision is damaged. Ends the streams that have a watcher
-    /// waiting for that revision.
+    /// Ends the streams that have a watcher waiting for revision `job.from`. Call this if a stored record of
+    /// that revision is damaged.
     pub fn history_is_unreadable(&mut self, job: CatchUp) {
         let waiting = (job.from, 0)..=(job.from, usize::MAX);
         let mut streams = self.ready.upto(job.from);
@@ -521,8 +524,8 @@ impl Hub {
 
 /// State changes of watchers.
 impl Hub {
-    /// Makes a watcher synced, catching up or cancelled, according to its next revision. It must not be in
-    /// the index or in `behind`.
+    /// Makes a watcher synced, catching up or cancelled, according to its next revision. The watcher must not
+    /// be in the index or in its stream's `behind`.
     fn place(&mut self, key: usize) {
         let watcher = &mut self.watchers[key];
         watcher.is_synced = watcher.next_revision > self.header.revision;
@@ -536,7 +539,7 @@ impl Hub {
         }
     }
 
-    /// Moves watchers whose response was refused to catching up, and marks their streams as full.
+    /// Switches the watchers whose outbox refused a response to catching up, and marks their streams as full.
     fn handle_refused(&mut self, refused: Vec<usize>) {
         for key in refused {
             if let Some(stream) = self.streams.get_mut(&self.watchers[key].stream()) {
@@ -548,15 +551,16 @@ impl Hub {
     }
 
     /// Ends the streams that need a damaged record. Cancelling only the watcher would be worse: clients
-    /// resume the watchers of an ended stream, perhaps at another member, but not a cancelled watcher.
+    /// resume the watchers of an ended stream, perhaps at another member, but never resume a cancelled
+    /// watcher.
     fn end_unreadable(&mut self, streams: Vec<StreamId>) {
         for stream in streams {
             self.end_stream(stream, Some(ErrorKind::HistoryUnreadable));
         }
     }
 
-    /// Cancels a watcher because its next revision is compacted. It must not be in the index or in `behind`.
-    /// As in etcd, the response has no revision and no reason.
+    /// Cancels a watcher because its next revision is compacted. The watcher must not be in the index or in
+    /// its stream's `behind`. As in etcd, the response has no header revision and no reason.
     fn cancel_compacted(&mut self, key: usize) {
         let watcher = self.remove_watcher(key);
         watcher.outbox.push_unbounded(Frame::control(WatchResponse {
@@ -575,7 +579,7 @@ impl Hub {
     }
 
     /// Cancels a watcher because the events of `revision` exceed the memory limit. The response's header has
-    /// the revision before.
+    /// `revision - 1`.
     fn cancel_too_large(&mut self, deferred: &Deferred, revision: i64) {
         if let Some(key) = deferred.watcher {
             deferred.outbox.push_part(Frame::control(WatchResponse {
@@ -597,7 +601,7 @@ impl Hub {
         deferred.outbox.end_parts();
     }
 
-    /// Cancels the watchers of a stream whose next revision is compacted.
+    /// Cancels each watcher on stream `id` whose next revision is compacted.
     fn cancel_all_compacted(&mut self, id: StreamId) {
         while let Some(stream) = self.streams.get_mut(&id) {
             let lost = stream.behind.first().copied().filter(|&(next, _)| next < self.compacted);
@@ -618,7 +622,7 @@ impl Hub {
         watcher
     }
 
-    /// Removes a watcher that its stream no longer lists.
+    /// Removes a watcher that was already taken out of its stream's `watchers`.
     fn drop_watcher(&mut self, key: usize) {
         if self.watchers[key].is_synced {
             remove_from_index(&mut self.index, &mut self.watchers, key);

@@ -12,9 +12,9 @@ use crate::range::WatchRange;
 /// Watchers by key range. All watchers of one range form a *group*, so that a key's events are collected once
 /// per range and not once per watcher.
 ///
-/// Ranges of one key are found by hash, all others in an interval tree, so the cost of an event does not
-/// depend on the number of watchers of other keys. The hash map is never iterated, so its random seed has no
-/// effect.
+/// Single keys are found in a hash map, and other ranges in an interval tree. So the cost of an event does
+/// not depend on the number of watchers of other keys. The hash map is never iterated, so its random seed has
+/// no effect.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     exact: HashMap<Arc<[u8]>, usize>,
@@ -23,7 +23,7 @@ pub(crate) struct Index {
     len: usize,
 }
 
-/// The watchers of one range. Most ranges have a single one.
+/// The watchers of one range. Most ranges have only one watcher.
 type Group = SmallVec<[usize; 2]>;
 
 /// The position of a watcher in an index.
@@ -34,7 +34,7 @@ pub(crate) struct WatcherSlot {
 }
 
 impl Index {
-    /// Adds a watcher of `range`.
+    /// Adds the watcher `member` to the group of `range`, and returns its position.
     pub(crate) fn insert(&mut self, range: &WatchRange, member: usize) -> WatcherSlot {
         let known = match range.single_key() {
             Some(key) => self.exact.get(key).copied(),
@@ -79,7 +79,6 @@ impl Index {
         self.spans.stab(key, found);
     }
 
-    /// The watchers of a group.
     pub(crate) fn members(&self, group: usize) -> &[usize] {
         &self.groups[group]
     }
@@ -89,7 +88,6 @@ impl Index {
         self.groups.get(place.group)?.get(place.slot).copied()
     }
 
-    /// The number of watchers.
     pub(crate) fn len(&self) -> usize {
         self.len
     }

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 
 use crate::range::WatchRange;
 
-/// A map from interval to a number.
+/// A map from key intervals to numbers.
 #[derive(Debug, Default)]
 pub(crate) struct IntervalTree(Link);
 
@@ -54,7 +54,6 @@ impl IntervalTree {
         self.0 = Some(insert(self.0.take(), node));
     }
 
-    /// Removes an interval from the map.
     pub(crate) fn remove(&mut self, range: &WatchRange) {
         self.0 = remove(self.0.take(), range);
     }

@@ -1,10 +1,11 @@
 //! The watch hub: takes events in revision order, and queues responses in one outbox per stream.
 //!
-//! A client opens a *stream* and creates *watchers* on it, each with a key range and a start. Every watcher
-//! gets every event of its range from its start on: in order, once, all events of a revision together,
-//! without a gap. The hub is the only owner of the watchers, and has no thread, no clock and no I/O. A loop
-//! around it passes in the changes of the store and the requests of clients, and reads history when the hub
-//! requests it.
+//! A client opens a *stream* and creates *watchers* on it, each with a key range and a start revision. Every
+//! watcher gets every event of its range from that revision on: in order, once, without a gap, and with all
+//! events of a revision together.
+//!
+//! The hub is the only owner of the watchers, and has no thread, no clock and no I/O. A loop around the hub
+//! passes in the store's changes and the clients' requests, and reads history when the hub requests it.
 //!
 //! # Two states
 //!
@@ -19,14 +20,15 @@
 //!                                                    └──▶ cancelled: its next revision is compacted
 //! ```
 //!
-//! A *synced* watcher has been given everything up to the hub's revision; [`Hub::publish`] serves it. A
-//! watcher that is *catching up* tracks only its next revision: all events below it are queued, and none at
-//! or above it. When its stream has room, [`Hub::next_job`] requests history from there on, and
-//! [`Hub::history`] delivers it. A piece of history is just the changes in a range of revisions, and is not
-//! tied to one watcher: it serves all watchers whose next revision is in the range, and does no harm if it is
-//! delivered late or twice.
+//! A *synced* watcher has been given all events up to the hub's revision, and gets new ones from
+//! [`Hub::publish`]. A watcher that is *catching up* tracks only its next revision: all earlier events are
+//! queued, and no others. When the watcher's stream has room, [`Hub::next_job`] requests the history from
+//! that revision on, and [`Hub::history`] delivers it.
 //!
-//! A slow client affects only its own watchers: when its outbox is full, each of them changes to catching up
+//! A piece of history is just the changes in a range of revisions. It serves all watchers whose next revision
+//! is in the range, and does no harm if it is delivered late or twice.
+//!
+//! A slow client affects only its own watchers: when its outbox is full, each watcher switches to catching up
 //! at the first event that does not fit. No thread waits, every buffer is bounded, and no set of past
 //! revisions or ids is kept.
 //!

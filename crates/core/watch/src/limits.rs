@@ -1,7 +1,7 @@
 //! All limits of this crate, with their reasons.
 
 /// Maximum number of queued responses per stream. If the client does not read, further responses would only
-/// go stale in the queue; its watchers catch up from the store later instead.
+/// go stale in the queue. Instead, the client's watchers catch up from the store later.
 const OUTBOX_FRAMES: usize = 1024;
 
 /// Maximum size of a stream's queue in memory, in bytes. A thousand clients that stop reading must not cost
@@ -12,14 +12,15 @@ const OUTBOX_BYTES: usize = 192 << 10;
 /// 300 bytes plus its key.
 const STREAM_WATCHERS: usize = 100_000;
 
-/// Revisions are merged into one response up to this many bytes of events. That is large enough to make the
-/// cost of headers and locks negligible, and small enough for several responses to fit into an outbox.
+/// The size, in bytes of events, up to which revisions are merged into one response. It is large enough to
+/// make the cost of headers and locks negligible, and small enough for several responses to fit into an
+/// outbox.
 const RESPONSE_BYTES: usize = 64 << 10;
 
 /// etcd's default of `--max-request-bytes`.
 const MAX_REQUEST_BYTES: usize = 1536 << 10;
 
-/// etcd fragments responses that are larger than the request limit plus this.
+/// etcd fragments responses that are larger than the request limit plus this slack.
 const FRAGMENT_SLACK_BYTES: usize = 512 << 10;
 
 /// Maximum number of revisions that are read at once for watchers that are catching up. One read delays the
@@ -32,7 +33,6 @@ const CATCH_UP_BYTES: usize = 1 << 20;
 /// Maximum number of watchers that are served from one catch-up read. The others need another read.
 const CATCH_UP_WATCHERS: usize = 4096;
 
-/// The limits of a hub.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// Maximum number of responses in one outbox.
@@ -41,9 +41,9 @@ pub struct Limits {
     pub outbox_bytes: usize,
     /// Maximum number of watchers per stream.
     pub stream_watchers: usize,
-    /// Several revisions are merged into one response up to this many bytes of events.
+    /// The size, in bytes of events, up to which revisions are merged into one response.
     pub response_bytes: usize,
-    /// A response of at least this many bytes is split, if the watcher has enabled fragments.
+    /// The size in bytes from which a response is split, if the watcher has enabled fragments.
     pub fragment_bytes: usize,
     /// Maximum number of revisions in one catch-up read.
     pub catch_up_revisions: i64,
@@ -51,8 +51,8 @@ pub struct Limits {
     pub catch_up_bytes: usize,
     /// Maximum number of watchers served from one catch-up read.
     pub catch_up_watchers: usize,
-    /// Memory budget for encoding responses. It bounds the bytes encoded at once for all watchers, and the
-    /// target size of each part of a deferred response.
+    /// Memory budget for encoding responses. It bounds both the bytes encoded at once for all watchers, and
+    /// the target size of each part of a response that is sent in parts.
     pub memory_bytes: usize,
     /// Maximum total bytes of all large responses in transit. A watcher that needs more for a single revision
     /// is cancelled, unless it has enabled fragments.
@@ -78,8 +78,8 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Maximum bytes encoded at once when a slice of events is delivered to its watchers. Responses beyond
-    /// this are deferred.
+    /// Maximum bytes encoded at once when a slice of events is delivered to its watchers. Responses that
+    /// exceed this budget are encoded later, in parts.
     pub(crate) fn fan_out_bytes(&self) -> usize {
         self.memory_bytes / 4
     }

@@ -7,12 +7,12 @@
 //! ```
 //!
 //! The queue is bounded. [`push`](Outbox::push) never waits: it is refused when the queue is full, and the
-//! hub records the watcher's position. As soon as the queue is less than half full again, the hub is
-//! notified, once. It is also notified when the reader goes away, so a stream needs no other clean-up than
-//! dropping its [`Frames`].
+//! hub records the watcher's position. The hub is notified once when the queue has drained to half. The hub
+//! is also notified when the reader goes away, so dropping its [`Frames`] is all the clean-up that a stream
+//! needs.
 //!
-//! Responses to requests are never refused. They stay bounded because the task that reads the client's
-//! requests waits for [room](Outbox::room) before each of them.
+//! Responses to client requests are never refused. Their number stays bounded, because the task that reads
+//! the client's requests waits for [room](Outbox::room) before each request.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -30,8 +30,8 @@ use types::ErrorKind;
 
 use crate::{Frame, Limits, RuntimeWaker, lock};
 
-/// Capacity that an empty queue keeps, in responses. Most streams are idle most of the time, so a queue that
-/// was once long gives its memory back.
+/// The capacity, in responses, that an empty queue keeps. A queue that was once long releases the rest,
+/// because most streams are idle most of the time.
 const IDLE_FRAMES: usize = 4;
 
 /// Identifies a client's stream. Ids are never reused in the life of a process.
@@ -95,7 +95,7 @@ impl Opener {
 pub(crate) struct Signals {
     /// Wakes the hub's loop.
     waker: Waker,
-    /// Streams that are less than half full again after being full, and streams whose reader is gone. A
+    /// Streams that are at most half full again after being full, and streams whose reader is gone. A
     /// stream is added at most once for each refused push, and once at its end.
     changed: Mutex<Vec<StreamId>>,
     next_id: AtomicU64,
@@ -137,7 +137,7 @@ impl Signals {
         }
     }
 
-    /// Takes the streams that have changed.
+    /// Takes the streams that have drained or lost their reader since the last call.
     pub(crate) fn take(&self) -> Vec<StreamId> {
         mem::take(&mut lock(&self.changed))
     }
@@ -153,7 +153,7 @@ impl Signals {
     }
 }
 
-/// The hub's end of a stream. The task that reads the client's requests also holds one, for
+/// The hub's end of a stream. The task that reads the client's requests holds a clone, to wait for
 /// [`room`](Self::room).
 #[derive(Clone, Debug)]
 pub struct Outbox(Arc<Shared>);
@@ -173,13 +173,13 @@ struct Queue {
     frames: VecDeque<Frame>,
     /// The sum of the [`cost`] of all frames.
     bytes: usize,
-    /// Whether a push was refused since the queue was last less than half full.
+    /// Whether a push was refused since the queue was last at most half full.
     refused: bool,
-    /// `Some` while a large response is being queued in parts. Holds the responses to client requests, which
-    /// must wait until the last part is queued.
+    /// `Some` while a large response is being queued in parts. Collects the responses to client requests,
+    /// which must wait until the last part is queued.
     after_parts: Option<Vec<Frame>>,
-    /// The events that the reader is converting to another format. Holding them here keeps them counted
-    /// against the memory limit until the reader polls again.
+    /// The events that the reader is converting to another format, such as JSON. Holding them here keeps them
+    /// counted against the memory limit until the reader polls again.
     converting: Option<Bytes>,
     end: Option<End>,
     reader: Option<Waker>,
@@ -234,8 +234,8 @@ impl Outbox {
         self.0.id
     }
 
-    /// Queues all `frames` or, when the queue is full, none. One call may exceed the limit, because a
-    /// response that is larger than the whole queue must still get through.
+    /// Queues all `frames`, or none if the queue is already full. The frames may take the queue beyond its
+    /// limit, because a response that is larger than the whole queue must still get through.
     #[must_use]
     pub(crate) fn push(&self, frames: impl IntoIterator<Item = Frame>) -> bool {
         let mut queue = lock(&self.0.queue);
@@ -280,7 +280,8 @@ impl Outbox {
         self.0.weight.load(Relaxed)
     }
 
-    /// Whether [`count`](Self::count) of this many bytes would keep all counted events within `bytes_max`.
+    /// Whether all counted events would stay within `bytes_max` after a [`count`](Self::count) of `bytes`
+    /// more.
     pub(crate) fn has_memory_for(&self, bytes: usize, bytes_max: usize) -> bool {
         let counted = self.0.signals.counted_bytes.load(SeqCst);
         counted + bytes * self.weight() <= bytes_max
@@ -337,8 +338,8 @@ impl Outbox {
         for frame in queue.after_parts.take().unwrap_or_default() {
             queue.add(frame, &self.0.signals);
         }
-        // If the queue is empty, notify the hub here that it has room. Otherwise the reader does so when it
-        // takes a frame.
+        // An empty queue must notify the hub here that there is room. With a non-empty queue, the reader does
+        // so when it takes a frame.
         let was_refused = queue.frames.is_empty() && mem::take(&mut queue.refused);
         let wakers = [queue.reader.take(), queue.writer.take()];
         drop(queue);
@@ -384,9 +385,10 @@ impl Outbox {
         matches!(lock(&self.0.queue).end, Some(End::Gone))
     }
 
-    /// Waits until the queue is below its limits. The task that reads the client's requests does this before
-    /// each request, so that a client that sends requests but never reads cannot fill the memory with
-    /// responses. Returns `false` when the stream has ended.
+    /// Waits until the queue is below its limits. Returns `false` if the stream has ended.
+    ///
+    /// Call this before handling each client request, so that a client that sends requests but never reads
+    /// cannot fill the memory with responses.
     pub async fn room(&self) -> bool {
         poll_fn(|cx| self.poll_room(cx)).await
     }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use types::KeyRange;
 
-/// A key range in 24 bytes. The keys are in one allocation, which clones share: a member may have hundreds of
-/// thousands of watchers, and each has its range in several indexes.
+/// A key range in 24 bytes. Both keys are in one allocation, which clones share. Size matters, because a
+/// member may have hundreds of thousands of watchers, each with its range in several indexes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WatchRange {
     /// The start key, followed by the end key if the range has one.
@@ -21,7 +21,7 @@ enum Kind {
     From,
 }
 
-/// The upper end of a range. "No end" is greater than any other.
+/// The upper end of a range. `Open` (no end) is greater than any other bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum UpperBound<'a> {
     Before(&'a [u8]),

@@ -1,9 +1,10 @@
 //! Chooses the history to read next.
 //!
 //! Reads work like an elevator: they sweep from the oldest requested revision to the newest, and serve every
-//! watcher on the way. A watcher that the sweep has passed waits for the next sweep, so none starves. But a
-//! watcher that is only a few revisions behind must not wait for a sweep through all history, so every other
-//! read is for the watcher that is closest to the current revision.
+//! watcher on the way. A watcher that the sweep has passed waits for the next sweep, so none starves.
+//!
+//! Every second read instead serves the watcher closest to the current revision, so that a watcher only a few
+//! revisions behind need not wait for a sweep through all history.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,7 @@ pub(crate) struct Ready {
 }
 
 impl Ready {
-    /// The first revision to read.
+    /// The revision at which the next history read should start. `None` if no stream is ready.
     pub(crate) fn next(&self) -> Option<i64> {
         if self.is_closest_turn {
             return self.by_highest.last().map(|&(highest, _)| highest);
@@ -37,8 +38,8 @@ impl Ready {
         ahead.or(self.by_lowest.first()).map(|&(lowest, _)| lowest)
     }
 
-    /// Records a read that covered the revisions below `end`. Watchers in that range that it could not serve
-    /// wait for the next sweep.
+    /// Records a read that covered the revisions below `end`. Watchers in that range that the read could not
+    /// serve wait for the next sweep.
     pub(crate) fn record_read(&mut self, end: i64) {
         if !self.is_closest_turn {
             self.sweep = end;
@@ -46,8 +47,8 @@ impl Ready {
         self.is_closest_turn = !self.is_closest_turn;
     }
 
-    /// Re-sorts stream `id` from its old extent `ranked` to `extent`, and updates `ranked`. An `extent` of
-    /// `None` removes the stream.
+    /// Moves stream `id` from its old sort position `ranked` to `extent`, and updates `ranked`. An `extent`
+    /// of `None` removes the stream.
     pub(crate) fn rank(&mut self, ranked: &mut Option<Extent>, extent: Option<Extent>, id: StreamId) {
         if *ranked == extent {
             return;
@@ -77,7 +78,7 @@ impl Ready {
         self.by_lowest.contains(&(extent.lowest, id)) && self.by_highest.contains(&(extent.highest, id))
     }
 
-    /// The number of ready streams; `None` if the two orders disagree.
+    /// The number of ready streams; `None` if `by_lowest` and `by_highest` differ in length.
     pub(crate) fn len(&self) -> Option<usize> {
         (self.by_lowest.len() == self.by_highest.len()).then_some(self.by_lowest.len())
     }

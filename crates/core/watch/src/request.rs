@@ -12,8 +12,8 @@ use crate::event::EventKind;
 pub struct Create {
     /// The keys to watch. The caller checks permissions for exactly this range.
     pub range: KeyRange,
-    /// The first revision to deliver; 0 for "from now on". A negative one is refused, even before permissions
-    /// are checked.
+    /// The first revision to deliver; 0 for "from now on". A negative revision is refused, even before
+    /// permissions are checked.
     pub start_revision: i64,
     /// The id to use on the stream; 0 to let the hub choose.
     pub watch_id: i64,

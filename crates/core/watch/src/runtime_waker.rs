@@ -1,9 +1,9 @@
 //! Wakes many tasks of one runtime by waking a single task.
 //!
 //! Waking a task on another thread's runtime is a system call: about 700 ns per task with tokio, so an event
-//! with 10 000 clients would cost the hub 7 ms. So the hub collects the wakers in the runtime's
+//! with 10 000 clients would cost the hub 7 ms. Instead, the hub collects the wakers in the runtime's
 //! [`RuntimeWaker`], and wakes only the task that runs [`RuntimeWaker::run`]. That task calls the wakers on
-//! its own runtime, which is cheap: 20 ns per task for the hub, and a fifth of the time in total.
+//! its own runtime, which is cheap. The hub then spends 20 ns per task, and the total time drops to a fifth.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -26,8 +26,8 @@ struct Pending {
     is_held: bool,
 }
 
-/// The runtime is woken despite a hold once this many wakers are pending, because it then has enough work to
-/// do while the hub continues.
+/// The number of pending wakers at which the runtime is woken despite `hold`, because it then has enough work
+/// to do while the hub continues.
 const HELD_MAX: usize = 1024;
 
 impl RuntimeWaker {
@@ -43,7 +43,7 @@ impl RuntimeWaker {
         wake_task_if_due(pending);
     }
 
-    /// Calls the wakers, and never returns. It has to be spawned on the runtime whose streams use this
+    /// Calls the pending wakers in an endless loop. Spawn this future on the runtime whose streams use this
     /// `RuntimeWaker`.
     pub async fn run(self) -> Infallible {
         poll_fn(|cx| self.poll_wakers(cx)).await

@@ -10,8 +10,8 @@ use crate::ready::{Extent, Ready};
 use crate::request::EventOptions;
 use crate::{Create, Outbox, StreamId};
 
-/// The reason for refusing a watcher beyond the limit of its stream. Clients recognize it by this text, as it
-/// has no code.
+/// The cancel reason for a watcher that exceeds its stream's limit. Clients match on this text, because there
+/// is no error code.
 pub const TOO_MANY_WATCHERS: &str = "keelson: too many watchers on this stream; open another";
 
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(crate) struct Stream {
     /// Whether the outbox has refused a response. If so, no history is read for the stream until the outbox
     /// has drained.
     pub is_full: bool,
-    /// The extent under which the stream is currently sorted in [`Ready`]; `None` if it is not listed there.
+    /// The stream's current sort key in [`Ready`]; `None` if the stream is not listed there.
     pub ranked: Option<Extent>,
     /// The watchers that have requested progress notifications.
     pub notified: BTreeSet<usize>,
@@ -41,16 +41,15 @@ pub(crate) struct Stream {
 #[derive(Debug)]
 pub(crate) struct Watcher {
     pub id: i64,
-    /// The outbox of its stream.
     pub outbox: Outbox,
     pub range: WatchRange,
     pub options: EventOptions,
-    /// The first revision that the watcher may still be given. It is exact while the watcher is catching up.
-    /// While it is synced, it is only a lower bound, so that an event does not have to update the watchers of
-    /// other keys.
+    /// The first revision that the watcher may still be given. Exact while the watcher is catching up. For a
+    /// synced watcher only a lower bound, so that an event does not have to update the watchers of other
+    /// keys.
     pub next_revision: i64,
-    /// The first revision for which the client may be sent a progress response: the watcher's start, or the
-    /// store's revision when it was created.
+    /// The first revision that a progress response may report: the watcher's start revision or, if it has
+    /// none, the store's revision at its creation.
     pub progress_from: i64,
     /// The revision from which the client would watch again after a broken connection.
     pub resume_revision: i64,
@@ -128,7 +127,7 @@ impl Stream {
         (!self.is_full).then_some(Extent { lowest, highest })
     }
 
-    /// Updates the position in `ready`. This has to be called after each change of `behind` or `is_full`.
+    /// Updates this stream's position in `ready`. Must be called after each change of `behind` or `is_full`.
     pub(crate) fn rank(&mut self, ready: &mut Ready) {
         let extent = self.extent();
         ready.rank(&mut self.ranked, extent, self.outbox.id());

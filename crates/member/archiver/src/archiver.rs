@@ -1,9 +1,10 @@
-//! Runs crate [`archive`] on two threads: one uploads changes, and the other does the upkeep.
+//! Runs crate [`archive`] on two threads. One uploads changes. The other does the upkeep: full copies,
+//! checks, merging and retention.
 //!
 //! Client reads and writes never wait for either thread. The only effect on the member is that its store
-//! keeps compacted changes until they are archived, and [`limit_hold`] limits the space for those. Only
-//! threads named `archive-…` access the storage or even its path, because that may hang. A panic in one of
-//! them does not end the process.
+//! keeps compacted changes until they are archived; [`limit_hold`] limits their space. Only threads named
+//! `archive-…` access the bucket, or even the path of a directory archive, because such access may hang. A
+//! panic on those threads does not end the process.
 
 mod peers;
 mod record;
@@ -41,17 +42,19 @@ const HELD_BYTES_MAX: u64 = 1 << 30;
 /// Once its store or disk has been nearly full for this long, a member drops the compacted changes that are
 /// not archived yet.
 const HOLD_WHILE_FULL: Duration = Duration::from_secs(3);
-/// A check or a read waits this long for an election, an upload or the first base.
+/// How long a request to check or read the archive waits for an election, an upload or the first base (full
+/// copy).
 const READY_WAIT: Duration = Duration::from_secs(20);
 /// The member waits this long for a read barrier, which confirms that it is up to date.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
-/// The uploader computes the status in each period of upkeep, so that it soon notices if a copy of the
-/// cluster writes to its history. The other members compute it once in this many periods.
+/// The number of upkeep periods between two status computations on a member that is not the uploader. The
+/// uploader computes the status every period, to notice soon if a copy of the cluster writes to its history.
 const STATUS_PERIODS: u32 = 5;
-/// A lowered retention takes effect this long after the member has found its history. The member may be
-/// running on a clone of another member's disk, and must not remove objects that the original needs. The
-/// original notices the clone within a minute, whatever its interval, and begins a history of its own. From
-/// then on, nothing expires.
+/// The delay before a lowered retention takes effect, counted from when the member finds its history.
+///
+/// The member may be running on a clone of another member's disk, and must not remove objects that the
+/// original needs. The original notices the clone within a minute, whatever the upload interval, and begins a
+/// history of its own. From then on, nothing expires.
 const LOWERING_DELAY: Duration = Duration::from_secs(180);
 
 pub struct Archiver {
@@ -59,16 +62,17 @@ pub struct Archiver {
     replica: Arc<Replica>,
     runtime: Handle,
     times: Arc<Times>,
-    /// This is set once the bucket has been opened.
+    /// Set once the bucket has been opened.
     opened: OnceLock<Opened>,
     record: RecordFile,
-    /// A random number that distinguishes this process's sections from those of others with its member ID.
+    /// A random number that distinguishes this process's uploads from those of other processes with the same
+    /// member ID.
     run: u64,
     state: SharedState,
     threads: Mutex<Vec<JoinHandle<()>>>,
     /// Only one client at a time may read the archive, because a read takes about 100 MB of memory.
     pub reading: Arc<tokio::sync::Mutex<()>>,
-    /// Only one status request at a time may list the archive, so that a hanging storage blocks only one
+    /// Only one status request at a time may list the archive, so that a hanging bucket blocks only one
     /// thread.
     listing: Arc<tokio::sync::Mutex<()>>,
 }
@@ -138,9 +142,9 @@ impl Archiver {
         send: &mut dyn FnMut(ArchiveReadResponse) -> bool,
     ) -> Result<(), Error> {
         let history = self.state.retry(READY_WAIT, || self.state.lock().archived())?.history;
-        // A revision that was just compacted may not be uploaded yet, so the read waits for it. Retrying is
-        // harmless, because a missing revision is refused before any message is sent. That is not true of a
-        // time.
+        // Wait for the upload of a revision that the store has reached: it may have been compacted a moment
+        // ago. Retrying is harmless, because a missing revision is refused before any message is sent. A
+        // missing time may be refused later, so a read by time is not retried.
         let is_due = (1..=self.replica.mvcc.current()).contains(&request.revision);
         let limit = if is_due { READY_WAIT } else { Duration::ZERO };
         self.state.retry(limit, || history.send_changes(request, send))
@@ -156,7 +160,7 @@ impl Archiver {
         Ok(check)
     }
 
-    /// Runs long work under the upkeep's lock. The work may upload too, so the end of the archive is
+    /// Runs long `work` under the lock of `upkeep`. The work may upload too, so the archive's new end is
     /// published afterwards.
     fn with_upkeep<T>(
         &self,
@@ -169,8 +173,8 @@ impl Archiver {
         result
     }
 
-    /// Publishes the end of the archive to other threads, and writes its history into the record. The caller
-    /// holds the uploader's lock, so that an earlier end can't overwrite a later one.
+    /// Publishes the end of the archive to other threads, and saves the history's name in the record file.
+    /// The caller must hold the uploader's lock, so that an earlier end can't overwrite a later one.
     fn note_end(&self, uploader: &Uploader) {
         self.state.lock().public_key.clone_from(&uploader.key);
         if let Some(archived) = uploader.archived() {
@@ -182,8 +186,8 @@ impl Archiver {
         }
     }
 
-    /// Plans a restore, and compares it with the cluster. The result is kept for the metrics, and requests a
-    /// repair if one is needed.
+    /// Computes the status by planning a restore and comparing the plan with the cluster. Keeps the result
+    /// for the metrics, and requests a repair if one is needed.
     fn compute_status(&self) -> ArchiveStatus {
         let (archived, settings) = (self.state.lock().archived(), self.settings());
         let computed = self.as_member(false, |member| archived?.status(member, &settings));
@@ -237,8 +241,8 @@ impl Archiver {
                 self.note_end(&uploader);
                 result
             });
-            // A failure is retried within a second. With a long interval, the member would otherwise not know
-            // its history for all that time.
+            // Retry a failure within a second. Otherwise, with a long upload interval, the member would not
+            // know its history for that whole interval.
             let pause = match result {
                 Ok(()) => self.config.interval,
                 Err(_) => self.settings().intervals(1),
@@ -248,7 +252,7 @@ impl Archiver {
                 return;
             }
             is_last = !self.state.wait(pause);
-            // If the storage was never opened, a last upload could only delay the stop.
+            // Skip the last upload if the bucket was never opened: trying could only delay the stop.
             if is_last && self.opened.get().is_none() {
                 return self.state.end_upload(Err(Error::Interrupted), true);
             }
@@ -257,7 +261,8 @@ impl Archiver {
 
     fn keep_up(&self) {
         let (settings, mut queried_at, mut found_at) = (self.settings(), Instant::now(), None);
-        // This wakes at least once a second even if uploads are rare, so that the first base is written soon.
+        // Wake at least once a second even if uploads are rare, so that the first base (full copy) is written
+        // soon.
         while self.state.wait(settings.intervals(1)) {
             if queried_at.elapsed() >= settings.upkeep_period() || self.retention() == Duration::MAX {
                 self.query_peers();
@@ -273,8 +278,8 @@ impl Archiver {
             });
             let mut state = self.state.lock();
             let is_due = state.computed_at.is_none_or(|at| at.elapsed() >= state.status_pause);
-            // A round of upkeep outdates the status. After a repair, though, the status waits for its pause
-            // to end, so that a repair that does not help is not repeated at once.
+            // Recompute the status at once after a regular round of maintenance. After a repair, wait for
+            // `status_pause` instead, so that a repair that does not help is not repeated at once.
             let is_outdated = result == Ok(true) && repair == Repair::None;
             if result != Ok(false) {
                 state.upkeep_error = state.log_failure(result.map(drop));
@@ -307,7 +312,8 @@ impl Archiver {
         let calls = std::cell::Cell::new(0u8);
         let is_stopping = || self.state.lock().is_stopping;
         let proceed = || {
-            // This is called for each change, which is too often to read the clock every time.
+            // Check for a pause only on every 256th call. This closure runs for each change, which is too
+            // often to read the clock.
             if is_long && calls.replace(calls.get().wrapping_add(1)) == u8::MAX {
                 pacer.pause();
             }
@@ -335,8 +341,9 @@ impl Archiver {
     }
 }
 
-/// Lets the store drop compacted changes that are not archived, if they take too much space. The archive then
-/// gets a gap, unless another member has them. The next upload that succeeds restores the hold.
+/// Lets the store drop compacted changes that are not archived yet, if they take too much space. The archive
+/// then gets a gap, unless another member still has those changes. After the next successful upload, the
+/// store keeps such changes again.
 pub async fn limit_hold(archiver: Arc<Archiver>) {
     let (replica, mut full_since) = (&archiver.replica, None);
     loop {

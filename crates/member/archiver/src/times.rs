@@ -1,4 +1,4 @@
-//! Notes the revision of this member at the start of each second, and keeps these marks across restarts.
+//! Notes this member's revision at the start of each second (a *mark*), and keeps the marks across restarts.
 //!
 //! Each mark needs a read barrier of its own, because nothing else shows that the member is caught up: a
 //! follower that has a slow disk or is cut off does not know the leader's commit index.
@@ -21,17 +21,17 @@ use types::ErrorKind;
 use crate::archiver::Archiver;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// A revision that is read later than this after the start of a second is not used as the mark for that
-/// second.
+/// A revision counts as the mark for a second only if it is read within this time after the second's start.
 const DELAY_MAX: Duration = Duration::from_millis(500);
 
-/// The file is rewritten once it has twice as many records as the timeline has marks, plus this many.
+/// The file is rewritten once it has `2 * marks + OUTDATED_RECORDS_MAX` records, where `marks` is the length
+/// of the timeline.
 const OUTDATED_RECORDS_MAX: usize = 4096;
 
 #[cfg_attr(test, derive(Default))]
 pub struct Times {
     pub timeline: Mutex<Timeline>,
-    /// This is `None` if the file can't be used. The marks are then lost at the next restart.
+    /// `None` if the file can't be used. The marks are then lost at the next restart.
     file: Mutex<Option<MarkFile>>,
 }
 
@@ -85,7 +85,7 @@ impl Times {
     }
 }
 
-/// The parts of a member that its marks depend on.
+/// The parts of a member that are needed to record time marks.
 #[derive(Clone)]
 pub struct Timekeeper {
     pub replica: Arc<Replica>,
@@ -107,8 +107,8 @@ fn add_mark(keeper: &Timekeeper, secs: i64) -> bool {
     has_changed
 }
 
-/// Adds a mark for the current second at startup, if the revision is still that of the last mark, so that
-/// none can have been created within this second. The member must have caught up.
+/// At startup, adds a mark for the current second, but only if the revision still equals the last mark's.
+/// Otherwise a revision may have been created within this second. The member must have caught up.
 pub fn mark_start(keeper: &Timekeeper) {
     let last = keeper.times.timeline.lock().marks().next_back();
     if keeper.replica.mvcc.current() == last.map_or(types::Revision::FIRST, |last| last.revision) {
@@ -116,8 +116,8 @@ pub fn mark_start(keeper: &Timekeeper) {
     }
 }
 
-/// Adds a mark for the next second if this member is the only voter. Nothing can change after it has stopped,
-/// so that mark is known in advance.
+/// At shutdown, adds a mark for the next second if this member is the only voter. Nothing can change while
+/// the only voter is stopped, so that mark is known in advance.
 pub fn mark_stop(keeper: &Timekeeper) {
     if keeper.replica.status.raft().lone_leader && keeper.times.timeline.lock().marks().len() > 0 {
         add_mark(keeper, human_time::secs(SystemTime::now()) + 1);
@@ -140,8 +140,8 @@ pub async fn keep(keeper: Timekeeper) {
     }
 }
 
-/// Returns the second that has just begun, if the barrier passes soon enough for the state to be that of its
-/// start.
+/// Returns the second that has just begun, if `barrier` passes within `DELAY_MAX` of its start. The member's
+/// state then counts as the state at the start of that second.
 async fn confirmed_second(
     barrier: impl Future<Output = Result<(), ErrorKind>>,
     since_1970: impl Fn() -> Duration,

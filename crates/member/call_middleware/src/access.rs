@@ -1,4 +1,4 @@
-//! Identifies the caller of a request and checks what it may do.
+//! Identifies the caller of a request and checks the caller's permissions.
 //!
 //! While authentication is on, a call is made as the user of its token. The token is in the metadata `token`
 //! or `authorization`, with or without the prefix `Bearer `. Without a token, the common name of the client
@@ -6,11 +6,11 @@
 //! for a few methods. A gRPC gateway connects with its own certificate on behalf of its clients, so its
 //! common name is ignored (CVE-2018-16886).
 //!
-//! [`auth::Auth`] decides what a user may do: in this crate for requests that don't go through the log, and
-//! in the state machine for those that do.
+//! [`auth::Auth`] decides what a user may do. This crate consults it for requests that bypass the raft log,
+//! and the state machine for all others.
 //!
-//! A read compares the auth revision before and after it reads. In between, the user may have lost the
-//! permission, and another client may have written data that the user must not see.
+//! A read checks that the auth revision is the same before and after reading. Otherwise the user may have
+//! lost the permission in between, and could see data that was written after that.
 //!
 //! * [`passwords`] hashes and verifies passwords, and [`login_limit`] limits the rate of wrong ones.
 //! * [`jwt`] creates and verifies JSON Web Tokens. Simple tokens are in crate `auth`.
@@ -100,8 +100,8 @@ impl TokenProvider {
         Ok(match &config.auth_token {
             AuthToken::Simple => TokenProvider::simple(config),
             AuthToken::Jwt(options) => match Jwt::new(options) {
-                // etcd starts with a key of the wrong curve, and fails only when it uses the key. So this
-                // member starts too.
+                // Start anyway, as etcd does: with a key of the wrong curve, etcd fails only when it uses the
+                // key.
                 Err(error @ JwtError::OtherCurve(_)) => {
                     tracing::warn!(%error, "nobody can log in, because the JWT key does not fit its method");
                     TokenProvider::None
@@ -117,8 +117,8 @@ impl TokenProvider {
         TokenProvider::Simple(Arc::new(Mutex::new(tokens)))
     }
 
-    /// Returns the provider for a member that restarts within the process. It has the same keys, and no user
-    /// is logged in.
+    /// Returns the provider for a member that restarts within the process. JWT keys are kept, and simple
+    /// tokens are forgotten.
     pub fn without_sessions(&self, config: &Config) -> Self {
         match self {
             TokenProvider::Simple(_) => TokenProvider::simple(config),
@@ -169,7 +169,7 @@ impl Access {
         Access { replica, tokens, passwords, client_cert_auth: config.client_tls.client_cert_auth }
     }
 
-    /// Checks a call that learners reject. It also fails if the client requires a leader and there is none.
+    /// Rejects a call if this member is a learner, or if the client requires a leader and there is none.
     #[inline]
     pub fn admit(&self, head: &CallHead) -> Result<(), Status> {
         self.refuse_learner()?;
@@ -191,7 +191,7 @@ impl Access {
         if self.replica.is_learner() { Err(status(ErrorKind::NotSupportedForLearner)) } else { Ok(()) }
     }
 
-    /// Verifies a password and returns the auth revision at which it was the user's.
+    /// Verifies a password, and returns the auth revision at which the stored hash was read.
     pub async fn check_password(
         &self,
         attempt: LoginAttempt,
@@ -264,9 +264,10 @@ impl Access {
         }
     }
 
-    /// Finds the user of a token. A simple token ends with the index of the log entry before the one that
-    /// created it, so a lagging member waits until it has applied that next entry. (etcd waits only for the
-    /// index in the token, and rejects a token that it is about to apply.)
+    /// Finds the user of a token.
+    ///
+    /// A simple token ends with an index N, and log entry N + 1 creates it. So a lagging member first waits
+    /// until it has applied N + 1. (etcd waits only for N, and may reject a token that it is about to apply.)
     async fn resolve(&self, token: &str) -> Option<Principal> {
         let tokens = match &self.tokens {
             TokenProvider::Jwt(jwt) => return jwt.verify(token, unix_time()),

@@ -1,9 +1,9 @@
 //! The audit log (`--audit-log`): one line for each write and each administrative call that this member
 //! receives.
 //!
-//! A [`AuditRecord`] begins as soon as a request arrives, before anything can refuse it, so a call has a line
-//! even if no handler runs. Module `methods` lists the calls that get one. The record is an extension of the
-//! request, and collects:
+//! An [`AuditRecord`] begins as soon as a request arrives, before anything can refuse the request. So a call
+//! has a line even if no handler runs. Module `methods` lists the audited calls. The record is an extension
+//! of the request, and collects:
 //!
 //! * from the connection: address, certificate and token;
 //! * from the handler: the user, and what the request is about ([`Subject`]);
@@ -58,7 +58,7 @@ pub struct Audit(Option<Arc<AuditLog>>);
 
 struct AuditLog {
     output: Arc<QueuedLog>,
-    /// This finds the user of a call that is refused before its handler runs.
+    /// Finds the user of a call that is refused before its handler runs.
     access: Arc<Access>,
 }
 
@@ -78,7 +78,7 @@ impl Audit {
     }
 }
 
-/// The way by which a call has arrived.
+/// How a call reached this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Via {
     Grpc,
@@ -93,7 +93,7 @@ pub enum Via {
     Member,
 }
 
-/// The record of one call. Clones refer to the same one.
+/// The audit record of one call. Clones share the record.
 #[derive(Clone)]
 pub struct AuditRecord(Arc<Shared>);
 
@@ -189,7 +189,8 @@ impl AuditRecord {
         self.0.state.lock().user = Some(Bytes::copy_from_slice(user));
     }
 
-    /// Sets the status of the response. The first one counts, because it is nearest to the cause.
+    /// Sets the status of the response. If called repeatedly, it keeps the first status, which is nearest to
+    /// the cause.
     pub fn end(&self, status: &Status) {
         let copy = || Status::new(status.code(), status.message());
         self.0.state.lock().response.get_or_insert_with(copy);
@@ -199,7 +200,8 @@ impl AuditRecord {
         self.end(result.as_ref().err().unwrap_or(&Status::ok("")));
     }
 
-    /// Ends the call if an HTTP response is an error. Its body is not used, because it may quote the request.
+    /// Ends the call if the HTTP status is an error. The response body is not logged, because it may quote
+    /// the request.
     pub fn end_if_refused(&self, http: StatusCode) {
         let code = match http.as_u16() {
             ..=399 => return,
@@ -290,33 +292,33 @@ impl Shared {
     }
 }
 
-/// The record of a call, if it has one.
 #[inline]
 pub fn record(head: &CallHead) -> Option<&AuditRecord> {
     head.extensions().get()
 }
 
-/// The record of a call, for its proposal.
+/// Returns the call's audit record as a `Witness`, which receives the result of the call's proposal.
 #[inline]
 pub fn witness(head: &CallHead) -> Option<&dyn Witness> {
     record(head).map(|record| record as &dyn Witness)
 }
 
-/// Adds what a request is about to the record of its call.
+/// Adds the request's subject, such as its keys, to the call's audit record.
 pub fn describe(head: &CallHead, request: &impl Subject) {
     if let Some(record) = record(head) {
         record.describe(request);
     }
 }
 
-/// Like [`access::split`], and describes the request.
+/// Like [`access::split`], and also adds the request's subject to the call's audit record.
 pub fn split<T: Subject>(request: Request<T>) -> (CallHead, T) {
     let (head, message) = access::split(request);
     describe(&head, &message);
     (head, message)
 }
 
-/// Notes that the transaction of a call is proposed inside another: see [`state_machine::wrapped`].
+/// Records that the call's transaction is proposed inside an outer transaction: see
+/// [`state_machine::wrapped`].
 pub fn set_wrapped(head: &CallHead) {
     if let Some(record) = record(head) {
         record.0.state.lock().details.is_wrapped = true;
@@ -334,7 +336,6 @@ pub fn expiries(audit: Audit) -> impl Fn(LeaseId, &ProposalResult) + Sync {
     }
 }
 
-/// Adds the metrics of the audit log to a response.
 pub fn write_metrics(audit: &Audit, out: &mut Text) {
     let Some(AuditLog { output: log, .. }) = audit.0.as_deref() else {
         return;

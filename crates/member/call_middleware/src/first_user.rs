@@ -1,8 +1,8 @@
 //! Creates the user `root` with [`Config::root_password`](settings::Config::root_password) and enables
 //! authentication, as a part of bootstrapping a cluster. The member serves no client before that.
 //!
-//! The steps are the same log entries that `etcdctl` would cause. All bootstrap members may take them at the
-//! same time, so it is not an error if another member has already taken a step.
+//! Each step proposes the log entry that the equivalent `etcdctl` command would. All bootstrap members may
+//! run the steps concurrently, so a step that another member has already done is not an error.
 //!
 //! Invariants: a cluster that has been used is never changed, and authentication is enabled only for a `root`
 //! with the given password.
@@ -41,8 +41,9 @@ pub struct FirstUser {
     pub is_bootstrap_member: bool,
 }
 
-/// Returns the path of a file that exists from the bootstrap until `root` is created. A member that restarts
-/// after its publication has no other sign that it still has to do that.
+/// Returns the path of the marker file, which exists from the bootstrap until `root` is created. For a member
+/// that restarts after publishing its name and client URLs, the marker is the only sign that `root` is still
+/// to be created.
 fn marker(first: &FirstUser) -> PathBuf {
     first.replica.config.member_dir().join("first-user.pending")
 }
@@ -51,7 +52,7 @@ fn is_pending(first: &FirstUser) -> bool {
     RealDisk.exists(&marker(first)).unwrap_or(false)
 }
 
-/// The path is that of the file which records the interrupted bootstrap.
+/// The root password is missing after an interrupted bootstrap. The path is that of the marker file.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the bootstrap of this cluster was interrupted before user root was created; set a valid \
@@ -71,7 +72,8 @@ pub fn check(first: &FirstUser) -> Result<(), PasswordMissing> {
     Err(PasswordMissing(marker(first)))
 }
 
-/// Records that `root` has to be created. This must precede the member's publication.
+/// Writes the marker file if this member has to create `root`. Must be called before the member publishes its
+/// name and client URLs.
 pub fn begin(first: &FirstUser) {
     let is_due = first.is_bootstrap_member
         && first.replica.config.root_password.is_some()
@@ -114,7 +116,8 @@ pub fn create(first: &FirstUser) -> LocalBoxFuture<'_, ()> {
     })
 }
 
-/// Whether an operator may believe that the cluster needs a password, although it is open to every client.
+/// Whether a root password is configured while authentication is off. An operator may then wrongly believe
+/// that the cluster is protected.
 pub fn is_password_unused(replica: &Replica) -> bool {
     replica.config.root_password.is_some() && !replica.status.auth_enabled()
 }
@@ -155,7 +158,7 @@ async fn is_password_of_root(first: &FirstUser, password: &Password) -> bool {
     tasks::run_blocking(verify).await.unwrap_or(false)
 }
 
-/// Proposes a request in this field of a log entry, with a line in the audit log.
+/// Proposes `request` and writes an audit line for it. `field` selects the request's field in the log entry.
 async fn propose<R: Subject>(
     first: &FirstUser,
     method: &'static str,

@@ -1,9 +1,9 @@
 //! Metrics, traces and audit records of gRPC calls.
 //!
-//! [`Metered`] wraps the gRPC services of a connection, so every call passes through it. It counts a call
-//! when it starts, the messages while the bodies are transferred, and the status code when the response ends.
-//! The status is in the trailers, or in the headers if the response has no messages. It is `Canceled` if the
-//! client disconnects or cancels the call before that.
+//! [`Metered`] wraps the gRPC services of a connection, so every call passes through it. It counts the start
+//! of each call, the messages in both bodies, and the final status code. The status is in the trailers, or in
+//! the headers if the response has no messages. A call counts as `Canceled` if the client disconnects or
+//! cancels before the response ends.
 
 pub(crate) mod body;
 mod call;
@@ -41,7 +41,7 @@ impl From<Arc<Metrics>> for Telemetry {
     }
 }
 
-/// Services whose calls are recorded.
+/// Wraps gRPC services to record their calls in metrics, traces and the audit log.
 pub struct Metered {
     services: Arc<dyn GrpcService>,
     is_direct: bool,
@@ -75,8 +75,8 @@ impl Metered {
         self.local_address = address;
     }
 
-    /// The handlers of the hot methods, if they may be called directly. Traced calls need all of their
-    /// headers.
+    /// Returns the handlers that serve the most frequent methods directly, bypassing tonic. `None` if there
+    /// are none, or if tracing is on, because traced calls need all their headers.
     #[inline]
     pub fn direct_calls(&self) -> Option<&dyn DirectCalls> {
         self.is_direct.then_some(self)
@@ -86,7 +86,7 @@ impl Metered {
         self.services.direct().expect("`direct_calls` has checked this")
     }
 
-    /// The bound for large requests in progress, if there is one.
+    /// The memory limit for large requests in progress, if there is one.
     pub fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
         self.services.request_memory()
     }
@@ -95,7 +95,7 @@ impl Metered {
         &self.telemetry.audit
     }
 
-    /// Makes a call that is not a direct one.
+    /// Starts a call through tonic, as opposed to a direct call.
     pub fn call(&self, mut request: Request<CallBody>) -> MeteredFuture {
         let method = self.telemetry.metrics.grpc.find(request.uri().path());
         let version = request.headers().get("client-api-version");
@@ -141,8 +141,8 @@ impl Metered {
     }
 }
 
-/// Client versions that have a metric series of their own: those that exist, and some future ones. All other
-/// versions share one series, so that clients can't create any number of series.
+/// Client versions that have their own metric series: all released versions, and some future ones. Other
+/// versions share one series, so that clients can't create series without limit.
 const CLIENT_VERSIONS: [&str; 16] = [
     "3.0", "3.1", "3.2", "3.3", "3.4", "3.5", "3.6", "3.7", "3.8", "3.9", "3.10", "3.11", "3.12", "3.13",
     "3.14", "3.15",
@@ -152,7 +152,7 @@ const NO_VERSION: &str = "unknown";
 /// Label for all other versions.
 const OTHER_VERSION: &str = "other";
 
-/// The label for a client's version, which is its minor version without the patch number.
+/// The metric label for a client's version: major and minor, without the patch number.
 fn client_label(version: Option<&[u8]>) -> &'static str {
     let Some(version) = version.filter(|version| *version != NO_VERSION.as_bytes()) else {
         return NO_VERSION;

@@ -1,5 +1,5 @@
-//! The gRPC services as other crates see them. Thanks to these traits, those crates can be compiled in
-//! parallel with the handlers.
+//! Traits through which other crates call the gRPC services. With them, those crates compile in parallel with
+//! the handlers.
 
 use std::sync::Arc;
 
@@ -16,12 +16,12 @@ pub use crate::metered::body::{CallBody, GrpcFuture, GrpcRequestBody};
 pub trait GrpcService: Send + Sync + 'static {
     fn serve(&self, request: Request<GrpcRequestBody>) -> GrpcFuture;
 
-    /// The handlers of the hot methods, if they can be called directly.
+    /// The handlers that serve the most frequent methods directly, bypassing tonic, if there are any.
     fn direct(&self) -> Option<&dyn DirectService> {
         None
     }
 
-    /// The bound for large requests in progress, if there is one.
+    /// The memory limit for large requests in progress, if there is one.
     fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
         None
     }

@@ -5,8 +5,8 @@ use types::ErrorKind;
 
 /// Converts an error to a gRPC status.
 ///
-/// A request that is refused for its size is logged here, because all checks of requests pass their errors
-/// through this function.
+/// Also logs requests that are refused for their size, because all request checks pass their errors through
+/// this function.
 pub fn status(error: ErrorKind) -> Status {
     static REQUEST: logging::Limit = logging::Limit::new(
         "request",
@@ -19,8 +19,8 @@ pub fn status(error: ErrorKind) -> Status {
     Status::new(Code::from(code as i32), text)
 }
 
-/// A name as text. Bytes that are not valid UTF-8 become `\xNN`. So does a backslash before an `x`, because
-/// different names must not have the same text.
+/// Converts a name to text. Bytes that are not valid UTF-8 become `\xNN`. A backslash before an `x` is
+/// escaped the same way, so that different names never give the same text.
 pub fn printable(name: &[u8]) -> String {
     let mut text = String::new();
     for chunk in name.utf8_chunks() {

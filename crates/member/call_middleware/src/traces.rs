@@ -4,9 +4,9 @@
 //! operation (`put`, `range`), with events for when the proposal was sent to raft and when its result
 //! arrived.
 //!
-//! Names, attributes and sampling rules are etcd's. If the client sends a `traceparent` (W3C Trace Context),
-//! that decides whether the call is traced. Of the other calls, the configured share is traced. As in etcd,
-//! spans contain keys, but never values or credentials.
+//! Names, attributes and sampling rules are etcd's. If the client sends a `traceparent` header (W3C Trace
+//! Context), its sampled flag decides whether the call is traced. Other calls are traced at the configured
+//! sampling rate. As in etcd, spans contain keys, but never values or credentials.
 //!
 //! **Tracing never delays a request.** For a call that is not traced, only one header is read. A finished
 //! span goes into a bounded queue, from which the task in `export` sends it. If the queue is full, the span
@@ -39,7 +39,7 @@ use variables::Variables;
 
 pub use export::{Exporter, Flush};
 
-/// Size of the queue for the collector, which is that of etcd's exporter. Further spans are dropped.
+/// The capacity of the export queue, the same as in etcd's exporter. Further spans are dropped.
 const SPANS_MAX: usize = 2048;
 /// Texts longer than this are truncated, because keys may be large and the queue holds many spans.
 const TEXT_BYTES_MAX: usize = 1024;
@@ -175,7 +175,6 @@ impl ActiveSpan {
         self.span.attributes.push(attribute(name, value));
     }
 
-    /// Marks the span as failed.
     pub fn fail(&mut self, message: &str) {
         self.span.status = Some(Status { message: message.to_owned(), code: StatusCode::Error.into() });
     }
@@ -205,7 +204,7 @@ impl HandlerSpan {
 
     /// Adds etcd's events for sending a proposal and receiving its result.
     ///
-    /// This is not an `async fn`, because that would contain the proposal twice.
+    /// Not an `async fn`, whose future would store `proposal` twice.
     pub fn record_proposal<T>(&mut self, proposal: impl Future<Output = T>) -> impl Future<Output = T> {
         self.event("Send raft proposal");
         proposal.inspect(|_| self.event("Receive raft result"))

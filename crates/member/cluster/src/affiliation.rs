@@ -26,8 +26,8 @@ struct File {
     affiliation: Affiliation,
 }
 
-/// Returns the flags that identify the cluster, as text. An operator who changes them overrules what the
-/// member remembers.
+/// Returns the flags that identify the cluster, as text. If an operator changes these flags, the stored
+/// affiliation is ignored.
 fn flags(config: &Config) -> String {
     // With discovery, the list of members is known only during a start, so it is left out.
     let listed = config.discovery.is_none().then(|| show_cluster(&config.initial_cluster));

@@ -198,7 +198,8 @@ pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, Bootstra
     })
 }
 
-/// Returns the affiliation to store after the members at `urls` have refused this member's ID.
+/// Returns the affiliation (the record of which cluster to rejoin) after the members at `urls` have refused
+/// this member's ID.
 pub fn affiliate_refused(refusal: &IdRefusal, urls: Vec<String>) -> Affiliation {
     let lost = match refusal.reason {
         Reason::DataLost(id) => id,
@@ -212,7 +213,8 @@ pub fn affiliate_refused(refusal: &IdRefusal, urls: Vec<String>) -> Affiliation 
     }
 }
 
-/// Returns the affiliation to store when this member yields to the cluster that has sent `report`.
+/// Returns the affiliation to store when this member gives up its own empty cluster to join the one that has
+/// sent `report`.
 pub fn affiliate_reported(report: &PeerReport) -> Affiliation {
     let lost = report.at_own_urls().filter(|own| report.has_taken_part(own));
     Affiliation {
@@ -320,7 +322,7 @@ fn with_possible_members(context: &Context) -> Context {
 /// so if the cluster was restored, or differs from the one that the flags describe. All pods of a StatefulSet
 /// have the same flags, which no longer describe a cluster that has grown or shrunk.
 ///
-/// The call waits as long as a member that does not respond might have such a cluster.
+/// Waits as long as a member that does not respond might belong to such a cluster.
 async fn finds_cluster(context: &Context, config: &Config, planned: &Bootstrap) -> bool {
     if config.join_timeout.is_none() {
         return false;
@@ -335,8 +337,8 @@ async fn finds_cluster(context: &Context, config: &Config, planned: &Bootstrap) 
         };
         if let Some(report) = reports().find(|it| it.has_served()) {
             let lacks_id = report.members.iter().all(|member| member.id != planned.id);
-            // A cluster that began with these flags has the same IDs. But if the reporting member is not in
-            // `--initial-cluster`, a bootstrap would never contact it.
+            // A cluster that began with these flags has the same IDs. Join it anyway if the reporting member
+            // is not in `--initial-cluster`, because a bootstrap would never contact that member.
             let is_unlisted = !other_peer_urls(config).contains(&report.url);
             return is_restored(report) || lacks_id || is_unlisted || report.cluster_id != planned.cluster_id;
         }
@@ -368,8 +370,8 @@ async fn finds_cluster(context: &Context, config: &Config, planned: &Bootstrap) 
     }
 }
 
-/// Whether one of these members may still have a pod. That a member does not respond proves nothing, but a
-/// name that DNS does not know shows that its pod is gone.
+/// Whether one of the `silent` members may still have a pod. A pod counts as gone only if DNS does not know
+/// its name. A missing response proves nothing.
 async fn has_silent_pod(silent: impl Iterator<Item = (&String, &Vec<Url>)>) -> bool {
     for url in silent.flat_map(|(_, urls)| urls) {
         // The final dot stops the resolver from trying the search domains, where a wildcard could match.
@@ -480,9 +482,9 @@ fn join_by_reports(
         return Err(BootstrapError::NoResponse(urls.join(",")));
     }
     // A member that has lost its data still has the flags with which it first joined, so they need not match
-    // the current members. It is recognized by its name or by a stamp, because the ID check alone misses it
-    // where it has not published itself: in a restored cluster, or under the ID of an interrupted
-    // replacement.
+    // the current members. Recognize such a member by its name, or by the stamp that a replacement encodes in
+    // its ID. The ID check alone misses a member that has not published its client URLs: in a restored
+    // cluster, or under the ID of an interrupted replacement.
     let is_returning = |member: &Member| member.name == config.name || Stamp::of(member).is_some();
     let has_lost_data = |report: &PeerReport, own: &Member| {
         is_returning(own) || confirm_id(config, own.id, report.cluster_id, &reports).is_err()
@@ -523,8 +525,8 @@ async fn check_versions(context: &Context, bootstrap: &Bootstrap) -> Result<(), 
     may_join.then_some(()).ok_or(BootstrapError::Incompatible)
 }
 
-/// Finds this member's ID in the reports. If some reports list it, those that do not are ignored, because
-/// they may be outdated.
+/// Finds this member's ID in the reports. If any report lists this member, the reports that lack it are
+/// ignored as possibly outdated.
 fn find_added_member<'a>(
     config: &Config,
     reports: &'a [PeerReport],

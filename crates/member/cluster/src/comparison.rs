@@ -1,5 +1,6 @@
-//! Compares everything that this member holds with the others: once a day, and after it has installed a
-//! snapshot. `docs/formats/comparison.md` describes it, and [`cluster_policy::comparison`] has the rules.
+//! Compares this member's whole contents with those of the other members: once a day, and after a snapshot is
+//! installed. `docs/formats/comparison.md` describes the comparison, and [`cluster_policy::comparison`] has
+//! the rules.
 //!
 //! Each member judges only itself, and only reports a difference. An operator decides which member is right.
 
@@ -31,7 +32,7 @@ use crate::response::{self, HttpResponse};
 /// respond with 404.
 pub const CONTENTS_PATH: &str = "/keelson/contents";
 
-/// The first and the longest pause between two requests for the digests of members that are still reading.
+/// The first and the longest pause between two polls of members that are still computing their digests.
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(100);
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A member that still has no digests after this time counts as unavailable.
@@ -54,19 +55,19 @@ fn to_digests(contents: Contents) -> Digests {
     }
 }
 
-/// The response of another member.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reply {
     Done(Digests),
     Pending,
-    /// The request has failed, or the member could not do this comparison. It may be able to do the next one.
+    /// The request has failed, or the member could not take part in this comparison. A later comparison may
+    /// succeed.
     Unavailable,
     /// The member's digests can't be compared: it does not know the path, or the two members are not known to
     /// have the same lineage.
     Absent,
 }
 
-/// Requests and does comparisons, as long as the member runs.
+/// Proposes comparisons when they are due, and runs those that the log requests. Never returns.
 pub async fn run(replica: Arc<Replica>) {
     let now = || replica.uptime();
     let mut schedule = Schedule::new(now(), random_seed());
@@ -101,8 +102,8 @@ pub async fn run(replica: Arc<Replica>) {
     }
 }
 
-/// Does one comparison, and reports the result. Returns false if it should be repeated soon, because it has
-/// found a difference, or members that are needed for a verdict could not take part.
+/// Runs one comparison and reports the result. Returns false if the comparison should be repeated soon: it
+/// has found a difference, or members that are needed for a verdict could not take part.
 async fn compare(replica: &Arc<Replica>, requested: Requested) -> bool {
     let index = requested.index;
     let read = read_contents(replica, requested).await;
@@ -176,8 +177,8 @@ async fn collect_replies(replica: &Replica, own: Digests, index: Index) -> Vec<(
     }
 }
 
-/// Returns the text for the member's status if a part differs. Crate `doctor` recognizes this text by its
-/// beginning.
+/// Returns the text for the member's status if the keys or the other tables differ. Crate `doctor` recognizes
+/// this text by its beginning.
 fn describe(index: Index, verdicts: &[(Part, Verdict)]) -> Option<String> {
     let describe_part = |(part, verdict): &(Part, Verdict)| {
         let Verdict::Differs(others) = verdict else {

@@ -40,18 +40,19 @@ use crate::Unfit;
 use crate::member_client::MemberClient;
 use crate::{list, response};
 
-/// A request to this path returns marks of the rolling hash. etcd members respond with 404.
+/// A request to this path returns the sums of the rolling hash at certain log indexes. etcd members respond
+/// with status 404.
 pub const STATE_HASH_PATH: &str = "/keelson/statehash";
 /// A request to this path on the peer port returns the result of `HashKV`.
 pub const HASH_KV_PATH: &str = "/members/hashkv";
 const ROLLING_INTERVAL: Duration = Duration::from_secs(2);
-/// The rolling check reports at most once in this time, because members that differ once will differ at most
+/// The minimum time between two reports of the rolling check. Members that differ once will differ at most
 /// later entries too.
 const REPORT_INTERVAL: Duration = Duration::from_secs(3600);
-/// If no quorum agrees on a hash, the check is repeated this many times before the alarm is raised. Members
-/// that did not respond or that lag may still complete a quorum.
+/// The number of times that a check is repeated before the alarm is raised, if no quorum agrees on a hash.
+/// Members that did not respond or that lag may still complete a quorum.
 const UNDECIDED_ROUNDS_MAX: u32 = 3;
-/// The pause between these repetitions.
+/// The pause before a check is repeated because no quorum agrees.
 const UNDECIDED_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -77,9 +78,9 @@ struct HashHeader {
 
 /// Serves `GET /members/hashkv`.
 ///
-/// The [row of `--bump-revision`](mvcc::BUMP_ROW) may exist on some Keelson members of a cluster but not on
-/// others, so Keelson members compare their hashes without it. The caller is an etcd member if it sends a
-/// `User-Agent`, which no release of Keelson does.
+/// The [row of `--bump-revision`](mvcc::BUMP_ROW) may exist on only some Keelson members of a cluster, so the
+/// hash for a Keelson caller leaves that row out. A caller with a `User-Agent` is an etcd member, because no
+/// release of Keelson sends one.
 pub async fn hash_kv(replica: &Replica, headers: &HeaderMap, body: &[u8]) -> Response<Bytes> {
     let cluster = headers.get(response::CLUSTER_ID).and_then(|id| id.to_str().ok());
     if cluster.is_some_and(|cluster| cluster != replica.cluster_id.to_string()) {
@@ -144,9 +145,9 @@ async fn peer_hashes(replica: &Replica, revision: i64) -> Vec<(MemberId, Option<
     join_all(requests).await
 }
 
-/// Returns this member's hash, and those of the peers that have the same compact revision. A hash that is
-/// equivalent to this member's is replaced by it, so that the two compare equal. A member that is ahead of
-/// its leader gets `None`, because that is a mismatch too.
+/// Returns this member's hash, and those of the peers that have the same compact revision. A peer's hash that
+/// is equivalent to `own` is returned as `own.hash`, so that the two compare equal. A peer that is ahead of
+/// its leader gets `None`, which counts as a mismatch.
 fn comparable_hashes(
     (id, own): (MemberId, HashKv),
     peers: &[(MemberId, Option<HashResponse>)],
@@ -164,8 +165,8 @@ fn comparable_hashes(
     theirs.chain([(id, Some(own.hash))]).collect()
 }
 
-/// Runs the initial check of a restarted member. Fails if its data differs from that of others, unless a
-/// quorum has the same data.
+/// Runs the initial check of a restarted member. Fails if the hashes differ and no quorum agrees with this
+/// member.
 pub fn check_at_start(replica: &Replica) -> LocalBoxFuture<'_, Result<(), Unfit>> {
     Box::pin(async move {
         tracing::info!("local-member-id" = %replica.id, "starting initial corruption check");
@@ -199,7 +200,8 @@ fn periodic_interval(replica: &Replica) -> Option<Duration> {
     replica.config.corrupt_check_time.filter(|it| !it.is_zero())
 }
 
-/// Runs the periodic check, if it is enabled.
+/// Compares hashes every `--corrupt-check-time` while this member leads. Does nothing if that flag is unset
+/// or 0.
 pub(crate) async fn check_periodically(replica: Arc<Replica>) {
     let Some(interval) = periodic_interval(&replica) else {
         return;
@@ -226,8 +228,8 @@ fn is_undecided(verdict: &Verdict, known: usize, members: usize, undecided: u32)
     *verdict == Verdict::Undecided && known < members && undecided < UNDECIDED_ROUNDS_MAX
 }
 
-/// Compares a hash with those of the other members, and raises the alarm for those that are wrong. Returns
-/// whether the result is final, which it is if a mismatch was found or all members agree.
+/// Compares `own` with the other members' hashes, and raises the alarm for the members that are wrong.
+/// Returns true if the result is final: a mismatch was found, or all members agree.
 async fn compare_with_peers(replica: &Replica, own: HashKv, mismatch: &str) -> bool {
     for round in 0.. {
         let peers = peer_hashes(replica, own.revision).await;
@@ -251,7 +253,7 @@ async fn compare_with_peers(replica: &Replica, own: HashKv, mismatch: &str) -> b
     false
 }
 
-/// Runs the compaction check, if its gate is enabled.
+/// Compares the hashes computed at compactions while this member leads. Needs gate `CompactHashCheck`.
 pub(crate) async fn check_compactions(replica: Arc<Replica>) {
     if !replica.config.feature_gates.enabled(Gate::CompactHashCheck) {
         return;
@@ -312,11 +314,11 @@ pub fn state_hash(replica: &Replica, body: &[u8]) -> Response<Bytes> {
     response::json(replica, &marks)
 }
 
-/// Runs the rolling check.
+/// While this member leads, compares its rolling state hash with those of the other members.
 pub(crate) async fn check_state_hashes(replica: Arc<Replica>) {
     let may_raise_alarm =
         periodic_interval(&replica).is_some() || replica.config.feature_gates.enabled(Gate::CompactHashCheck);
-    // `compared` has, for each member, the last index up to which its sums have been compared.
+    // `compared` has, for each member, the last log index up to which the rolling hashes have been compared.
     let (mut compared, mut report_at) = (HashMap::<MemberId, Index>::new(), Instant::now());
     loop {
         tokio::time::sleep(ROLLING_INTERVAL).await;

@@ -1,7 +1,7 @@
-//! Reports damage in the store of this member, and keeps it from leading.
+//! Reports damage in this member's store, and gives up the leadership while the damage lasts.
 //!
-//! A leader sends its state to members that lag. With even one damaged record it can't, and they would never
-//! catch up.
+//! A leader sends its state to members that lag. A single damaged record makes that impossible, so they would
+//! never catch up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use replica::Replica;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause after a transfer of the leadership doubles up to this limit, because the voters pass the
-/// leadership around forever if all of them are damaged.
+/// The pause after a leadership transfer doubles up to this limit. If all voters are damaged, they pass the
+/// leadership around forever.
 const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 const DETAILS: &str = "this member has found damaged records, and returns errors for their keys until \
@@ -27,7 +27,7 @@ pub fn notice(replica: &Replica) -> Option<String> {
     replica.store.has_known_damage().then(|| Notice::DamagedStore.with_details(DETAILS))
 }
 
-/// Keeps the metric up to date, and transfers the leadership while the store is damaged.
+/// Updates the metric `store_damaged`, and transfers the leadership while the store is damaged.
 pub(crate) async fn monitor(replica: Arc<Replica>) {
     let (mut transfer_at, mut pause) = (Instant::now(), CHECK_INTERVAL);
     let mut was_damaged = false;
@@ -35,8 +35,8 @@ pub(crate) async fn monitor(replica: Arc<Replica>) {
         tasks::next_period(CHECK_INTERVAL).await;
         let is_damaged = replica.store.has_known_damage();
         replica.metrics.store_damaged.set(is_damaged.into());
-        // Most repairs are so quick that a change of leader is not worth it. So the damage must last for two
-        // checks.
+        // Transfer only if two checks in a row have found damage. Most repairs are too quick to be worth a
+        // change of leader.
         let stays_damaged = std::mem::replace(&mut was_damaged, is_damaged) && is_damaged;
         if !stays_damaged || Instant::now() < transfer_at {
             continue;

@@ -19,13 +19,14 @@ use tokio::sync::Semaphore;
 use crate::response::{self, CLUSTER_ID, HttpResponse};
 use replica::Replica;
 
-/// A request to this path returns single changes. etcd members and older releases respond with 404.
+/// A request to this path returns individual records of the store. etcd members and older releases respond
+/// with 404.
 pub const RECORDS_PATH: &str = "/keelson/records";
 /// Requests to this path return the whole state, one part at a time.
 pub const STATE_PATH: &str = "/keelson/state";
 
-/// The timeouts for one response on each path. That for the state is longer, because the last response lists
-/// all of its changes.
+/// The timeouts for one response with records, and for one with a part of the state. The second is longer,
+/// because the last part lists all changes of the state.
 pub(crate) const RECORDS_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) const STATE_TIMEOUT: Duration = Duration::from_secs(15);
 

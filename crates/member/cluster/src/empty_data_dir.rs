@@ -1,8 +1,8 @@
 //! Guards the data directory of a member that has started without data.
 //!
-//! Such a member may wait for a long time, and meanwhile an operator may mount, move or copy its real data
-//! into the directory. The member then exits and leaves the data alone. It does not start from that data on
-//! its own, because a copy may not be complete yet.
+//! Such a member may wait for a long time, and meanwhile an operator may mount, move or copy the real data
+//! into the directory. The member then exits and leaves the data alone. It does not start from that data,
+//! because a copy may not be complete yet.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -35,8 +35,8 @@ pub async fn wait_for_data(config: &Config) -> StartError {
     }
 }
 
-/// Empties the directory of a stopped member whose lineage was never written to, so that the member can join
-/// the cluster of this `affiliation`.
+/// Empties the directory of a stopped member whose cluster was never written to, so that the member can join
+/// the cluster in `affiliation`.
 ///
 /// # Errors
 /// If the directory has any other data.

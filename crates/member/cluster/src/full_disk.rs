@@ -1,8 +1,8 @@
 //! Raises alarm NOSPACE before full disks stop a quorum. etcd only looks at its quota.
 //!
-//! Each member measures its own disk. When that is full, it requests the state of the other voters' disks.
-//! The alarm is the same log entry as for the quota, so etcd members understand it.
-//! [`cluster_policy::full_disk`] makes the decision, and [`nospace`](super::nospace) clears the alarm.
+//! Each member measures its own disk. A member with a full disk queries the other voters about theirs. The
+//! alarm is the same log entry as for the quota, so etcd members understand it. [`cluster_policy::full_disk`]
+//! makes the decision, and [`nospace`](super::nospace) clears the alarm.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,8 +81,8 @@ pub(crate) async fn store_size_of(replica: &Replica, member: &Member) -> Result<
     MemberClient::of(replica).get_json(member, STORE_SIZE_PATH, Bytes::new()).await
 }
 
-/// Returns `None` if the member does not respond. etcd members do not report their disk, and count as having
-/// space.
+/// Whether the member's disk has space, or `None` if the member does not respond. etcd members do not report
+/// their disk, and count as having space.
 fn has_space(response: Result<StoreSize, Unanswered>) -> Option<bool> {
     match response {
         Ok(size) => Some(!size.is_disk_full),

@@ -35,12 +35,11 @@ pub(crate) const OTHER_ORIGIN: &str = "another member bootstraps this cluster fr
     served yet; stop all members. Then restore the same backup on each, or remove their data and set \
     --initial-cluster-state=new to begin with an empty cluster";
 
-/// The check of a running member's ID.
 pub struct IdCheck<'a> {
     replica: &'a Replica,
     waiting: &'a Waiting,
     member: UnconfirmedMember,
-    /// The peer URLs of the other members. The reports add to them, because members may have been added
+    /// The peer URLs of the other members. URLs from reports are added, because the cluster may have grown
     /// before this bootstrap member first started.
     urls: BTreeSet<String>,
 }
@@ -83,8 +82,8 @@ impl<'a> IdCheck<'a> {
                 }
                 tokio::time::sleep(ROUND_PAUSE).await;
             }
-            // The data may be a copy whose original starts later. So the check goes on as long as the cluster
-            // lists the old URLs.
+            // The data directory may be a copy, and the original member may start later. So keep checking as
+            // long as the cluster lists the old URLs.
             while self.member.data == LocalData::UrlsChanged && is_listed_with_other_urls(replica) {
                 let reports = self.request_reports(RUNNING_TIMEOUT).await.reports;
                 if let Err(refusal) = confirm(&self.member, &reports) {
@@ -96,26 +95,27 @@ impl<'a> IdCheck<'a> {
         })
     }
 
-    /// Requests reports once. This member takes part in raft as soon as one of them confirms it.
+    /// Requests one round of reports. This member takes part in raft as soon as the reports confirm its ID.
     pub async fn run_once(&mut self, timeout: Duration) -> Result<(), IdRefusal> {
         let senders = self.replica.lineages.confirmers().senders();
         let received = self.request_reports(timeout).await;
         let (without_data, mut reports) = (received.without_data(), received.reports);
         let (replica, member) = (self.replica, &self.member);
         if member.progress != Participation::None && !replica.lineages.identity().is_bootstrapping() {
-            // The member's own log has given it an identity, which keeps other lineages out from now on.
+            // This member has learned its lineage from its own log, and from now on refuses members of other
+            // lineages.
             self.take_part();
             return Ok(());
         }
         if replica.peers.takes_part() {
-            // A member whose messages are accepted may report the votes of this very process, which would
-            // look like those of an earlier one. So only the reports of the other members count.
+            // Ignore the reports of members whose raft messages are already accepted. They may list the votes
+            // of this very process, which would look like votes from before a data loss.
             let is_bootstrapping = replica.lineages.identity().is_bootstrapping();
             let is_unsettled = |id| is_bootstrapping && !replica.lineages.confirmers().is_final(id);
             reports.retain(|report| report.reporter().is_none_or(is_unsettled));
         }
-        // Once this process has published itself, any member may report that, and it looks like the
-        // publication of an earlier process. So the reports can no longer refuse the ID.
+        // Once this process has published its client URLs, reports can no longer refuse the ID. Any member
+        // may list that publication, and it would look like one from before a data loss.
         if replica.may_have_published() {
             replica.lineages.confirmers().make_all_final();
         } else {
@@ -195,9 +195,9 @@ impl<'a> IdCheck<'a> {
     }
 }
 
-/// Completes if this bootstrap member has proposed its publication, and then has no leader for a long time.
-/// The members that confirmed its ID may be gone. The reports of the remaining ones can be judged only
-/// against its log, and that takes a restart.
+/// Completes if this bootstrap member has proposed to publish its client URLs, and then has no leader for a
+/// long time. The members that confirmed its ID may be gone. The remaining members' reports can be judged
+/// only against this member's log, which requires a restart.
 pub fn wait_for_stalled_bootstrap(replica: &Replica) -> LocalBoxFuture<'_, ()> {
     Box::pin(async move {
         while replica.lineages.identity().is_bootstrapping() {

@@ -29,12 +29,11 @@ use crate::member_client::MemberClient;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum size of a response, which may contain all keys of a lease.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
-/// Time that a leader that does not know a lease waits until it has applied all committed entries.
+/// How long a leader that does not find a lease waits for all committed entries to be applied.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why an attempt failed.
 pub(crate) enum AttemptError {
-    /// The result. Another attempt would not change it.
+    /// Another attempt would fail with the same error.
     Final(ErrorKind),
     /// Another attempt may succeed, perhaps with another leader.
     Temporary,
@@ -56,7 +55,7 @@ pub(crate) async fn try_renew(node: &Replica, id: LeaseId) -> Result<i64, Attemp
 /// Renews a lease on this member, which must be the leader.
 ///
 /// # Errors
-/// `NotPrimary` if it no longer is, `LeaseNotFound`, `TimeoutWaitAppliedIndex`.
+/// `NotPrimary` if this member no longer leads, `LeaseNotFound`, `TimeoutWaitAppliedIndex`.
 pub async fn renew_here(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
     // A renewal does not wait for apply, because the lease could expire meanwhile.
     check_leadership(node, node.reads().confirm_leader().await)?;
@@ -67,12 +66,12 @@ pub async fn renew_here(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
             Ok(renewed) => {
                 failpoint::hit_async("beforeCheckpointInLeaseRenew").await;
                 if renewed.clear_checkpoint {
-                    // Before the client gets the response, because the next leader would use the checkpoint.
+                    // Clear the checkpoint before responding, or the next leader would use its outdated TTL.
                     let term = node.status.raft().term;
                     node.proposals().propose_as(Proposer::Leader(term), lease_checkpoints([(id, 0)])).await?;
                 }
                 if node.leases().view().get(id).is_none() {
-                    // It was revoked in the meantime.
+                    // The lease was revoked in the meantime.
                     return Err(ErrorKind::LeaseNotFound);
                 }
                 node.metrics.debugging_lease_renewed_total.inc();
@@ -83,7 +82,7 @@ pub async fn renew_here(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
             }
             Err(RenewError::NotFound) => return Err(ErrorKind::LeaseNotFound),
             Err(error @ RenewError::NotPrimary) => return Err(error.into()),
-            // The leader is revoking it. Check again when more entries are applied.
+            // The lease is being revoked. Check again when more entries are applied.
             Err(RenewError::Expired) => node.status.wait_applied(applied + 1).await,
         }
     }
@@ -93,7 +92,7 @@ pub async fn renew_here(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
 /// caller has to replace the header.
 ///
 /// # Errors
-/// `TimeoutWaitAppliedIndex` if the leader lags, `NoLeader`, or `Timeout` if it has not responded.
+/// `TimeoutWaitAppliedIndex` if the leader lags, `NoLeader`, or `Timeout` if the leader has not responded.
 pub fn time_to_live(
     node: &Replica,
     request: LeaseTimeToLiveRequest,
@@ -127,7 +126,7 @@ async fn try_time_to_live(
 /// Like [`time_to_live`], on this member, which must be the leader.
 ///
 /// # Errors
-/// `NotPrimary` if it no longer is, `LeaseNotFound`, `TimeoutWaitAppliedIndex`.
+/// `NotPrimary` if this member no longer leads, `LeaseNotFound`, `TimeoutWaitAppliedIndex`.
 pub async fn time_to_live_here(
     node: &Replica,
     LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
@@ -203,8 +202,8 @@ where
     response.unwrap_or_else(|_| Err(node.leader().map_or(ErrorKind::NoLeader, |_| ErrorKind::Timeout)))
 }
 
-/// Checks that this member is the leader that a quorum has just `confirmed`, and that its clock counts for
-/// leases.
+/// Fails unless this member leads and is the primary lessor, whose clock counts for leases. `confirmed` is
+/// the result of confirming the leadership with a quorum.
 pub(crate) fn check_leadership(node: &Replica, confirmed: Result<(), ErrorKind>) -> Result<(), ErrorKind> {
     if confirmed.is_ok() && node.status.raft().leads && node.leases().view().is_primary() {
         Ok(())
@@ -220,7 +219,6 @@ async fn catch_up(node: &Replica) -> Result<(), ErrorKind> {
     caught_up.map_err(|_| ErrorKind::TimeoutWaitAppliedIndex)
 }
 
-/// Sends a request about leases to the leader.
 async fn post_lease_request<T: Message + Default>(
     node: &Replica,
     path: &str,

@@ -1,8 +1,9 @@
 //! Promotes learners that have caught up, if that was requested when they were added.
 //!
-//! The request is part of the learner's record, which all Keelson members store, so any of them can continue
-//! when the leader changes. etcd members drop that part. While an etcd member leads, the others send it the
-//! same request as for `etcdctl member promote`. It refuses that if authentication is enabled.
+//! The request is the field `promote_when_ready` in the learner's record. All Keelson members store it, so a
+//! new leader can continue. etcd members drop the field. While an etcd member leads, the Keelson members send
+//! it the same request as `etcdctl member promote` does. etcd refuses that request if authentication is
+//! enabled.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Bootstraps or joins a cluster, and then looks after it. This crate sends all requests between members
-//! except raft's, collects facts from the responses, and carries out what crate [`cluster_policy`] decides.
+//! Bootstraps or joins a cluster, and then maintains it. This crate sends all requests between members except
+//! raft's, collects facts from the responses, and carries out what crate [`cluster_policy`] decides.
 //!
 //! | before the member runs | |
 //! |---|---|
@@ -75,7 +75,7 @@ pub struct Context {
     /// The client for requests to other members.
     pub client: peer::Client,
     pub waiting: Waiting,
-    /// Writes to the audit log a membership change that this member has made on its own.
+    /// Records in the audit log a membership change that this member has made without a client's request.
     pub audit: Arc<dyn Fn(&MemberChange) + Send + Sync>,
 }
 

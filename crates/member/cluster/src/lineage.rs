@@ -1,4 +1,5 @@
-//! Learns the identity of this member's lineage from the others. [`cluster_policy::lineage`] has the rules.
+//! Learns from the other members the identity of this member's lineage, which is the cluster's descent from
+//! one bootstrap or restore. [`cluster_policy::lineage`] has the rules.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::reports::{RUNNING_TIMEOUT, ReportQuery};
 const LEARN_PAUSE_MIN: Duration = Duration::from_millis(500);
 const LEARN_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Runs until this member knows the identity of its lineage. It must have caught up.
+/// Runs until this member knows the identity of its lineage. Call it only after the member has caught up.
 pub fn learn_identity(replica: &Arc<Replica>) -> LocalBoxFuture<'_, ()> {
     Box::pin(async move {
         let mut pause = LEARN_PAUSE_MIN;
@@ -51,7 +52,7 @@ async fn query_members(replica: &Arc<Replica>) {
         // This fails only while the server is stopping.
         let _ = tasks::run_blocking(adopt).await;
     } else if others.iter().all(|member| has_none(&member.peer_urls)) && replica.lineages.found_none(began) {
-        // After an error, the next attempt proposes it again.
+        // An error is ignored, because the next attempt proposes an identity again.
         let _ = background::propose_publication(replica, Some(Origin::Earlier)).await;
     }
 }

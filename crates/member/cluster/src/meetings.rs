@@ -1,4 +1,5 @@
-//! Reacts to callers of another lineage or cluster. [`cluster_policy::meeting`] has the rule.
+//! Reacts to *meetings*: calls from members of another lineage or cluster. [`cluster_policy::meeting`] has
+//! the rule.
 
 use std::time::{Duration, Instant};
 
@@ -13,13 +14,13 @@ use types::MemberId;
 
 use crate::reports::{ReportQuery, STARTING_TIMEOUT};
 
-/// A member that bootstraps alone waits this long for calls before it serves. It may be the first member of a
-/// cluster that has grown since, and have lost its data. In that case, the other members try to connect at
-/// least twice within this time.
+/// A member that bootstraps alone waits this long for calls from peers before it serves. It may be the first
+/// member of a cluster that has since grown, and may have lost its data. The other members of such a cluster
+/// try to connect at least twice within this time.
 const LONE_BOOTSTRAP_DELAY: Duration = Duration::from_millis(400);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A meeting is judged again at the first interval, and logged again at the second.
+/// The intervals at which a caller of another lineage or cluster is judged again, and logged again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// While callers are being judged, the member checks for new ones at this interval.
@@ -30,28 +31,30 @@ const CHOICES: &str = "Stop the members of the unwanted one, move their data dir
     stop all members and run `etcdutl recover DIRECTORY --data-dir=NEW` with its data. To keep this member's \
     history while the other runs, run `etcdctl endpoint keep` at this member";
 
-/// Delays a member that bootstraps alone, so that a cluster that counts on it can call before it serves
-/// clients.
+/// Delays a member that bootstraps alone, so that a running cluster that lists this member can call before
+/// clients are served.
 pub async fn listen_for_callers(replica: &Replica) {
     if replica.lineages.is_bootstrapping_alone() {
         tokio::time::sleep(LONE_BOOTSTRAP_DELAY).await;
-        // If the member has to yield, it must not serve. It waits here until `wait_to_yield` stops it.
+        // A member that has to give up its cluster for a caller's must not serve. It waits here until
+        // `wait_to_yield` stops it.
         while judge_callers(replica).await.is_some() {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 }
 
-/// Judges the callers of a sole voter again before it serves. When they first called, it may not have known
-/// yet that it is the sole voter.
+/// If this member is the sole voter, judges its callers again before it serves. At their first call, the
+/// member may not have known yet that it is the sole voter.
 pub async fn judge_before_serving(replica: &Replica) {
     if replica.lineages.is_alone() {
         judge_callers(replica).await;
     }
 }
 
-/// Keeps judging the callers, and halts or resumes this member accordingly. The future completes only if the
-/// member has to yield, with the report of the cluster that it then joins.
+/// Keeps judging the callers of other lineages, and halts or resumes this member accordingly. Completes only
+/// if this member has to yield (give up its own empty cluster), and returns the report of the cluster to
+/// join.
 pub fn wait_to_yield(replica: &Replica) -> LocalBoxFuture<'_, PeerReport> {
     Box::pin(async move {
         let mut log_at = Instant::now();
@@ -76,11 +79,11 @@ pub fn wait_to_yield(replica: &Replica) -> LocalBoxFuture<'_, PeerReport> {
     })
 }
 
-/// Requests each caller's list of members, and halts or resumes this member. If it has to yield, returns the
-/// report of the other cluster.
+/// Requests each caller's list of members, and halts or resumes this member accordingly. If this member has
+/// to join a caller's cluster, returns that caller's report.
 async fn judge_callers(replica: &Replica) -> Option<PeerReport> {
-    // A caller without a quorum takes seconds to respond. A new caller must not wait for that, so it makes
-    // the round start again.
+    // A caller without a quorum takes seconds to respond. So that a new caller need not wait that long, its
+    // arrival restarts the round.
     let judged = loop {
         let callers = replica.lineages.callers();
         tokio::select! {
@@ -107,8 +110,8 @@ async fn wait_for_new_caller(replica: &Replica, known: &[Contact]) {
 /// it has an outdated address.
 async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<PeerReport>)> {
     let (is_written, is_sole_voter) = (replica.lineages.summary().is_written, replica.lineages.is_alone());
-    // A caller takes seconds to find that it has no quorum, so an up-to-date report is requested only if that
-    // matters.
+    // Request an up-to-date report only if the reaction depends on it. A caller without a quorum would take
+    // seconds to respond.
     let wants_current = other.is_of_other_cluster || is_written && is_sole_voter;
     let query = ReportQuery::of(replica, REQUEST_TIMEOUT, wants_current);
     let report = query.send(&other.urls).await.reports.pop();
@@ -158,8 +161,8 @@ fn set_meetings(replica: &Replica, meetings: Vec<Meeting>) {
     replica.lineages.set_meetings(meetings);
 }
 
-/// Carries out an operator's decision that this member's lineage is the right one. Returns the members whose
-/// lineages were dismissed.
+/// Carries out an operator's decision that this member's lineage is the right one. Returns the callers whose
+/// conflicting lineages are dismissed.
 pub fn keep(replica: &Replica) -> std::io::Result<Vec<MemberId>> {
     let dismissed = replica.lineages.dismiss()?;
     set_meetings(replica, Vec::new());
@@ -180,7 +183,8 @@ fn log_meeting(replica: &Replica, meeting: &Meeting) {
     );
 }
 
-/// Describes a current meeting for `/health`. The text has no addresses, because anyone can read it.
+/// Describes a current conflict with another lineage for `/health`. The text has no addresses, because anyone
+/// can read it.
 pub fn notice(replica: &Replica) -> Option<String> {
     let meeting = replica.lineages.meetings().into_iter().next()?;
     let details = format!(

@@ -18,8 +18,8 @@ use crate::response::CLUSTER_ID;
 /// Maximum size of a response. The largest one is the list of members.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum size of a response with data. The end of a state takes two bytes for each change, and all small
-/// tables.
+/// Maximum size of a response with store data. The last part of a state has two bytes for each change, and
+/// all tables other than the keys, such as leases and users.
 const DATA_BYTES_MAX: usize = 1 << 30;
 
 /// Timeout for each URL.
@@ -30,11 +30,12 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct MemberClient {
     cluster_id: ClusterId,
     client: Client,
-    /// By these, a member recognizes a request from another lineage. `None` for a member without data.
+    /// The sender's ID and lineage, by which the receiver recognizes a request from another lineage. `None`
+    /// for a member without data.
     sender: Option<(MemberId, Summary)>,
 }
 
-/// Why a request for a private path has no result.
+/// Why a request to a path that only Keelson serves has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unanswered {
     /// The member runs etcd, or a release that lacks the path.
@@ -48,8 +49,8 @@ impl MemberClient {
         MemberClient { cluster_id, client, sender: None }
     }
 
-    /// The client of a running member, which shows its lineage as it is now. Members of another one refuse
-    /// it.
+    /// Returns the client of a running member. Its requests carry the member's current lineage, so members of
+    /// another lineage refuse them.
     pub fn of(replica: &Replica) -> Self {
         MemberClient {
             cluster_id: replica.cluster_id,
@@ -60,7 +61,7 @@ impl MemberClient {
 
     /// The client of a member that has a log, but cannot start.
     pub(crate) fn of_stopped(cluster_id: ClusterId, id: MemberId, lineage: Lineage, client: Client) -> Self {
-        // Only the identity is known without a store.
+        // Without a store, only the lineage's identity is known. The other fields are placeholders.
         let summary =
             Summary { identity: LineageIdentity::Known(lineage), revision: 0, keys: 0, is_written: true };
         MemberClient { cluster_id, client, sender: Some((id, summary)) }
@@ -69,8 +70,9 @@ impl MemberClient {
     /// Sends a GET request to the member with these peer URLs. Tries them in order until one returns a
     /// response, whatever its status.
     ///
-    /// Responses of another cluster count as failures. A server has a member's URL but not its data if an
-    /// operator has confused their directories, and the corruption checks would raise an alarm.
+    /// A response from another cluster counts as a failure. If an operator has mixed up data directories,
+    /// such a server can run at a member's URL, and its hashes would make the corruption checks raise an
+    /// alarm.
     pub async fn get(&self, urls: &[String], path: &str, body: Bytes) -> Result<(StatusCode, Bytes), String> {
         let response = self.call(urls, json_request(path), body, RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX);
         response.await.map(|response| (response.status(), response.into_body()))
@@ -133,7 +135,7 @@ impl MemberClient {
         Err(failure)
     }
 
-    /// Some responses of members in Go do not name the cluster.
+    /// A response without a cluster ID is accepted, because etcd omits the ID in some responses.
     fn is_of_other_cluster(&self, response: &Response<Bytes>) -> bool {
         let id = response.headers().get(CLUSTER_ID);
         id.is_some_and(|id| id.as_bytes() != self.cluster_id.to_string().as_bytes())
@@ -144,9 +146,9 @@ fn json_request(path: &str) -> Builder {
     Request::get(path).header(CONTENT_TYPE, "application/json")
 }
 
-/// Whether a request comes from another lineage. That can have the same identity: after
-/// `--force-new-cluster`, the removed members go on for a while, and an old copy of a member's data can lack
-/// members, or contradict the leader's log.
+/// Whether a request comes from another lineage. Equal lineage identities do not rule that out: after
+/// `--force-new-cluster`, the removed members keep running for a while, and an old copy of a member's data
+/// can lack members or contradict the leader's log.
 pub fn is_from_other_lineage(receiver: &Replica, headers: &HeaderMap) -> bool {
     let (status, lineages) = (&receiver.status, &receiver.lineages);
     let has_diverged = |id| {

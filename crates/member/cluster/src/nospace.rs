@@ -1,9 +1,9 @@
 //! Clears alarm NOSPACE when all members have room again. etcd waits for `etcdctl alarm disarm`.
 //!
-//! Only the leader does this, with the same log entry as that command, so etcd members understand it. etcd
-//! members report the size and quota of their store only as metrics on their client port. The alarm stays if
-//! the size of a running member is not known, or if no quorum has [disk space](super::full_disk).
-//! [`RoomTimer`] makes the decision.
+//! Only the leader clears the alarm. It proposes the same log entry as `etcdctl alarm disarm`, so etcd
+//! members understand it. The store size and quota of an etcd member are read from the metrics on its client
+//! port, their only source. The alarm stays if the size of a running member is not known, or if no quorum has
+//! [disk space](super::full_disk). [`RoomTimer`] makes the decision.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const SIZE_METRIC: &str = "etcd_mvcc_db_total_size_in_bytes";
 const QUOTA_METRIC: &str = "etcd_server_quota_backend_bytes";
 
-/// As the leader, clears the alarm as soon as that is possible.
+/// While this member leads, clears alarm NOSPACE once all members have had room for `--nospace-clear-delay`.
 pub(crate) async fn clear_when_all_have_room(replica: Arc<Replica>) {
     let Some(delay) = replica.config.nospace_clear_delay else {
         return;
@@ -109,7 +109,8 @@ fn report_members_without_room(stores: &[(MemberId, Option<StoreSize>)], reporte
 }
 
 /// Returns the size of each member's store, or `None` if the member does not report it. A member that is down
-/// is left out, unless it has raised the alarm. If it restarts without room, it raises an alarm of its own.
+/// is left out, unless it has raised the alarm. That is safe, because a member that restarts without room
+/// raises its own alarm.
 async fn store_sizes(replica: &Replica, alarms: &[AlarmMember]) -> Vec<(MemberId, Option<StoreSize>)> {
     let others = replica.other_members();
     let sizes = others.iter().map(async |member| {

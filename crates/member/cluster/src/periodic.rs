@@ -1,4 +1,4 @@
-//! The tasks that run for as long as the member.
+//! Spawns the background tasks that run until the member stops.
 
 use std::sync::Arc;
 
@@ -7,7 +7,6 @@ use tasks::spawn;
 
 use crate::{Context, comparison, corruption, damage, full_disk, learners, nospace, repair, versions};
 
-/// Spawns these tasks on the current runtime.
 pub fn spawn_tasks(replica: &Arc<Replica>, context: &Context) {
     let replica = || replica.clone();
     spawn(versions::maintain_cluster_version(replica()));

@@ -20,7 +20,7 @@ use crate::{Context, Unfit, versions};
 /// the start if all other members hang.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Checks a start with `--force-new-cluster`, or from a directory of etcd.
+/// Checks a start with `--force-new-cluster`, or from a data directory that etcd has written.
 pub fn check(context: &Context) -> LocalBoxFuture<'_, Result<(), Unfit>> {
     Box::pin(async move {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
@@ -96,8 +96,8 @@ async fn check_force(context: &Context, logged: &LoggedCluster) -> Result<(), Un
     }
 }
 
-/// Fails if the cluster would refuse this member. That must be known before its directory is converted,
-/// because etcd can't start from a converted one.
+/// Fails if the cluster would refuse this member. This check must precede the conversion of etcd's data
+/// directory, because etcd can't start from a converted one.
 async fn check_conversion(context: &Context, logged: &LoggedCluster) -> Result<(), Unfit> {
     let config = &context.config;
     let client = MemberClient::new(logged.cluster_id, context.client.clone());

@@ -1,12 +1,13 @@
-//! Replaces the store of a stopped member by the state of another member: see [`data_dir::Refetch`]. A member
-//! does this on its own if it can't use its store, and on an operator's order if its contents are wrong.
+//! Replaces the store of a stopped member by the state of another member, the *donor*: see
+//! [`data_dir::Refetch`]. This happens automatically if the store is unusable, and on an operator's order if
+//! its contents are wrong.
 //!
 //! The donor must be of the same lineage and have a quorum. That quorum must not include this member, so that
 //! the state has every acknowledged write even if this member's log has lost its end. Without a donor, an
 //! unusable store is rebuilt from the log if the log goes back far enough, and otherwise stays as it is.
 //!
-//! At a start, the whole store is replaced. The key of a damaged record is not known then, so there is no way
-//! to find out which keys are still right.
+//! Damage that is found at startup causes the whole store to be replaced. The key of a damaged record is not
+//! known then, so there is no way to find out which keys are still right.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -25,8 +26,8 @@ use crate::donor::{STATE_PATH, STATE_TIMEOUT};
 use crate::member_client::MemberClient;
 use crate::reports::{RUNNING_TIMEOUT, ReportQuery};
 
-/// A member with an unusable store gives up after this time without progress. Other members that were started
-/// together with it respond by then.
+/// A member with an unusable store stops fetching after this time without progress. That is long enough for
+/// members that were started at the same time to respond.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(20);
 
 /// A member that fetches on an operator's order gives up sooner. It can restart with its own store, and the
@@ -38,16 +39,16 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 const FETCHING: &str = "this member fetches the state of another member";
 
-/// The reason to replace the store.
 #[derive(Clone)]
 pub enum FetchStore {
-    /// The store can't be used because of this fault. Any member may provide the state.
+    /// The store is unusable, and the text describes the fault. Any member may provide the state.
     Unusable(String),
-    /// An operator has chosen the member with these peer URLs.
+    /// An operator has ordered a fetch from the member with these peer URLs.
     Ordered(Vec<String>),
 }
 
-/// Passes an operator's order from its handler to the code that restarts the member.
+/// Passes an operator's order to fetch the state from the request handler to the code that restarts the
+/// member.
 pub type OrderSlot = tokio::sync::SetOnce<FetchStore>;
 
 /// Checks that this member can fetch the state of `donor` while the cluster keeps serving. The error is the
@@ -85,7 +86,8 @@ fn is_store_mounted(config: &Config) -> bool {
     matches!(mounts, [Some(member), Some(store)] if member != store)
 }
 
-/// A bind mount has the device of its source. Only the mount ID reveals it, from Linux 5.8 on.
+/// Identifies the mount that contains `path`. A bind mount has the same device as its source, so only the
+/// mount ID (Linux 5.8 and later) distinguishes the two.
 #[cfg(target_os = "linux")]
 fn mount_of(path: &std::path::Path) -> Option<(u32, u32, u64)> {
     use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
@@ -169,7 +171,7 @@ async fn receive_state(
     donors: &mut Vec<String>,
     wait_max: Duration,
 ) -> Result<proto::raftpb::Snapshot, String> {
-    // Donors that do not respond can use up all the time, but each donor still gets at least one request.
+    // Each donor gets at least one request, even if unresponsive donors have used up the time.
     let (mut deadline, mut untried) = (Instant::now() + wait_max, donors.len());
     loop {
         let request = fetching.request().map_err(|error| error.to_string())?;

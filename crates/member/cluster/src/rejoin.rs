@@ -1,11 +1,11 @@
-//! Returns a member without data to the cluster that counts on it. [`cluster_policy::rejoin`] judges the
-//! reports, and [`cluster_policy::replacement`] decides the steps to a new ID.
+//! Brings a member without data back into the cluster that still lists it. [`cluster_policy::rejoin`] judges
+//! the reports, and [`cluster_policy::replacement`] decides the steps to a new ID.
 //!
 //! The member proposes the changes itself, through the other members. It needs only requests that all members
 //! of etcd 3.5 and later understand: `/members`, `/downgrade/enabled` and proposals in raft messages.
 //!
 //! 1. [`rejoin`] runs before there is a log. It returns when the cluster has an unused ID for this member.
-//! 2. [`promote`] runs in the new member, until that is a voter.
+//! 2. [`promote`] runs once the member has started under the new ID, until the member is a voter.
 
 use std::time::{Duration, Instant};
 
@@ -29,10 +29,10 @@ use crate::{Context, affiliation, empty_data_dir};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two steps of a replacement.
 const STEP_PAUSE: Duration = Duration::from_millis(200);
-/// A voter counts toward the quorum after a promotion only if it has been connected for this long.
+/// When a promotion is decided, a voter counts toward the quorum only if it has been connected for this long.
 const CONNECTED_FOR: Duration = Duration::from_secs(1);
-/// If the new ID is still not listed after this many attempts to add it, it is assumed to have been added and
-/// then removed by an operator.
+/// The maximum number of proposals to add the new ID. If the ID is still not listed after them, it is assumed
+/// that it was added and an operator has removed it.
 const ADDITIONS_MAX: u32 = 50;
 /// The pause between two checks for another process at this member's peer URLs. Each check may take its whole
 /// timeout.
@@ -40,9 +40,9 @@ const PROBE_PAUSE: Duration = Duration::from_secs(4);
 /// After an operator has removed the lost ID, this server waits this long for a new one to be added before it
 /// exits.
 const OPERATOR_ADDS_WITHIN: Duration = Duration::from_secs(15);
-/// A member that can't be replaced exits after this time, or after `--join-timeout` if that is longer. An
-/// election takes less time. The exit stops a rollout that would otherwise go on to wipe the data of the
-/// other members.
+/// A member that can't be replaced exits after this time, which outlasts an election, or after
+/// `--join-timeout` if that is longer. The exit stops a rollout that would otherwise go on to wipe the data
+/// of the other members.
 const EXIT_AFTER: Duration = Duration::from_secs(5);
 /// Stands for a lost ID that is no longer known. No member has it.
 const UNKNOWN_ID: MemberId = MemberId(0);
@@ -56,7 +56,7 @@ const ANOTHER_WAITS: &str = "this member has no data, and neither has another on
 /// Waits until the cluster has an unused ID for this member. Returns `None` if the cluster is gone.
 ///
 /// # Errors
-/// If this member has to stay out, or its directory can't be used.
+/// If this member may not rejoin, or its data directory can't be used.
 pub async fn rejoin(
     context: &Context,
     affiliation: Affiliation,
@@ -92,8 +92,8 @@ pub async fn rejoin(
             Standing::TwoLineages => ReplacementStep::Wait(Obstacle::TwoLineages),
             Standing::Unknown => ReplacementStep::Wait(Obstacle::NoQuorum),
         };
-        // The time until the exit starts again while this member can be replaced. A replacement that has
-        // begun is always finished, however slowly the others respond.
+        // Restart the exit timer as long as this member can be replaced. A replacement that has begun is
+        // always finished, however slowly the others respond.
         if driver.affiliation.proposed().is_some()
             || !is_second && !gives_way && step != ReplacementStep::Wait(Obstacle::NoQuorum)
         {
@@ -108,8 +108,8 @@ pub async fn rejoin(
             if context.waiting.set(&cure) {
                 tracing::info!(reason = cure, "waiting before this member is replaced");
             }
-            // If another member lost its data before this one, no election can change that. So there is no
-            // need to wait for one before the exit.
+            // If another member lost its data first, exit without waiting for an election, because a new
+            // leader would not change that order.
             let is_certain = is_second && !reports.is_empty() && driver.affiliation.proposed().is_none();
             let exits = replaceable_at.elapsed()
                 > if is_certain { join_timeout } else { join_timeout.max(EXIT_AFTER) };
@@ -129,10 +129,10 @@ pub async fn rejoin(
 /// the new one.
 struct Driver<'a> {
     context: &'a Context,
-    /// This is always equal to the stored file.
+    /// Always equals the contents of `replacement.json`.
     affiliation: Affiliation,
-    /// The times at which this process first found that its ID had lost its data, and that it had been
-    /// removed.
+    /// When this process first found that the data of its ID was lost, and when it first found that the ID
+    /// was removed.
     lost_since: Option<Instant>,
     removed_since: Option<Instant>,
     /// The time of the next check for another process at this member's peer URLs.
@@ -221,8 +221,8 @@ impl Driver<'_> {
         Ok(step)
     }
 
-    /// Proposes to add the new ID, if it was this member that proposed the removal of the lost one. Otherwise
-    /// it waits for an operator to add one.
+    /// Proposes to add the new ID if this member itself proposed the removal of the lost ID. Otherwise waits
+    /// for an operator to add a new ID.
     async fn add(
         &mut self,
         report: &PeerReport,
@@ -273,8 +273,8 @@ impl Driver<'_> {
 
     fn save(&mut self, affiliation: Affiliation) -> Result<(), BootstrapError> {
         let config = &self.context.config;
-        // Each membership change is preceded by a save, and would make the member's real data useless. So
-        // this is the last chance to notice that the data has appeared.
+        // Check that the member's real data has not appeared meanwhile. This is the last chance: each
+        // membership change follows a save, and would make that data useless.
         empty_data_dir::check(config)?;
         affiliation::save(config, &affiliation)?;
         self.affiliation = affiliation;
@@ -317,7 +317,8 @@ impl Driver<'_> {
         IdRefusal { member, reason }.into()
     }
 
-    /// Proposes the change of a step, if it has one, at the first member that accepts it.
+    /// Proposes the membership change in `step`, if there is one. Tries the reporting members in turn until
+    /// one accepts it.
     async fn propose(
         &self,
         step: &ReplacementStep,
@@ -398,13 +399,13 @@ fn limits(config: &Config) -> Limits {
         delay: config.auto_replace_delay.unwrap_or_default(),
         learners_max: config.max_learners,
         interval: config.auto_replace_interval,
-        // The other members close a connection that is silent for their read timeout. On a busy machine, that
-        // can take longer.
+        // The other members close a connection that is silent for their read timeout. Allow three times as
+        // long, because a busy machine can be late.
         connection_timeout: config.raft_read_timeout.saturating_mul(3),
     }
 }
 
-/// Makes this member a voter once it has caught up, if it replaces one that has lost its data. Clients should
+/// If this member replaces one that has lost its data, makes it a voter once it has caught up. Clients should
 /// not be served before that, because a learner refuses most of their requests.
 pub fn promote<'a>(replica: &'a Replica, context: &'a Context) -> LocalBoxFuture<'a, ()> {
     Box::pin(async move {
@@ -458,8 +459,8 @@ fn unfinished(replica: &Replica) -> Option<Replacement> {
     if let Some(replacement) = stored.filter(|replacement| replacement.new.id == replica.id) {
         return Some(replacement);
     }
-    // If the data was lost again before this member took part, the file and the lost ID are gone. The stamp
-    // in the member's ID still shows the replacement.
+    // If the data was lost again before this member took part in raft, `replacement.json` and the lost ID are
+    // gone. The stamp encoded in the member's ID still shows that it is a replacement.
     let replicated = replica.status.replicated();
     let own = replicated.membership.get(replica.id)?;
     let stamp = Stamp::of(own)?;

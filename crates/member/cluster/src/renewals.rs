@@ -1,12 +1,12 @@
 //! Renews leases in batches.
 //!
-//! All renewals that wait at a member share one request to the leader, and one confirmation of its
-//! leadership. A batch is closed before it is sent, so the quorum confirms the leader after each of its
-//! renewals has begun.
+//! All renewals that wait at a member share one request to the leader, and one confirmation of the leadership
+//! by a quorum. No renewal joins a batch that was already sent, so the confirmation always comes after the
+//! renewal has begun.
 //!
-//! A batch renews only the leases that need no further waiting, so that one lease never holds up the others.
-//! The rest is renewed one by one with etcd's protocol, as is everything if the batch fails or the leader
-//! knows no batches.
+//! A batch skips leases that need further waiting, so that one lease never holds up the others. Skipped
+//! leases are renewed one by one with etcd's protocol. So are all leases if the batch fails or the leader
+//! does not support batches.
 
 use std::sync::Arc;
 
@@ -23,21 +23,21 @@ use crate::response::{self, HttpResponse};
 
 pub const RENEWALS_PATH: &str = "/keelson/renewals";
 
-/// The IDs of a batch must fit into the body of a member's request.
+/// The maximum number of leases in a batch. Their IDs must fit into the body of one peer request.
 const BATCH_MAX: usize = 2048;
 /// Limits the renewals that are sent one by one at the same time, because each takes a connection.
 const SINGLES_MAX: usize = peer::IDLE_CONNECTIONS_MAX;
-/// A renewal that finds a queue this long is attempted again after a pause.
+/// The capacity of each queue of renewals. A renewal that finds its queue full is retried after a pause.
 const QUEUE_MAX: usize = 65_536;
 
 struct Renewal {
     id: LeaseId,
-    /// Dropping it makes the caller try again.
+    /// Receives the result. Dropping this sender makes the caller try again.
     ttl_secs: oneshot::Sender<Result<i64, AttemptError>>,
 }
 
-/// The queue of a member's renewals. A task of its own sends them, because a caller stops when its client
-/// stops reading.
+/// The queue of a member's lease renewals. A separate task sends them, because a caller is suspended when its
+/// client stops reading.
 pub struct Renewals {
     replica: Arc<Replica>,
     queue: mpsc::Sender<Renewal>,
@@ -55,11 +55,12 @@ impl Renewals {
     /// Renews a lease and returns its TTL in seconds.
     ///
     /// # Errors
-    /// `LeaseNotFound`, `TimeoutWaitAppliedIndex` if the leader lags, `NoLeader`, or `Timeout` if it has not
-    /// responded.
+    /// `LeaseNotFound`, `TimeoutWaitAppliedIndex` if the leader lags, `NoLeader`, or `Timeout` if the leader
+    /// has not responded.
     pub async fn renew(&self, id: LeaseId) -> Result<i64, ErrorKind> {
         retry(&self.replica, || async {
-            // The only member of a cluster needs no confirmation that could be shared.
+            // The only member of a cluster needs no quorum to confirm its leadership, so a batch would save
+            // nothing.
             if self.replica.status.has_every_acknowledged_write() {
                 return try_renew(&self.replica, id).await;
             }
@@ -138,11 +139,12 @@ async fn send_singles(replica: Arc<Replica>, mut queue: mpsc::Receiver<Renewal>)
     renewals.for_each_concurrent(SINGLES_MAX, send).await;
 }
 
-/// Returns a TTL for each lease that was renewed, or nothing if this member is not the leader.
+/// Returns the TTL of each lease in `ids`, or `None` for a lease that was not renewed. The whole result is
+/// `None` if this member is not the leader.
 async fn renew_batch_here(replica: &Replica, ids: Vec<i64>) -> Option<Vec<Option<i64>>> {
     check_leadership(replica, replica.reads().confirm_leader().await).ok()?;
     let renew = |id| {
-        // A checkpoint has to be cleared through the log first.
+        // Skip a lease with a checkpoint, because the checkpoint has to be cleared through the log first.
         let renewed = replica.leases().renew(LeaseId(id)).ok().filter(|renewed| !renewed.clear_checkpoint)?;
         replica.metrics.debugging_lease_renewed_total.inc();
         Some(renewed.ttl_secs)

@@ -1,5 +1,5 @@
-//! Repairs the damaged segments of a running member with changes from the others. [`store::Repair`] verifies
-//! them.
+//! Repairs the damaged segments of a running member with records from the other members. [`store::Repair`]
+//! verifies those records.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -26,14 +26,15 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// the whole segment.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// The log names at most this many keys of one segment.
+/// The maximum number of unreadable keys that are logged for one segment.
 const LOGGED_KEYS_MAX: usize = 1000;
 
-/// The attempts to repair one segment.
+/// The retry state of one damaged segment.
 struct Attempts {
     next_at: Instant,
     pause: Duration,
-    /// The number of changes that were missing when their keys were logged.
+    /// The number of missing changes when their keys were last logged. The keys are logged again only if this
+    /// number changes.
     logged_missing: usize,
 }
 

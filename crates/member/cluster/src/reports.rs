@@ -2,8 +2,8 @@
 //!
 //! * `GET /members` returns the members. All releases of etcd have it. The list may be outdated, because a
 //!   member returns what it has applied.
-//! * `GET /downgrade/enabled` succeeds only after the member has heard from a quorum. So a list of members
-//!   that is requested after it is up to date.
+//! * `GET /downgrade/enabled` succeeds only after the member has heard from a quorum. So a member list that
+//!   is requested afterwards is up to date.
 //! * [`CONTACTS_PATH`] returns the members whose votes and acknowledgements a member has received, and those
 //!   that are connected to it. Only Keelson has it.
 
@@ -38,7 +38,7 @@ pub const CONTACTS_PATH: &str = "/keelson/contacts";
 /// The timeout for a member to hear from a quorum. If there is no quorum, perhaps because it needs the member
 /// that is starting, the request takes this whole time.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
-/// Once a sufficient report has arrived, each remaining one gets only this much more time.
+/// Once a sufficient report has arrived, the query waits only this long for each further report.
 const OTHERS_TIMEOUT: Duration = Duration::from_millis(500);
 /// The timeout for members that may be starting at the same time, and so may not respond yet.
 pub const STARTING_TIMEOUT: Duration = Duration::from_millis(300);
@@ -61,7 +61,7 @@ struct Contacts {
     /// The members that are connected now.
     #[serde(default)]
     connected: Vec<u64>,
-    /// Older releases do not send this.
+    /// The identity of the member's lineage. Older releases do not send it.
     #[serde(rename = "history")]
     lineage: Option<LineageIdentity>,
     /// See [`PeerReport::has_replayed`].
@@ -73,7 +73,8 @@ pub struct ReportQuery<'a> {
     pub client: &'a peer::Client,
     /// The peer URLs in this member's flags.
     pub peer_urls: &'a [Url],
-    /// The peer URLs that the cluster lists for this member, if reports are requested from them too.
+    /// The peer URLs that the cluster lists for this member. Empty unless the query is sent to those URLs
+    /// too.
     pub recorded_urls: &'a [String],
     /// The random number of this process, by which it recognizes a response from itself.
     pub process: Option<u64>,
@@ -174,7 +175,8 @@ impl<'a> ReportQuery<'a> {
                 .get(url, DOWNGRADE_ENABLED, CONFIRM_TIMEOUT)
                 .await
                 .is_ok_and(|response| response.status() == StatusCode::OK);
-        // The contacts are requested first, so that the list of members is not older than `has_replayed`.
+        // Request the contacts first, so that the member list is at least as new as the contacts'
+        // `has_replayed`.
         let contacts = self.get(url, CONTACTS_PATH, self.timeout).await?;
         let response = self.get(url, "/members", self.timeout).await?;
         let (cluster_id, members) = read_members(&response)?;
@@ -209,7 +211,7 @@ impl<'a> ReportQuery<'a> {
     }
 }
 
-/// The member with these peer URLs. Host names are resolved only if no member has the same URLs literally.
+/// Returns the member with these peer URLs. Host names are resolved only if no member's URLs match literally.
 fn owner(members: &[Member], urls: &[Url]) -> Option<MemberId> {
     let same = members.iter().find(|member| peer_urls(member) == urls);
     let same = same.or_else(|| members.iter().find(|member| has_peer_urls(member, urls)));

@@ -6,7 +6,6 @@ use http::header::{HeaderName, HeaderValue};
 use replica::Replica;
 use serde::Serialize;
 
-/// The header with the ID of the cluster.
 pub(crate) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 
 /// Adds the cluster ID, which most responses on the peer port have.

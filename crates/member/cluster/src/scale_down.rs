@@ -1,8 +1,8 @@
 //! Delays the stop of a member in a pod of the Helm chart, and removes the member if its pod was scaled away.
 //!
-//! Kubernetes stops such pods right away, but the cluster needs their votes to remove their members. The
-//! chart distinguishes them from pods that only restart: their `KEELSON_HOLD_URL` leads to the metrics port
-//! of a member, while that of other pods leads nowhere.
+//! Kubernetes stops scaled-away pods at once, but the cluster needs their votes to remove their members. The
+//! chart marks these pods through `KEELSON_HOLD_URL`: for them it leads to the metrics port of a member, and
+//! for pods that only restart it leads nowhere.
 
 use std::time::{Duration, Instant};
 
@@ -19,10 +19,10 @@ use crate::member_client::RESPONSE_BYTES_MAX;
 /// Every member keeps serving for this long after the signal, because Kubernetes takes a moment to update the
 /// rules of a service on every node.
 const DRAIN: Duration = Duration::from_secs(5);
-/// Each response from the hold URL keeps the member running for this long. That outlasts requests that fail
-/// because they reach a stopped pod.
+/// Each response from `KEELSON_HOLD_URL` keeps the member running for this long. That is long enough to
+/// bridge requests that fail because they reach a stopped pod.
 const HOLD: Duration = Duration::from_secs(45);
-/// A member waits at most this long to learn whether it has to leave.
+/// A stopping member waits at most this long to learn whether its pod was scaled away.
 const WAIT_MAX: Duration = Duration::from_secs(45);
 /// All members must have been connected for this long before one of them leaves.
 const CONNECTED_FOR: Duration = Duration::from_secs(5);
@@ -54,12 +54,13 @@ pub async fn linger(replica: &Replica, context: &Context) {
 /// proves nothing, as after a timeout on a busy node.
 async fn is_held(url: &str) -> Option<bool> {
     let request = Request::get("/livez").body(Bytes::new()).ok()?;
-    // Each request uses a new client, because a reused connection would hide a change of the service.
+    // Each request uses a new client, because a reused connection would hide a change of the Kubernetes
+    // service.
     let client = Client::new(None, DRAIN);
     match client.call(url, request, DRAIN, RESPONSE_BYTES_MAX).await {
         Ok(response) => (response.status() == 200).then_some(true),
         Err(CallError::Refused) => Some(false),
-        // The name no longer exists, so the chart was uninstalled.
+        // The host name no longer exists, so the Helm chart was uninstalled.
         Err(error) if error.to_string().contains(&Problem::NoSuchHost.to_string()) => Some(false),
         Err(_) => None,
     }

@@ -10,8 +10,8 @@
 //! release at a time, and all members must be replaced before the next step.
 //!
 //! Keelson supports all cluster versions from [`state_machine::OLDEST`] on, and members report that at
-//! [`OLDEST_PATH`]. If all members support the next lower version, an operator can therefore request it as
-//! soon as the previous step is reached. The cluster version then stays low until all members are replaced,
+//! [`OLDEST_PATH`]. So if all members support the next lower version, an operator can request the next step
+//! as soon as the previous one is reached. The cluster version then stays low until all members are replaced,
 //! or until the operator cancels the downgrade.
 
 use std::sync::Arc;
@@ -53,7 +53,7 @@ struct MemberVersions {
 }
 
 impl MemberVersions {
-    /// Whether the member does not understand all entries that Keelson writes to the log.
+    /// Whether the member's release is too old to read some of the entries that Keelson writes to the log.
     fn is_too_old(&self) -> bool {
         Version::parse(&self.etcdserver).is_some_and(|server| server < state_machine::OLDEST)
     }
@@ -79,7 +79,7 @@ pub(crate) async fn maintain_cluster_version(replica: Arc<Replica>) {
 
 async fn update_cluster_version(replica: &Replica, term: Term) -> Result<(), ErrorKind> {
     let servers = server_versions(replica).await;
-    // The state is read only now, because it may have changed while the responses were awaited.
+    // Read the version state after the requests, because it may have changed while they ran.
     let versions = replica.status.replicated().versions.clone();
     let version = match versions.next(servers) {
         Ok(Some(version)) => version,
@@ -104,7 +104,8 @@ async fn update_cluster_version(replica: &Replica, term: Term) -> Result<(), Err
     }
     let set = ClusterVersionSetRequest { ver: version.to_string() };
     let request = InternalRaftRequest { cluster_version_set: Some(set), ..Default::default() };
-    // A later leader may have decided otherwise since, so the request must not be forwarded to it.
+    // Propose only as the leader of `term`. A later leader may have decided on another version, so the
+    // request must not be forwarded.
     let outcome = replica.proposals().propose_as(Proposer::Leader(term), request).await.map(|_| ());
     match &outcome {
         Ok(()) => tracing::info!("cluster-version" = version.major_minor(), "cluster version is updated"),
@@ -173,8 +174,8 @@ async fn fetch_versions(client: &MemberClient, member: &Member) -> Option<Member
         .ok()
 }
 
-/// Fails if another member is too old to understand the entries that this one writes to the log, because it
-/// would stop when it reads them. Sends no requests if the cluster version already excludes that.
+/// Fails if another member is too old to read this member's log entries, which would make that member stop.
+/// Sends no requests if the cluster version already rules out such a member.
 pub fn check_other_members(replica: &Replica) -> LocalBoxFuture<'_, Result<(), Unfit>> {
     Box::pin(async move {
         let replicated = replica.status.replicated();
@@ -201,9 +202,9 @@ pub(crate) async fn check_none_is_too_old(client: &MemberClient, others: &[Membe
     Ok(())
 }
 
-/// Whether this member can join the cluster. At least one member must respond, all
-/// reported versions must be supported, and no member may be too old. While the cluster is being downgraded,
-/// it may be one version above the newest supported one.
+/// Whether this member can join the cluster. At least one member must respond, all reported cluster versions
+/// must be supported, and no member may be too old. During a downgrade, the cluster version may be one above
+/// the newest supported one.
 pub(crate) async fn may_join(client: &MemberClient, others: &[Member]) -> bool {
     let clusters = join_all(others.iter().map(|member| fetch_versions(client, member))).await;
     let versions: Vec<&MemberVersions> = clusters.iter().flatten().collect();
@@ -214,8 +215,8 @@ pub(crate) async fn may_join(client: &MemberClient, others: &[Member]) -> bool {
 }
 
 /// Returns the cluster versions that the members report. A cluster that needs this member to elect its first
-/// leader has no version yet. The releases of its members are returned instead, because its version can't
-/// exceed them.
+/// leader has no version yet. In that case, returns the members' releases, which the cluster version can't
+/// exceed.
 fn cluster_versions(reported: &[&MemberVersions]) -> Vec<Version> {
     let decided: Vec<Version> = reported.iter().filter_map(|it| Version::parse(&it.etcdcluster)).collect();
     let servers = reported.iter().filter_map(|it| Version::parse(&it.etcdserver));

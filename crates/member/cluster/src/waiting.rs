@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// The log first reports what a member is waiting for after this time, and then repeats that at the interval
-/// below.
+/// The delay before the reason for a wait is first logged, and the interval at which it is logged again.
 const FIRST_REMINDER: Duration = Duration::from_secs(5);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -26,7 +25,7 @@ impl Default for Waiting {
 }
 
 impl Waiting {
-    /// Sets the reason, and returns whether it has changed. It has no effect after [`end`](Self::end).
+    /// Sets the reason, and returns whether it has changed. Does nothing after [`end`](Self::end).
     pub fn set(&self, reason: &str) -> bool {
         let mut current = self.0.lock();
         current.as_mut().is_some_and(|current| std::mem::replace(current, reason.to_owned()) != reason)

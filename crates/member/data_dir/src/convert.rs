@@ -7,8 +7,8 @@
 //!
 //! For etcd, a new snapshot at the applied index becomes the beginning of the log. Its `.snap` file contains
 //! the members and the cluster version, because etcd up to 3.5 reads them there. The snapshot also keeps
-//! those releases from applying earlier entries: they exit at an entry that sets a cluster version above
-//! their own, even if a later entry lowers it again.
+//! those releases from applying earlier entries. They would exit at an entry that sets a cluster version
+//! above their own, even if a later entry lowers the version again.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -36,7 +36,6 @@ pub enum ConvertError {
         "{} is not the data directory of a member: it has neither member/kv nor member/snap/db", .0.display()
     )]
     NoDatabase(PathBuf),
-    /// The cluster version is too high for the target release.
     #[error(
         "{data_dir} is at cluster version {cluster}, and etcd {target} does not start from it; downgrade the \
          cluster first, while it is running: `etcdctl downgrade enable X.Y` (etcdctl 3.6 or newer), one \
@@ -97,8 +96,8 @@ impl fmt::Display for ConversionReport {
     }
 }
 
-/// Converts a directory to etcd's layout. Fails if release `target` can't start from it. `now` becomes part
-/// of the names of files that are moved aside.
+/// Converts a directory to etcd's layout. Fails if the cluster version is too high for etcd release `target`.
+/// `now` becomes part of the names of files that are moved aside.
 pub fn to_bolt(
     dir: &DataDir,
     target: Option<Version>,
@@ -109,8 +108,8 @@ pub fn to_bolt(
     if !exists(&*disk, &dir.store())? {
         return nothing_to_do(&*disk, dir, db);
     }
-    // If the directory also has a database of etcd, opening judges it as a start would, so that it is never
-    // overwritten.
+    // Open the directory as a start would. That also handles an existing database of etcd, which must never
+    // be overwritten.
     let (mut storage, _) = Storage::open_existing(disk.clone(), dir, &Options::default(), now)?;
     let export = Export::new(storage.store.snapshot()?, storage.recovered.commit.compact_revision);
     let cluster_version = cluster_version(&export);
@@ -178,7 +177,7 @@ fn nothing_to_do(
     }
 }
 
-/// Reads the log, which is locked until the result is dropped.
+/// Reads and locks the raft log. The lock is held until the result is dropped.
 pub(crate) fn lock_log(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<ReadLog, StorageError> {
     if Wal::exists(&**disk, &dir.wal())? {
         ReadLog::of(disk, dir)

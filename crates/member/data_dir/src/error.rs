@@ -1,4 +1,4 @@
-//! Errors of a start from a data directory, each with its cure.
+//! The errors of opening a data directory. Their messages include the remedy.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use types::{Index, Term};
 
 use crate::{DataDir, GroupMismatch, InstallError, LoadStateError};
 
-/// The cure for data from which the member can't start.
+/// The remedy that error messages suggest if the member can't start from its data.
 const REPLACE: &str = "remove this member from the cluster, move its data directory aside, and add it again, \
     or restore a backup";
 
@@ -35,7 +35,6 @@ pub enum StorageError {
     /// `--force-new-cluster` fails because the log contains an invalid membership change.
     #[error("cannot create a new cluster from this data: {0}")]
     ForceNewCluster(#[from] consensus::ConfChangeError),
-    /// There is a store, but no log.
     #[error(
         "{data_dir} has the data of a member, but its raft log is not in {wal}: restore the log, or set \
          --wal-dir to its directory. If the log is lost, the member's votes and acknowledged entries are \
@@ -67,7 +66,6 @@ pub enum StorageError {
     Unchecked { data_dir: PathBuf, error: Box<StorageError> },
     #[error(transparent)]
     Log(#[from] wal::OpenError),
-    /// The log does not contain a member ID.
     #[error("the raft log in {0} has no member ID; it is damaged, or not the log of a member")]
     NoMetadata(PathBuf),
     #[error("cannot store the identity of the cluster's history: {0}")]
@@ -89,7 +87,7 @@ pub enum StorageError {
     )]
     SnapshotMissing {
         error: store::OpenError,
-        /// The missing database of the snapshot with which the log begins.
+        /// The path of the missing database, which belongs to the snapshot at the beginning of the log.
         file: PathBuf,
     },
     #[error(
@@ -111,7 +109,7 @@ pub enum StorageError {
     TooManyAside(PathBuf, usize),
     #[error(transparent)]
     Group(#[from] GroupMismatch),
-    /// The log does not continue the store or the database.
+    /// The log does not fit the store or the database: it does not continue from their last applied entry.
     #[error(
         "{state} does not belong to the raft log in {}, which {how}. Put the files of one member and one \
          time together; a backup needs `etcdutl snapshot restore`. Otherwise move the data directory and any \
@@ -136,8 +134,8 @@ pub enum StorageError {
         states: Box<[FoundState; 2]>,
         wal: PathBuf,
         last: Index,
-        /// A sentence that names the states which the log does not continue. It is empty if the log continues
-        /// both.
+        /// A sentence that says whether the store, the database or both do not fit the log. Empty if both
+        /// fit.
         hint: &'static str,
     },
 }

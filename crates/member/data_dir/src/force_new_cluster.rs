@@ -16,8 +16,9 @@ pub(crate) fn remove_other_members(
     id: MemberId,
     restored: &mut Restored,
 ) -> Result<Vec<Entry>, ConfChangeError> {
-    // The commit index on disk lags, so later entries may have been acknowledged too, and are kept. The log
-    // is cut only before a membership change among those entries, because that could remove this member.
+    // Keep the entries after the commit index too: the commit index on disk lags, so they may have been
+    // acknowledged. Cut the log only before a membership change among them, because that change could remove
+    // this member.
     let known = restored.hard_state.commit.max(restored.applied);
     let later = restored.entries.iter().filter(|entry| entry.index > known);
     let kept = later.take_while(|entry| change_of(entry).is_none()).last();

@@ -16,8 +16,8 @@ use snapshot_db::{LogPosition, v2store};
 
 use crate::{DataDir, StorageError, metadata_of, raft_group};
 
-/// Creates the store from etcd's database. `snapshot` and `entries` are the log, which must continue the
-/// database.
+/// Creates the store from etcd's database. `snapshot` and `entries` are the raft log, which must continue
+/// from the database's applied index.
 pub(crate) fn import(
     disk: &Arc<dyn Disk>,
     dir: &DataDir,

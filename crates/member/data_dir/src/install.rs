@@ -1,10 +1,10 @@
 //! Replaces the content of the store by a snapshot from the leader.
 //!
-//! Before this begins, the log has a record of the snapshot, and the leader's data has been received: either
-//! a database in the directory of raft snapshots, or the changes that the store lacks in the store's own
-//! directory. The store adopts the whole content at once. Then the state in memory is restored from the
-//! store, as at a start. The received files are removed last, so that the next start can complete the
-//! installation after a crash ([`Storage::open`](crate::Storage::open)).
+//! Before an installation begins, the log has a record of the snapshot, and the leader's data has been
+//! received. That data is either a database in the directory of raft snapshots, or the changes that the store
+//! lacks, in the store's own directory. The store switches to the new content in one step. Then the state in
+//! memory is restored from the store, as at a start. The received files are removed last, so that the next
+//! start can complete the installation after a crash ([`Storage::open`](crate::Storage::open)).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,19 +24,19 @@ use crate::{GroupMismatch, LoadStateError, LoadedState, StateOptions, metadata_o
 
 #[derive(Debug, Error)]
 pub enum InstallError {
-    /// The database can't be read or adopted. The store is unchanged.
+    /// The leader's database can't be read or installed. The store is unchanged.
     #[error(transparent)]
     Import(#[from] ImportError),
-    /// The changes can't be read or adopted. The store is unchanged.
+    /// The leader's changes can't be read or installed. The store is unchanged.
     #[error(
         "cannot add the changes from the leader to the store: {0}; if this remains so after a restart, \
          remove this member from the cluster, move its data directory aside, and add it again"
     )]
     Changes(#[from] state_transfer::LoadError),
-    /// The store has adopted the database, but the state can't be restored from it.
+    /// The store has the leader's data, but the state in memory can't be restored from it.
     #[error(transparent)]
     LoadState(#[from] LoadStateError),
-    /// The store has adopted the database, but its list of members disagrees with the raft group.
+    /// The store has the leader's data, but its table of members disagrees with raft's voters and learners.
     #[error(transparent)]
     Group(#[from] GroupMismatch),
 }
@@ -52,7 +52,6 @@ fn log_position(snapshot: &Snapshot) -> LogPosition {
     }
 }
 
-/// Installs snapshots from the leader.
 pub struct Installer {
     pub disk: Arc<dyn Disk>,
     /// The directory of raft snapshots.
@@ -61,8 +60,8 @@ pub struct Installer {
     pub options: StateOptions,
 }
 
-/// Loads the leader's state at the index of `snapshot` into new files of the store. It reads the file
-/// `database` if that exists, and otherwise the received changes.
+/// Loads the leader's state at the index of `snapshot` into new files of the store. The source is the file
+/// `database` if it exists, and otherwise the changes in `received`.
 pub(crate) fn load<'a>(
     disk: &dyn Disk,
     database: &Path,
@@ -82,8 +81,8 @@ pub(crate) fn load<'a>(
 }
 
 impl Installer {
-    /// Replaces the content of the store durably, and restores the state from it. `lessor` has the leases as
-    /// of the current content.
+    /// Durably replaces the content of the store by `snapshot`, and restores the state in memory from the
+    /// result. `lessor` has the leases from before the installation.
     pub fn install(
         &self,
         snapshot: &Snapshot,

@@ -1,13 +1,14 @@
 //! Decides what a start does with a data directory, based on what the directory contains.
 //!
-//! A directory has a log, and up to two states that the log may continue: Keelson's store and etcd's
-//! database. Both exist after a crash during a conversion, after etcd was started on Keelson's directory, and
-//! after one directory was copied over another. A state is used only if there is no evidence that it belongs
-//! to another log. `docs/formats/data-directory.md` has the table of all cases.
+//! A directory has a log, and up to two *states* (results of applying entries) that the log may continue:
+//! Keelson's store and etcd's database. Both exist after a crash during a conversion, after etcd was started
+//! on Keelson's directory, and after one directory was copied over another. A state is used only if there is
+//! no evidence that it belongs to another log. `docs/formats/data-directory.md` has the table of all cases.
 //!
-//! Index and term do not identify a lineage: two clusters with the same flags will soon both have an entry 9
-//! of term 2. So two states are also compared by their keys. If there is only one state, and it is of another
-//! lineage, that can go unnoticed only if the state or the log has no identity.
+//! Index and term do not identify a lineage (a cluster's descent from one bootstrap or restore): two clusters
+//! with the same flags will soon both have an entry 9 of term 2. So if there are two states, their keys are
+//! compared too. A single state of another lineage can go unnoticed only if that state or the log has no
+//! lineage ID.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +22,7 @@ pub(crate) struct DirectoryFacts {
     pub log: Option<Log>,
     pub store: Option<StoredState>,
     pub database: Option<StoredState>,
-    /// The result of comparing store and database.
+    /// Whether the keys of the store and the database can belong to one lineage.
     pub overlap: Overlap,
 }
 
@@ -35,7 +36,7 @@ pub(crate) struct Log {
     pub terms: Vec<Term>,
     /// The IDs of this member and of all members that the snapshot or the entries name.
     pub members: BTreeSet<u64>,
-    /// The identity of its lineage, if it has one.
+    /// The ID of the log's lineage, if it has one.
     pub lineage: Option<u64>,
     /// Whether the state at `start` has arrived from the leader, and can be installed.
     pub has_received_start: bool,
@@ -44,24 +45,25 @@ pub(crate) struct Log {
     pub is_restored: bool,
 }
 
-/// A store or a database.
+/// The facts about Keelson's store or etcd's database.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StoredState {
     /// The last applied entry.
     pub index: Index,
-    /// Its term, if it is known.
+    /// The term of the entry at `index`, if known.
     pub term: Option<Term>,
     /// The IDs of the members. The set is empty if they are not known for certain.
     pub members: BTreeSet<u64>,
     /// The ID of the voter, if the store has only one.
     pub sole_voter: Option<u64>,
-    /// The identity of its lineage. A database has none.
+    /// The ID of the state's lineage. etcd's database has none.
     pub lineage: Option<u64>,
-    /// Whether it has neither keys nor an applied entry.
+    /// Whether the state has neither keys nor an applied entry.
     pub is_blank: bool,
 }
 
-/// The source of the member's state. Whichever of store and database is not used is moved aside.
+/// The source of the member's state at this start. If there are both a store and a database, the unused one
+/// is moved aside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StartPlan {
     /// The member is new, and needs a log.
@@ -69,9 +71,9 @@ pub(crate) enum StartPlan {
     /// The store is used, or an empty one is created. If a state has arrived from the leader, it is installed
     /// in the store.
     UseStore,
-    /// The store is ahead of the log, which begins again after it. That happens in a copy of a running member
-    /// whose log was copied first. Only a sole voter may do this, because no other member relies on its votes
-    /// and acknowledgements.
+    /// The store is ahead of the log, so the log restarts at the store's applied index. That happens in a
+    /// copy of a running member whose log was copied first. Only a sole voter may do this, because no other
+    /// member relies on its votes and acknowledgements.
     UseStoreAfterLog,
     ImportDatabase,
 }
@@ -80,7 +82,7 @@ pub(crate) enum StartPlan {
 pub(crate) enum StartRefusal {
     StoreWithoutLog,
     DatabaseWithoutLog,
-    /// The log continues a state that is not there.
+    /// The log needs an earlier state, but there is neither a store nor a database with data.
     LogWithoutState,
     Store(Misfit),
     Database(Misfit),
@@ -95,8 +97,8 @@ pub(crate) enum Misfit {
     Behind,
     /// The state has applied entries after the end of the log.
     Ahead,
-    /// The state is of another lineage. The log has another identity, has an entry of another term at the
-    /// state's index, or names none of the state's members.
+    /// The state belongs to another lineage: the log has another lineage ID, has another term at the state's
+    /// index, or names none of the state's members.
     Foreign,
 }
 
@@ -147,7 +149,6 @@ pub(crate) fn judge(facts: &DirectoryFacts) -> Result<StartPlan, StartRefusal> {
 }
 
 impl Log {
-    /// The index of the last entry.
     pub(crate) fn last(&self) -> Index {
         self.start.saturating_add(self.terms.len().saturating_sub(1) as u64)
     }

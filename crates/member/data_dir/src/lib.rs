@@ -57,8 +57,8 @@ pub use state::{LoadStateError, LoadedState, StateOptions, count_keys, load_stat
 /// later term contains only the entries that add the bootstrap members.
 pub const BOOTSTRAP_TERM: u64 = 1;
 
-/// A restore writes this vote into the log, where it stays until the member first votes. No member has this
-/// ID.
+/// A restore writes this placeholder vote into the log's hard state, where it stays until the member first
+/// votes. No member has this ID.
 const RESTORED_VOTE: u64 = u64::MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ impl DataDir {
         DataDir { path: path.to_owned(), wal_dir: wal_dir.map(Path::to_owned) }
     }
 
-    /// The directory of all data except a log in `wal_dir`.
+    /// The directory `member`, which has all data except a log in `wal_dir`.
     pub fn member(&self) -> PathBuf {
         self.path.join("member")
     }

@@ -1,5 +1,5 @@
-//! Reads and writes the two files with the identity of a member's lineage: one is in the store's directory,
-//! and one in the log's.
+//! Reads and writes the identity of a member's lineage (its cluster's descent from one bootstrap or restore).
+//! One copy is in the store's directory, and one in the log's.
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
@@ -37,13 +37,14 @@ impl LineageFiles {
         self.read(&self.of_store)
     }
 
-    /// Reads the record of a bootstrap, which the store's file holds until the lineage gets its identity.
+    /// Reads the record of an unfinished bootstrap. The store's `HISTORY` file holds this record until the
+    /// lineage gets its identity.
     pub fn bootstrap_record(&self) -> Option<BootstrapRecord> {
         self.read(&self.of_store)
     }
 
-    /// Records that this member is bootstrapping a lineage or, with `None`, that it is not. The member must
-    /// have no identity yet, because this overwrites the store's file.
+    /// Records that this member is bootstrapping a cluster or, with `None`, that it is not. Call it only
+    /// while the lineage has no identity, because the record overwrites the store's copy of the identity.
     pub fn save_bootstrap_record(&self, record: Option<BootstrapRecord>) -> io::Result<()> {
         if self.bootstrap_record() == record {
             return Ok(());
@@ -51,13 +52,13 @@ impl LineageFiles {
         self.write(&self.of_store, &record)
     }
 
-    /// Reads the log's identity. The file may be left over from an earlier log, if etcd's files were copied
-    /// over the directory.
+    /// Reads the lineage that is stored in the log's directory. The file may be left over from an earlier
+    /// log, if etcd's files were copied over the directory.
     pub(crate) fn of_log(&self) -> Option<Lineage> {
         self.read(&self.of_log)
     }
 
-    /// Returns the identity that is in either file, or `None` if the two files disagree.
+    /// Returns the lineage that the store's file or the log's file names, or `None` if the two disagree.
     pub(crate) fn of_both(&self) -> Option<Lineage> {
         match (self.of_log(), self.of_store()) {
             (Some(log), Some(store)) => (log.id == store.id).then_some(store),
@@ -65,7 +66,7 @@ impl LineageFiles {
         }
     }
 
-    /// The other lineages that an operator has declared obsolete.
+    /// The IDs of other lineages that an operator has declared obsolete.
     pub fn dismissed(&self) -> BTreeSet<u64> {
         self.read(&self.of_store.with_file_name(DISMISSED)).unwrap_or_default()
     }
@@ -74,8 +75,8 @@ impl LineageFiles {
         self.write(&self.of_store.with_file_name(DISMISSED), dismissed)
     }
 
-    /// Writes the identity to both files. The log's is written first: after a crash in between, the store has
-    /// no identity, so the two never differ.
+    /// Writes `lineage` to both files, the log's first. After a crash in between, the store has no identity,
+    /// so the two files never disagree.
     pub fn save(&self, lineage: &Lineage) -> io::Result<()> {
         self.write(&self.of_log, lineage)?;
         self.write(&self.of_store, lineage)

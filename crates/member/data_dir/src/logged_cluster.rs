@@ -24,7 +24,7 @@ pub struct LoggedCluster {
 }
 
 impl LoggedCluster {
-    /// Reads the log, and changes nothing.
+    /// Reads the cluster from the log without changing the directory.
     pub fn read(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<Self, StorageError> {
         Ok(LoggedCluster::of(&ReadLog::of(disk, dir)?))
     }
@@ -49,8 +49,8 @@ impl LoggedCluster {
     }
 }
 
-/// Applies the membership changes in these entries to `earlier`. That includes changes which the cluster
-/// refused when it applied them.
+/// Returns the members after applying the membership changes in `entries` to `earlier`. Even changes that the
+/// cluster refused are applied.
 pub fn members_after(earlier: Vec<Member>, entries: &[Entry]) -> Vec<Member> {
     let mut members: BTreeMap<MemberId, Member> = earlier.into_iter().map(|it| (it.id, it)).collect();
     for change in raft_group::changes(entries) {

@@ -43,7 +43,6 @@ pub enum MaintainError {
     TooOld(String),
     #[error("target version {0:?} is not known to this release; --force sets it anyway")]
     TooNew(String),
-    /// The directory has Keelson's own layout.
     #[error(
         "{} has Keelson's format, which has no storage version; convert it to etcd's format with `etcdutl \
          convert --to=bolt --target-version={}`", .0.display(), .1.major_minor()
@@ -58,7 +57,6 @@ pub enum MaintainError {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Nothing had to be changed.
     Unchanged,
     /// The size of the database in bytes, before and after.
     Rewritten(u64, u64),
@@ -69,8 +67,8 @@ pub fn defrag(data_dir: &Path, mut report: impl FnMut(u64, u64)) -> Result<Outco
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let dir = DataDir::new(data_dir, None);
     let database = go_database(&*disk, &dir)?;
-    // The log may be elsewhere (`--wal-dir`), and can't be locked then. A running member is still detected,
-    // because it has also locked its database or store.
+    // A log in `--wal-dir` is not found here, so it can't be locked. A running member is still detected,
+    // because the member also locks its database or store.
     let has_log = exists(&*disk, &dir.wal())?;
     let _locked = has_log.then(|| lock_log(&disk, &dir)).transpose()?;
     match database {
@@ -163,7 +161,8 @@ fn can_apply(entry: &Entry, target: Version) -> bool {
     if entry.r#type() != EntryType::EntryNormal || data.is_empty() {
         return true;
     }
-    // Entries that can't be decoded here are from releases before 3.0, not from newer ones.
+    // An entry that can't be decoded comes from a release before 3.0, not from a newer one, so it is no
+    // obstacle.
     let Ok(request) = InternalRaftRequest::decode(data) else {
         return true;
     };

@@ -1,12 +1,12 @@
 //! Opens the data directory when a member starts, or creates a new one.
 //!
-//! The directory is first read as a whole (`survey`) and judged (`judge`). A start that is refused there has
-//! changed nothing. After that, each step is atomic, so after a crash the next start continues where this one
-//! stopped.
+//! The whole directory is first read (`survey`) and judged (`judge`). A start that is refused at that point
+//! has changed nothing. Each later step is atomic, so after a crash the next start continues where the
+//! interrupted one stopped.
 //!
 //! A snapshot that the leader has sent (`member/snap/<index>.snap.db`, or changes in `member/kv/received/`)
-//! is valid once the log has a record of it. If the member stopped before it was installed, it is installed
-//! now.
+//! is valid once the log has a record of it. If the member stopped before installing such a snapshot, the
+//! start installs it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,8 +51,8 @@ pub struct Options {
     pub wal_files_max: Option<usize>,
     /// `--force-new-cluster`: removes all other members from the cluster.
     pub force_new_cluster: bool,
-    /// It is true when a member starts, and false when a tool only reads the keys. A tool ignores a
-    /// [`GroupMismatch`](crate::GroupMismatch). But it never accepts a log that is older than the store,
+    /// True when a member starts, and false when a tool only reads the keys. A tool ignores a
+    /// [`GroupMismatch`](crate::GroupMismatch). But a tool never accepts a log that is older than the store,
     /// because it has to warn that writes may be missing.
     pub is_for_member: bool,
     pub log_segment_bytes: u64,
@@ -79,8 +79,8 @@ impl Options {
 
 /// The open data directory of a member.
 pub struct Storage {
-    /// All further access to the directory must use this disk, which refuses changes once another directory
-    /// has been moved or mounted over it.
+    /// All further access to the data directory must go through this `Disk`. It refuses changes once another
+    /// directory has been moved or mounted over the data directory.
     pub disk: Arc<dyn Disk>,
     pub id: MemberId,
     pub cluster_id: ClusterId,
@@ -101,14 +101,14 @@ impl Storage {
     }
 
     /// Returns an error if the directory has data. A member that has started without a log calls this before
-    /// each step that can't be undone, because its log may be in another directory than `--wal-dir`, or a
-    /// volume may be mounted after the start.
+    /// each irreversible step, because `--wal-dir` may name the wrong directory, or a volume may be mounted
+    /// after the start.
     pub fn check_no_data(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<(), StorageError> {
         let has_log = || Self::is_initialized(&**disk, dir).map_err(StorageError::unchecked(dir));
         if !has_log()? {
             let plan = Survey::of(disk, dir, &Options::default()).and_then(|survey| survey.plan(dir));
-            // The log is checked again first. If data appeared during the survey, the survey has seen a store
-            // without its log, and its error would be misleading.
+            // Check for a log again before using `plan`. If data appeared during the survey, the survey may
+            // have seen a store without its log, and its error would be misleading.
             if !has_log()? && plan? == StartPlan::Create {
                 return Ok(());
             }
@@ -151,14 +151,14 @@ impl Storage {
         // in a copy of a running member the log must not be older than the store.
         create_pinned(pinned, &dir.store())?;
         create_pinned(pinned, &dir.wal())?;
-        // A volume with data may have been mounted between the first check and the pins.
+        // Check again, because a volume with data may have been mounted before the directories were pinned.
         Self::check_no_data(&disk, dir)?;
         removal::clear_for_new_log(&*disk, dir, now)?;
         create_log(&disk, &dir.wal(), bootstrap, options.of_log())
     }
 
-    /// Opens a directory that has a log. If it had a database of etcd, this also returns the path to which
-    /// that was moved.
+    /// Opens a directory that has a log. If the directory had a database of etcd, also returns the path to
+    /// which that database was moved.
     pub(crate) fn open_existing(
         disk: Arc<dyn Disk>,
         dir: &DataDir,
@@ -174,8 +174,8 @@ impl Storage {
         options: &Options,
         now: SystemTime,
     ) -> Result<(Storage, Option<PathBuf>), StorageError> {
-        // The directories are pinned before they are read, so that the plan is carried out on the same files
-        // that it was made for.
+        // Pin the directories (remember which ones these paths lead to) before reading them, so that the plan
+        // is carried out on the files that it was made for.
         for path in [dir.member(), dir.wal(), dir.store()] {
             pinned.pin(&path).map_err(StorageError::at(&path))?;
         }
@@ -206,8 +206,9 @@ impl Storage {
             }
             go_data::import(&disk, dir, &log.snapshot, &log.wal.replay.entries)?;
         }
-        // Segments that the manifest does not list are moved aside. But if the store ends before the log
-        // begins, they are only the leftovers of an interrupted installation, which is repeated below.
+        // Move aside the segments that the manifest does not list. Skip that if the store ends before the log
+        // begins: such segments are only leftovers of an interrupted snapshot installation, which is repeated
+        // below.
         let start = metadata_of(&log.snapshot).index;
         if let Some(store) = store.as_ref().filter(|it| it.commit().applied_index >= start) {
             removal::set_segments_aside(&*disk, dir, &store.unlisted_segments()?, now)?;
@@ -230,11 +231,11 @@ impl Storage {
         let (store, recovered) = open_store(&disk, dir, options, store, &log.snapshot, &received)?;
         let conf_state = recovered.commit.conf_state.clone().unwrap_or_default();
         if options.is_for_member {
-            // This check comes before the database is moved, so that etcd can still start if it fails.
+            // Check before etcd's database is moved, so that etcd can still start if the check fails.
             raft_group::check(&conf_state, &recovered.tables, &named)?;
         }
         if facts.store.iter().chain(&facts.database).all(|state| state.is_blank) {
-            // The store will be built from this log alone, so it gets the log's identity.
+            // The store will be built from this log alone, so it inherits the log's lineage.
             let files = LineageFiles::new(disk.clone(), dir);
             let saved = files.of_log().map(|lineage| files.save(&lineage));
             saved.transpose().map_err(StorageError::Lineage)?;
@@ -276,8 +277,8 @@ impl Storage {
         let snapshot = snapshot.map_err(|error| StorageError::Snapshots(error.into()))?;
         self.snaps.save(&snapshot).map_err(StorageError::Snapshots)?;
         let start = metadata_of(&snapshot);
-        // Applied entries are committed, even if the log has no record of that. A snapshot above the commit
-        // index is ignored.
+        // Raise the commit index, because a snapshot above it would be ignored. Applied entries are
+        // committed, even if the log has no record of that.
         let state = &mut self.restored.hard_state;
         state.commit = state.commit.max(start.index);
         if state.term < start.term {
@@ -306,9 +307,9 @@ impl Storage {
     }
 }
 
-/// Runs `work` with a disk on which it can pin directories. If `work` fails after a pinned directory was
-/// exchanged, the exchange is reported instead of its error. It has then read files of two directories, and
-/// may have mistaken that for damage.
+/// Runs `work` with a disk that can pin directories, which detects when another directory is moved or mounted
+/// over them. If `work` fails after such an exchange, the exchange is reported instead: `work` has read files
+/// of two directories, and may have mistaken that for damage.
 fn with_pins<T>(
     disk: Arc<dyn Disk>,
     work: impl FnOnce(&Arc<Pinned>) -> Result<T, StorageError>,
@@ -320,8 +321,8 @@ fn with_pins<T>(
 /// Creates a directory if it is missing, makes its name durable, and pins it.
 fn create_pinned(disk: &Pinned, dir: &Path) -> Result<(), StorageError> {
     let create = || {
-        // An existing directory is pinned first, so that if it is moved during the next step, the error names
-        // that as the reason.
+        // Pin an existing directory first, so that the error names the cause if the directory is moved during
+        // `create_dir`.
         disk.pin(dir)?;
         disk::create_dir(disk, dir)?;
         disk.pin(dir)
@@ -339,8 +340,8 @@ fn open_snapshots(disk: &Arc<dyn Disk>, dir: &DataDir, log: &ReadLog) -> Result<
     Ok(snaps)
 }
 
-/// Opens the store, reusing `read` if the survey has already read it. If the store is older than the snapshot
-/// with which the log begins, this installs that snapshot.
+/// Opens the store, reusing `read` if the survey has already read the store. Installs `snapshot`, with which
+/// the log begins, if the store is older.
 fn open_store(
     disk: &Arc<dyn Disk>,
     dir: &DataDir,
@@ -383,8 +384,8 @@ fn open_store(
     Ok((store, recovered))
 }
 
-/// Moves etcd's database away, if there is one, so that etcd can't start from an outdated state. The store
-/// must be durable by then. Returns the new path.
+/// Renames etcd's database, if there is one, so that etcd can't start from an outdated state. Returns the new
+/// path. The store must already be durable.
 fn move_database(
     disk: &dyn Disk,
     dir: &DataDir,
@@ -396,8 +397,8 @@ fn move_database(
         return Ok(None);
     };
     let path = dir.database();
-    // Only a database that is older than the store is outdated. One at the same entry was imported just
-    // before a crash, and is kept as the original.
+    // A database counts as outdated only if it is older than the store. A database at the same index was
+    // imported just before a crash, and is kept as the original.
     let is_older = |store: &StoredState| database.index < store.index;
     let moved = if database.is_blank {
         removal::set_aside(disk, &path, "it is empty: etcd has failed to start here", now)

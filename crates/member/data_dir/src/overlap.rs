@@ -1,7 +1,8 @@
-//! Compares the keys of two copies, to find out whether they can be states of one lineage.
+//! Compares the keys of two copies of a member's data, to find out whether they can belong to one lineage
+//! (descend from the same bootstrap or restore).
 //!
-//! In one lineage, a revision is the same change in every copy that has it, and a copy lacks a change below
-//! its own revision only after a compaction. A later entry never has a lower revision.
+//! Within one lineage, three rules hold. A revision is the same change in every copy that has it. A copy
+//! lacks a change below its own revision only after a compaction. A later entry never has a lower revision.
 
 use std::cmp::Ordering;
 
@@ -15,7 +16,7 @@ pub(crate) enum Overlap {
     Nothing,
     /// The copies have some changes in common, and nothing contradicts a common lineage.
     Shared,
-    /// They are of different lineages.
+    /// The copies belong to different lineages.
     Contradiction,
 }
 

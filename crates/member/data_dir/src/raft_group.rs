@@ -26,7 +26,7 @@ use types::MemberId;
 )]
 pub struct GroupMismatch(BTreeSet<MemberId>);
 
-/// The changes of the membership in these entries. Members may have refused some of them.
+/// Returns the membership changes in `entries`, including those that the cluster has refused.
 pub(crate) fn changes(entries: &[Entry]) -> impl Iterator<Item = MemberChange> {
     let changes = entries.iter().filter_map(|entry| consensus::change_of(entry)?.ok());
     changes.flat_map(|change| {
@@ -38,9 +38,9 @@ pub(crate) fn changes(entries: &[Entry]) -> impl Iterator<Item = MemberChange> {
 
 /// Returns the group that results from applying `changes` to `before`.
 ///
-/// The log also has additions that were refused. They are skipped, because `tables` has no row for them. A
-/// refused addition can have the same ID as an accepted one, so the role of an added member is taken from its
-/// row too.
+/// Additions that the cluster refused are in the log too, and are skipped because `tables` has no row for
+/// them. The role of an added member is taken from its row, because a refused addition can have the same ID
+/// as an accepted one.
 pub(crate) fn replay(
     before: &ConfState,
     changes: impl Iterator<Item = MemberChange>,
@@ -66,8 +66,8 @@ pub(crate) fn replay(
     ConfState { voters: ids(false).collect(), learners: ids(true).collect(), ..ConfState::default() }
 }
 
-/// Checks that the table of members equals the group, and that each member in `named` is recorded either as a
-/// member or as removed.
+/// Checks that the table of members has the same voters and learners as `group`, and that each member in
+/// `named` is recorded either as a member or as removed.
 pub(crate) fn check(
     group: &ConfState,
     tables: &Tables,

@@ -6,10 +6,11 @@
 //! since each write was acknowledged by a majority, and two majorities share a member. With fewer members,
 //! writes may be missing that only the others had.
 //!
-//! This holds only within one lineage, and equal IDs do not prove a common lineage, because they are computed
-//! from flags. So copies are ranked together only if they share an identity, a log entry with a random
-//! request ID, or changes of keys, and do not contradict each other anywhere. A member counts toward a
-//! majority only if its log is shown to be the same as that of the most complete copy.
+//! That rule holds only within one lineage (descent from one bootstrap or restore). Equal cluster and member
+//! IDs do not prove a common lineage, because they are computed from flags. So copies are ranked together
+//! only if they contradict each other nowhere, and share a lineage ID, a log entry with a random request ID,
+//! or changes of keys. A member counts toward a majority only if its log is shown to be the same as that of
+//! the most complete copy.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,29 +39,28 @@ pub struct Copy {
     pub last: (Term, Index),
     /// The last entry that this copy knows to be committed.
     pub committed: Index,
-    /// The revision after that entry.
+    /// The revision after the entry at `committed`.
     pub committed_revision: i64,
     /// The entries from the last snapshot on. For a backup, only the last applied entry is known.
     pub entries: BTreeMap<Index, KnownEntry>,
     pub revision: i64,
-    /// The number of keys at that revision.
+    /// The number of keys at `revision`.
     pub keys: i64,
     /// The IDs of the cluster's voters after the last entry.
     pub voters: BTreeSet<u64>,
 }
 
-/// The known properties of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownEntry {
     /// The entry's term, or 0 if it is unknown.
     term: Term,
-    /// The hash of its data.
+    /// The SHA-256 hash of the entry's data, if the data is known and comparable.
     digest: Option<[u8; 32]>,
     /// Whether the entry has a random request ID, so that no other lineage can have the same data.
     is_unique: bool,
 }
 
-/// The fields of an entry that may have its request ID.
+/// The two fields of a logged request that may hold its request ID.
 #[derive(Message)]
 struct RequestIds {
     #[prost(uint64, tag = "1")]
@@ -75,8 +75,8 @@ impl KnownEntry {
         let has_id = |ids: RequestIds| ids.id != 0 || ids.header.is_some_and(|header| header.id != 0);
         KnownEntry {
             term: entry.term,
-            // Each bootstrap member writes the first entries itself, so their bytes may differ even within
-            // one lineage.
+            // Entries of the bootstrap term get no digest. Each bootstrap member writes them itself, so their
+            // bytes may differ even within one lineage.
             digest: (entry.term > BOOTSTRAP_TERM).then(|| Sha256::digest(data).into()),
             is_unique: entry.r#type() == EntryType::EntryNormal && RequestIds::decode(data).is_ok_and(has_id),
         }
@@ -106,13 +106,13 @@ pub enum Completeness {
     Backup,
 }
 
-/// The relation between two copies.
+/// The evidence on whether two copies belong to one lineage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Relation {
     Different,
     Unknown,
-    /// The older copy has no keys that are missing from the newer one's revisions, but nothing shows that
-    /// they had the same log.
+    /// The keys of the older copy are consistent with the newer copy's history, but nothing shows that the
+    /// two had the same log.
     SameKeys,
     SameLog,
 }
@@ -172,7 +172,7 @@ fn assess<E>(
     Ok(groups.iter().map(lineage).collect())
 }
 
-/// Determines how two copies are related. It compares their keys, which is slow, only if their logs do not
+/// Determines how two copies are related. `compare_keys` is slow, so it is called only if the logs do not
 /// decide.
 fn relation<E>(
     newer: &Copy,

@@ -2,10 +2,10 @@
 //! ID.
 //!
 //! A store is the result of committed entries, so the store of any member of the same lineage will do. The
-//! new store is built in `member/kv.fetched`. If the log lacks the new store's last entry, it then records
-//! that position as it would a snapshot from the leader. Only then is the old store moved aside, and the new
-//! one renamed. After a crash at any step, the next start either finds a store that the log continues, or
-//! finds it damaged, outdated or missing, and fetches again.
+//! new store is built in `member/kv.fetched`. If the log lacks the new store's last entry, that position is
+//! recorded in the log like a snapshot from the leader. Only then is the old store moved aside, and the new
+//! one renamed. After a crash at any step, the next start either finds a store that fits the log, or finds
+//! the store damaged, outdated or missing and fetches again.
 //!
 //! If no other member can help, the store is [rebuilt](Refetch::rebuild) from the log, provided that the log
 //! goes back far enough.
@@ -44,7 +44,7 @@ pub struct Refetch {
     log: ReadLog,
 }
 
-/// The new store, while it receives the state.
+/// A replacement store that is receiving another member's state.
 pub struct Fetching {
     of: Refetch,
     store: Arc<Store>,
@@ -52,7 +52,7 @@ pub struct Fetching {
     received: Received,
 }
 
-/// The effect of a response.
+/// The progress of a fetch after one response.
 #[derive(Debug, PartialEq)]
 pub enum Fetched {
     /// More changes have arrived.
@@ -75,9 +75,9 @@ pub enum FetchError {
 }
 
 impl Refetch {
-    /// Reads the log. Returns `None` if the member has no identity, because nothing could show that a donor
-    /// has the same lineage. It also returns `None` if the directory has a database of etcd or no store at
-    /// all, because that may be an operator's unfinished work.
+    /// Reads the log. Returns `None` if the store must not be replaced, for one of two reasons. Without a
+    /// lineage identity, nothing could show that a donor has the same lineage. A directory with a database of
+    /// etcd, or with no store at all, may be an operator's unfinished work.
     pub fn of(disk: Arc<dyn Disk>, dir: &DataDir) -> Result<Option<Refetch>, StorageError> {
         let pinned = Arc::new(Pinned::new(disk));
         let disk: Arc<dyn Disk> = pinned.clone();
@@ -104,7 +104,7 @@ impl Refetch {
         LoggedCluster::of(&self.log).other_peer_urls()
     }
 
-    /// Creates the new store.
+    /// Creates an empty store in `member/kv.fetched`, and discards any earlier attempt.
     pub fn begin(self) -> Result<Fetching, StorageError> {
         removal::discard_fetched(&*self.disk, &self.dir)?;
         let path = self.dir.fetched_store();
@@ -120,9 +120,9 @@ impl Refetch {
     /// Brings the store up to the snapshot with which the log begins, using the entries that older log files
     /// still have.
     ///
-    /// A store that merely ends too early is continued. Otherwise all entries are applied to a new store, and
-    /// the old one is moved aside for this `reason`. Returns false, and changes nothing, if the log can't
-    /// reproduce what the old store had.
+    /// A store that is merely behind gets the missing entries. Otherwise all entries are applied to a new
+    /// store, and the old store is moved aside with `reason` as the logged cause. Returns false, and changes
+    /// nothing, if the log can't reproduce what the old store had.
     pub fn rebuild(self, options: StateOptions, reason: &str, now: SystemTime) -> Result<bool, StorageError> {
         let end = self.start().index;
         let Refetch { disk, dir, log, lineage, .. } = self;
@@ -201,9 +201,9 @@ impl Refetch {
         }
     }
 
-    /// Whether the log has the last entry of `state`, or can begin again after it. Beginning again may lose
-    /// only entries that can never be committed. A later replay of the log recognizes those by their lower
-    /// term.
+    /// Whether the log has the last entry of `state`, or can restart after that entry. A restart may discard
+    /// only entries that can never be committed. A later replay of the log recognizes such entries by their
+    /// lower term.
     fn can_continue(&self, state: &SnapshotMetadata) -> bool {
         let committed = self.log.wal.replay.hard_state.commit.max(self.start().index);
         let next = self.term_at(state.index.saturating_add(1));
@@ -212,9 +212,9 @@ impl Refetch {
     }
 }
 
-/// Whether the store that is being rebuilt has the same state at this commit as the `old` one had. It does
-/// not if the old store came from a database that was copied into the directory, because no log entry has
-/// that database's keys, users or leases.
+/// Whether the `new` store at `commit` matches what the `old` store had at the same index. They differ if the
+/// old store came from a database that was copied into the directory, because no log entry has that
+/// database's keys, users or leases.
 fn agrees(old: &IntactPart, new: &Store, commit: &Commit) -> bool {
     let revisions = |it: &Commit| (it.revision, it.compact_revision);
     let rows = |tables: &Tables| {
@@ -238,8 +238,8 @@ impl Fetching {
         let mut fetched = Err(FetchError::Incomplete);
         for message in decode_state(response)? {
             let handled = self.received.handle(&self.store, message).inspect_err(|refusal| {
-                // The parts received so far came from members with different compactions. They are
-                // dropped, or the next attempt would fail too.
+                // The parts received so far came from members with different compact revisions. Drop them, or
+                // the next attempt would fail too.
                 if !matches!(refusal, TransferRefusal::Failed(_)) {
                     let _ = self.received.remove_all();
                 }
@@ -258,8 +258,8 @@ impl Fetching {
         fetched
     }
 
-    /// Replaces the old store by the fetched state at `snapshot`. The old store is moved aside for this
-    /// `reason`.
+    /// Replaces the old store by the fetched state at `snapshot`. The old store is moved aside, with `reason`
+    /// as the logged cause.
     pub fn finish(self, snapshot: &Snapshot, reason: &str, now: SystemTime) -> Result<(), StorageError> {
         let state = metadata_of(snapshot);
         let loaded = self.received.load(state.index, &self.store, &self.mvcc);
@@ -287,8 +287,8 @@ impl Fetching {
         removal::move_to_free_name(&*disk, &dir.fetched_store(), &dir.store())
     }
 
-    /// Removes what was fetched. If the old store is missing, the fetched one stays: it shows the next start
-    /// that a crash, and not an operator, has removed the store.
+    /// Removes the fetched store, unless the old store is missing. In that case the fetched store shows the
+    /// next start that a crash, and not an operator, has removed the old one.
     pub fn abandon(self) -> Result<(), StorageError> {
         drop((self.store, self.mvcc));
         if exists(&*self.of.disk, &self.of.dir.store())? {

@@ -33,18 +33,17 @@ const MARK: &str = ".set-aside.";
 /// copies do not fill the disk.
 const STORES_ASIDE_MAX: usize = 4;
 
-/// The first conversion in each direction keeps the original under one of these names.
+/// The names under which the first conversion in each direction keeps the original data.
 pub(crate) const IMPORTED: &str = "db.imported";
 pub(crate) const CONVERTED: &str = "kv.converted";
 
-/// A file or directory that was moved aside.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetAside {
     pub path: PathBuf,
     pub bytes: u64,
 }
 
-/// Lists the data that was moved aside in a data directory, as far as it can be read.
+/// Lists the data that was moved aside in a data directory. Unreadable directories are skipped.
 pub fn list_set_aside(disk: &dyn Disk, dir: &DataDir) -> Vec<SetAside> {
     let mut found = Vec::new();
     for parent in [dir.member(), dir.store(), dir.snapshots(), dir.wal()] {
@@ -58,8 +57,8 @@ pub fn list_set_aside(disk: &dyn Disk, dir: &DataDir) -> Vec<SetAside> {
     found
 }
 
-/// Returns an error if so many stores were moved aside already that a member must not move another on its
-/// own.
+/// Returns an error if `STORES_ASIDE_MAX` stores were already moved aside, so that no further store may be
+/// moved automatically.
 pub fn check_room_aside(disk: &dyn Disk, dir: &DataDir) -> Result<(), StorageError> {
     let names = disk.list(&dir.member()).unwrap_or_default();
     let is_store = |name: &&String| disk.exists(&dir.member().join(name).join("MANIFEST")).unwrap_or(false);
@@ -69,7 +68,7 @@ pub fn check_room_aside(disk: &dyn Disk, dir: &DataDir) -> Result<(), StorageErr
     }
 }
 
-/// Whether this is the name of a copy that no member reads.
+/// Whether `name` belongs to data that was moved aside or kept after a conversion. No member reads such data.
 pub(crate) fn is_kept_copy(name: &str) -> bool {
     name.contains(MARK) || [IMPORTED, CONVERTED].contains(&name)
 }
@@ -135,8 +134,8 @@ fn log_move(disk: &dyn Disk, path: &Path, aside: &Path, reason: &str) {
     );
 }
 
-/// Renames the original of a conversion to `name`. If an earlier original has that name, this one is moved
-/// aside instead. Returns its new path.
+/// Renames the data that a conversion has replaced to `name`, and returns the new path. If an earlier
+/// conversion has taken that name, the data is moved aside instead.
 pub(crate) fn keep_original(
     disk: &dyn Disk,
     path: &Path,
@@ -163,8 +162,8 @@ pub fn discard_unused(disk: &Arc<dyn Disk>, dir: &DataDir, now: SystemTime) -> R
     let locked = lock_unused(disk, dir, &dir.wal(), &dir.store())?;
     let [moved_store, moved_log] = move_store_and_log(&**disk, dir, now)?;
     drop(locked);
-    // The directories may have been exchanged since the first check, so the check is repeated before the
-    // removal. Under the new names, no other data can appear.
+    // Repeat the check before the removal, because other directories may have been moved or mounted into
+    // place since the first check. No other data can appear under the new names.
     drop(lock_unused(disk, dir, &moved_log, &moved_store)?);
     for moved in [moved_store, moved_log] {
         disk::remove_dir_if_exists(&**disk, &moved).map_err(StorageError::at(&moved))?;
@@ -178,7 +177,7 @@ pub fn check_unused(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<(), StorageEr
     lock_unused(disk, dir, &dir.wal(), &dir.store()).map(drop)
 }
 
-/// Returns [`StorageError::DataAppeared`] if the directory has keys, or is not of this `lineage`.
+/// Returns [`StorageError::DataAppeared`] if the directory has keys, or does not belong to `lineage`.
 pub fn check_unwritten(
     disk: &Arc<dyn Disk>,
     dir: &DataDir,
@@ -199,7 +198,7 @@ pub fn check_unwritten(
 /// another lineage.
 ///
 /// # Errors
-/// [`StorageError::DataAppeared`] if the directory has keys, or is not of this `lineage`.
+/// [`StorageError::DataAppeared`] if the directory has keys, or does not belong to `lineage`.
 pub fn give_up(
     disk: &Arc<dyn Disk>,
     dir: &DataDir,
@@ -218,8 +217,7 @@ pub fn move_member_aside(
     reason: &str,
     now: SystemTime,
 ) -> Result<(), StorageError> {
-    // The snapshots are moved first. Without them, the log is replayed from its beginning if the member
-    // crashes halfway.
+    // Move the snapshots first. If the member crashes halfway, it then replays the log from its beginning.
     if disk.list(&dir.snapshots()).is_ok_and(|names| !names.is_empty()) {
         set_aside(disk, &dir.snapshots(), reason, now)?;
     }
@@ -256,9 +254,9 @@ fn move_store_and_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime) -> Result
     Ok([moved_store, moved_log])
 }
 
-/// Prepares a directory without a log for a new one. The new member would otherwise take an earlier log's
-/// identity for its own, and would delete the databases that an earlier member has received as if they were
-/// its own leftovers.
+/// Prepares a directory without a log for a new log. Removes an earlier log's lineage file, which the new
+/// member would take for its own. Moves aside databases that an earlier member has received, which the new
+/// member would delete as leftovers.
 pub(crate) fn clear_for_new_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime) -> Result<(), StorageError> {
     let identity = dir.wal().join(lineage_files::NAME);
     if exists(disk, &identity)? {
@@ -299,16 +297,16 @@ fn lock_unused(
     locked.ok_or_else(|| StorageError::DataAppeared(dir.path.clone()))
 }
 
-/// A directory that this process has created. Unless it is kept, it is removed with its content when this is
-/// dropped.
+/// A directory that this process has created. Dropping the value removes the directory and its content,
+/// unless `keep` was called.
 pub struct NewDir {
     path: PathBuf,
-    /// The directory's inode, by which it is recognized before it is removed. It is `None` if the directory
-    /// is to be kept.
+    /// The directory's inode, so that another directory at the same path is never removed. `None` if the
+    /// directory is to be kept.
     inode: Option<Inode>,
-    /// The directory is kept open, so that no other one can get its inode.
+    /// The directory is kept open, so that its inode number can't be reused.
     _open: Arc<dyn File>,
-    /// The parents that were created with it, the innermost first.
+    /// The parent directories that were created together with this directory, the innermost first.
     parents: Vec<PathBuf>,
 }
 
@@ -370,7 +368,7 @@ impl Drop for NewDir {
     }
 }
 
-/// Whether this is a directory that contains no files, at any depth.
+/// Whether `path` is a directory that contains no files, at any depth.
 pub(crate) fn has_no_files(path: &Path) -> bool {
     let names = RealDisk.list(path).ok().filter(|_| !path.is_symlink());
     names.is_some_and(|names| names.iter().all(|name| has_no_files(&path.join(name))))
@@ -390,7 +388,7 @@ pub(crate) fn remove_empty_dirs(path: &Path) {
 /// Appends the time to `prefix`, and a number if that path exists.
 fn free_name(disk: &dyn Disk, prefix: &Path, now: SystemTime) -> io::Result<PathBuf> {
     let time = logging::timestamp(now.duration_since(UNIX_EPOCH).unwrap_or_default());
-    // Some file systems and tools do not accept colons.
+    // Leave out the separators, because some file systems and tools do not accept colons in names.
     let seconds = time.split('.').next().unwrap_or_default().replace(['-', ':'], "");
     let mut path = disk::with_suffix(prefix, &format!("{seconds}Z"));
     let mut number = 1;
@@ -401,7 +399,7 @@ fn free_name(disk: &dyn Disk, prefix: &Path, now: SystemTime) -> io::Result<Path
     Ok(path)
 }
 
-/// Renames a file or directory durably. Fails instead of replacing another one.
+/// Renames a file or directory durably. Fails if `to` exists.
 pub(crate) fn move_to_free_name(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), StorageError> {
     disk::rename(disk, from, to, IfTaken::Fail).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => StorageError::at(to)(error),

@@ -5,9 +5,9 @@
 //! members of the new cluster. Their IDs are computed from their URLs and the token, as for any new cluster.
 //! So each member has to be restored from the same backup, with the same cluster and token in the flags.
 //!
-//! With the same token as before, the IDs are those of the former cluster. A member with data from before the
-//! restore could then become the leader of the new cluster and replace its entries, if it had the longer log
-//! or the higher term. So each restored member starts in a term above all former ones.
+//! Each restored member starts in a term above all former terms. With the same token as before, the IDs are
+//! those of the former cluster. So a member with data from before the restore could otherwise win an election
+//! with its longer log or higher term, and replace the new cluster's entries.
 //!
 //! The member's directory is built in a [`Workspace`] within the data directory, and then moved to its final
 //! path by one rename.
@@ -37,16 +37,15 @@ use crate::{BOOTSTRAP_TERM, DataDir, RESTORED_VOTE, StorageError, record_of};
 /// The size of the SHA-256 hash at the end of a backup. Without the hash, the file's size is a multiple of
 /// `SECTOR_BYTES`.
 const HASH_BYTES: u64 = 32;
-/// The size of a page is a multiple of this.
+/// The page size of every bbolt database is a multiple of this size.
 const SECTOR_BYTES: u64 = 512;
 const READ_BYTES: usize = 1 << 20;
 
-/// The name of the [`Workspace`] in a data directory, and the name of the file in it that a running restore
-/// has locked.
+/// The name of the [`Workspace`] in a data directory, and of the lock file that a running restore holds
+/// there.
 const WORKSPACE: &str = "unfinished-restore";
 const LOCK: &str = "lock";
 
-/// The settings of a [`restore`].
 #[derive(Clone, Debug)]
 pub struct Restore {
     /// A backup, or the database of a member that is stopped.
@@ -73,7 +72,6 @@ pub struct Restore {
 /// A progress callback. It gets the name of the current step, the number of bytes done, and the total.
 pub type OnStepProgress<'a> = &'a mut dyn FnMut(&'static str, u64, u64);
 
-/// Why the directory was not created.
 #[derive(Debug, Error)]
 pub enum RestoreError {
     /// The flags do not describe a cluster with this member.
@@ -103,13 +101,13 @@ pub enum RestoreError {
     Log(#[from] wal::WriteError),
 }
 
-/// Returns the errors of [`restore`] that do not depend on the backup.
+/// Runs the checks of [`restore`] that do not depend on the backup.
 pub fn check(restore: &Restore) -> Result<(), RestoreError> {
     check_initial_cluster(&restore.name, &restore.initial_cluster, &restore.advertise_peer)?;
     check_no_data(&RealDisk, restore)
 }
 
-/// Creates the directory. If that fails, removes what was created.
+/// Creates the data directory from the backup. After a failure, removes what it has created.
 pub fn restore(restore: &Restore, report: OnStepProgress<'_>) -> Result<(), RestoreError> {
     Workspace::begin(restore)?.finish(restore, |db, new_cluster| {
         if !restore.skip_hash_check && !check_hash(&RealDisk, &restore.backup, report)? {
@@ -131,16 +129,17 @@ pub fn is_unfinished(disk: &dyn Disk, dir: &DataDir) -> bool {
 }
 
 /// The directory in which a restore works. It is within the data directory, so it is on the same volume, and
-/// a member that is started there sees that the restore has not ended. It is removed when this is dropped.
+/// a member that is started there sees that the restore has not ended. Dropping the value removes the
+/// directory.
 pub struct Workspace {
-    /// This field comes first so that the file is closed first, because NFS cannot remove a directory with an
-    /// open file.
+    /// Declared first so that the lock file is closed before `dir` is removed. NFS cannot remove a directory
+    /// with an open file.
     _lock: Arc<dyn File>,
     dir: NewDir,
 }
 
 impl Workspace {
-    /// Checks the request, and removes the files of a killed restore.
+    /// Checks the settings, and creates and locks the workspace. Removes the files of a killed restore.
     pub fn begin(restore: &Restore) -> Result<Self, RestoreError> {
         check(restore)?;
         let path = restore.data_dir.join(WORKSPACE);
@@ -267,8 +266,8 @@ fn check_no_data(disk: &dyn Disk, restore: &Restore) -> Result<(), RestoreError>
     }
 }
 
-/// Whether a killed restore may have created a log outside its workspace. It does that only after it has
-/// written the database.
+/// Whether a killed restore may have created a log outside its workspace. A restore creates the log only
+/// after it has written the database.
 fn has_left_log(disk: &dyn Disk, restore: &Restore) -> bool {
     let database = DataDir::new(&restore.data_dir.join(WORKSPACE), None).database();
     let is_outside = |wal_dir: &PathBuf| !restore.data_dir.starts_with(wal_dir);
@@ -350,9 +349,9 @@ fn write_log(
     Ok(())
 }
 
-/// Uses the time in seconds as the first term. No cluster has had that many elections, and a later restore
-/// gets a higher term. The members need not start in the same term, because raft continues in the highest
-/// one.
+/// Returns the first term of a restored member: the Unix time in seconds. No cluster has had that many
+/// elections, and a later restore gets a higher term. The members need not start in the same term, because
+/// raft continues in the highest one.
 fn restored_term(now: SystemTime) -> u64 {
     let since_1970 = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     since_1970.as_secs().max(BOOTSTRAP_TERM)

@@ -1,9 +1,9 @@
 //! Reads a copy of a member's data as a backup: a database file, a data directory, or a store without a log.
 //!
 //! The originals are never changed. Opening a data directory repairs and converts it, so a temporary copy is
-//! opened instead, and all entries of the log are applied to that copy. This includes entries at the end that
-//! are not known to be committed, because the cluster may have acknowledged them. Applying the others breaks
-//! no promise: a client whose write was not acknowledged can't know whether it was executed.
+//! opened instead, and all entries of the log are applied to that copy. That includes entries at the end that
+//! are not known to be committed, because the cluster may have acknowledged them. Applying an unacknowledged
+//! write does no harm, because its client can't know whether it was executed.
 //!
 //! If the log is damaged or does not continue the store, as in a copy of a running member's files, the store
 //! is read alone. It is consistent by itself, but may lack the last writes.
@@ -37,7 +37,6 @@ const COPY_BYTES: usize = 1 << 20;
 const STATE_OPTIONS: StateOptions =
     StateOptions { election_timeout_ms: 1000, request_timeout_ms: 7000, learners_max: usize::MAX };
 
-/// The reason why a copy can't be used.
 #[derive(Debug, Error)]
 pub enum SourceError {
     #[error("cannot read {}: {error}", path.display())]
@@ -88,12 +87,11 @@ pub struct Backup {
     pub log_error: Option<String>,
 }
 
-/// The kind of data at a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RestoreSource {
     /// A backup, or etcd's database. The file need not exist.
     File(PathBuf),
-    /// The directory `member` of a data directory, under any name.
+    /// A directory with the layout of `member` in a data directory. It may have another name.
     Member(PathBuf),
     /// A store without a log, such as one that was moved aside.
     Store(PathBuf),
@@ -105,8 +103,8 @@ impl RestoreSource {
     pub fn at(path: &Path) -> RestoreSource {
         let parent = disk::parent(path);
         if path.is_dir() {
-            // `member/kv` stands for the whole member, unless that has a database too. In that case the user
-            // wants to inspect each of the two separately.
+            // `member/kv` stands for the whole member, unless the member also has etcd's database. In that
+            // case the user wants to inspect the store and the database separately.
             let is_only_state = path.ends_with("kv") && !parent.join("snap/db").exists();
             return match () {
                 () if path.join("member").is_dir() => RestoreSource::Member(path.join("member")),
@@ -126,8 +124,8 @@ impl RestoreSource {
         }
     }
 
-    /// If this is a member whose log is elsewhere (`--wal-dir`), returns its store or database, which may
-    /// lack the last writes.
+    /// If this source is a member whose log is elsewhere (`--wal-dir`), returns its store or database alone,
+    /// which may lack the last writes.
     pub fn without_log(&self) -> Option<RestoreSource> {
         let RestoreSource::Member(member) = self else {
             return None;
@@ -265,8 +263,8 @@ fn is_log_unusable(error: &StorageError) -> bool {
     )
 }
 
-/// Returns a directory for the temporary copy, and the path for the backup. The directory is removed as soon
-/// as it is dropped, because the next copy may need its space.
+/// Returns a directory for the temporary copy, and the path for the backup. Dropping the `NewDir` removes the
+/// copy at once, because the next copy may need the space.
 fn prepare(scratch: &Path) -> Result<(NewDir, PathBuf), SourceError> {
     let copied = NewDir::create(&scratch.join("data"))
         .map_err(|error| SourceError::Write { path: scratch.to_owned(), error })?;
@@ -354,8 +352,8 @@ fn write_backup(snapshot: store::Snapshot, path: &Path) -> Result<(), SourceErro
     written.and_then(|()| file.sync_data()).map_err(failed)
 }
 
-/// Checks that no server has locked the files with this ending. Files that can't be opened for writing can't
-/// be in use by a member that runs as this user.
+/// Fails if a server has locked a file in `dir` whose name has this `ending`. Files that can't be opened for
+/// writing are skipped, because no member that runs as this user can be using them.
 fn check_not_in_use(dir: &Path, ending: &str) -> Result<(), SourceError> {
     let names = RealDisk.list(dir).map_err(read_error(dir))?;
     for name in names.iter().filter(|name| name.ends_with(ending)) {

@@ -13,7 +13,7 @@ use store::{Recovered, Store, Tables};
 use thiserror::Error;
 use types::{KeyRange, LeaseId, Revision};
 
-/// [`apply_entries`] syncs the store after this many entries.
+/// The number of entries between two syncs of the store in [`apply_entries`].
 const ENTRIES_PER_SYNC: usize = 1000;
 
 /// The settings that the state machine depends on.
@@ -24,7 +24,6 @@ pub struct StateOptions {
     pub learners_max: usize,
 }
 
-/// Why the state can't be restored.
 #[derive(Debug, Error)]
 pub enum LoadStateError {
     #[error("the store contains data that this version cannot read: {0}")]
@@ -95,7 +94,8 @@ pub(crate) fn load_state_after(
     Ok(LoadedState { machine, lessor, commit })
 }
 
-/// Applies the entries that follow the store's last one, durably. Calls `applied` with the commit of each.
+/// Durably applies the `entries` after the store's applied index. Calls `applied` with the resulting `Commit`
+/// after each entry.
 pub(crate) fn apply_entries(
     options: StateOptions,
     store: &Store,
@@ -147,7 +147,8 @@ fn attach_keys(
         let change = change.map_err(RangeError::Read)?;
         let kv = KvRef::parse(&change.kv);
         let kv = kv.map_err(|error| RangeError::Read(ReadError::Damaged(error.to_string())))?;
-        // The key may have been put or deleted again.
+        // Attach the key only if this change is its latest. A later change may have overwritten or deleted
+        // it.
         if view.get(kv.key())?.is_some_and(|key| key.mod_rev == change.rev) {
             state_machine::attach(lessor, kv.key(), LeaseId(kv.fields.lease));
         }

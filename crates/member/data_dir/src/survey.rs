@@ -102,7 +102,8 @@ impl Survey {
                 StorageError::LogMissing { data_dir: dir.path.clone(), wal }
             }
             (StartRefusal::DatabaseWithoutLog, _) => StorageError::GoLogMissing(dir.path.clone()),
-            // Damage makes a store end early. This error also names the point at which it ends.
+            // A store that ends before the log begins may be damaged. This error also names the entry at
+            // which the store ends.
             (StartRefusal::Store(Misfit::Behind) | StartRefusal::LogWithoutState, Some(read))
                 if start > 0 =>
             {
@@ -150,7 +151,7 @@ impl ReadLog {
         })
     }
 
-    /// Reads the log again, and keeps the data of the entries that are `needed`. That function is called for
+    /// Reads the log again, and keeps the data of the entries for which `needed` returns true. `needed` sees
     /// each request before its data is dropped.
     pub(crate) fn load_data(&mut self, needed: impl Fn(&raftpb::Entry) -> bool) -> Result<(), StorageError> {
         Ok(self.wal.reread(DataLimit {
@@ -159,7 +160,8 @@ impl ReadLog {
         })?)
     }
 
-    /// Returns the members that the newest snapshot or a restore names, except those that an entry removes.
+    /// Returns the members in the newest snapshot and in snapshots that a restore has written, except those
+    /// that a log entry removes.
     pub(crate) fn named_members(&self) -> BTreeSet<MemberId> {
         let start = self.snapshot.metadata.iter().map(|start| &start.conf_state);
         let restores = self.recorded.iter().filter(|record| is_of_restore(record));
@@ -192,16 +194,16 @@ impl ReadLog {
     }
 }
 
-/// Whether an entry changes neither the members nor the lineage. Only the data of such entries may be
-/// dropped, because a start examines the others even if they are applied.
+/// Whether an entry changes neither the members nor the lineage. Only such entries may have their data
+/// dropped, because a start examines membership and lineage entries even if they are applied.
 fn is_request(entry: &raftpb::Entry) -> bool {
     entry.r#type() == raftpb::EntryType::EntryNormal
         && entry.data.clone().and_then(lineage::of_entry).is_none()
 }
 
-/// Returns the newest snapshot that the log has a record of. The `.snap` `file` is not required: etcd 3.8
-/// writes none, and it adds only the URLs of the members. But the records of etcd 3.4 lack the raft group, so
-/// for those the newest file is used.
+/// Returns the newest snapshot that the log has a record of. The record suffices without the `.snap` `file`,
+/// which adds only the members' URLs and which etcd 3.8 does not write. But the records of etcd 3.4 lack the
+/// voters and learners, so `file` is used instead of those.
 fn newest_snapshot(file: Option<raftpb::Snapshot>, recorded: &[walpb::Snapshot]) -> raftpb::Snapshot {
     let file = file.unwrap_or_default();
     let index = metadata_of(&file).index;
@@ -218,8 +220,9 @@ fn newest_snapshot(file: Option<raftpb::Snapshot>, recorded: &[walpb::Snapshot])
     }
 }
 
-/// Whether `--wal-dir` hides a log that a restore has written for the database at this index. A log that
-/// merely remained when it was copied to `--wal-dir` does not count, because it is older than the database.
+/// Whether `--wal-dir` hides a log in `member/wal` that a restore has written for the database at `index`. A
+/// log that was left behind after being copied to `--wal-dir` does not count, because it is older than the
+/// database.
 fn has_other_log(disk: &Arc<dyn Disk>, dir: &DataDir, index: u64) -> bool {
     let hidden = DataDir::new(&dir.path, None);
     let is_restored = |log: ReadLog| {
@@ -272,7 +275,7 @@ fn database_state(disk: &dyn Disk, path: &Path) -> Result<Option<StoredState>, S
 
 fn compare(store: &UnopenedStore, database: &Database) -> Result<Overlap, StorageError> {
     let store = store.snapshot()?;
-    // Like the revision of the keys, that of users and roles never decreases.
+    // Within one lineage, the auth revision never decreases, just like the revision of the keys.
     let own = (store.commit().applied_index, auth_revision(store.tables()));
     let theirs = (database.commit.applied_index, auth_revision(&database.tables));
     let goes_back = |a: (u64, u64), b: (u64, u64)| a.0 <= b.0 && a.1 > b.1;

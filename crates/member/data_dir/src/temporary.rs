@@ -9,12 +9,13 @@ const USUAL: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 
 static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
 
-/// Sets the directory. This has no effect once the directory has been used.
+/// Sets the directory for temporary files. Has no effect after the first call of this function or of
+/// `directory`.
 pub fn set_directory(path: PathBuf) {
     DIRECTORY.get_or_init(|| path);
 }
 
-/// Returns the directory of [`set_directory`] or `TMPDIR`, or else the first usual one that is writable.
+/// Returns the directory of [`set_directory`] or `TMPDIR`, or else the first writable one in `USUAL`.
 pub fn directory() -> &'static PathBuf {
     DIRECTORY.get_or_init(|| match std::env::var_os("TMPDIR").filter(|it| !it.is_empty()) {
         Some(chosen) => chosen.into(),

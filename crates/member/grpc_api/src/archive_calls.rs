@@ -25,8 +25,8 @@ use types::{ErrorKind, KeyRange};
 
 /// Maximum number of messages that are buffered for a client that reads the archive slowly.
 const READ_QUEUE: usize = 4;
-/// An archive read is aborted if its client accepts no message for this long, because it blocks all other
-/// archive reads.
+/// How long the client of an archive read may accept no message. After that the read is aborted, because only
+/// one archive read runs at a time.
 const READ_STALL_MAX: Duration = Duration::from_secs(30);
 /// Time limit for computing the archive status if the call has no deadline.
 const STATUS_WAIT: Duration = Duration::from_secs(30);

@@ -28,7 +28,7 @@ pub(crate) struct Auth {
     pub password_length_min: usize,
 }
 
-/// Implements a method that proposes its request in the given field and returns only a header.
+/// Implements a method that proposes its request in `$field` of a log entry, and responds with only a header.
 macro_rules! change {
     ($self:ident, $request:ident, $field:ident => $response:ident) => {{
         let (head, request) = audit::split($request);
@@ -82,8 +82,8 @@ impl Auth {
         }
     }
 
-    /// Hashes a new password. Rejects it if it is too short, or contains a zero byte, after which bcrypt may
-    /// ignore the rest.
+    /// Hashes a new password. Rejects a password that is too short or contains a zero byte, because bcrypt
+    /// may ignore everything after that byte.
     async fn hash(&self, password: String) -> Result<String, Status> {
         if password.contains('\0') {
             return Err(Status::invalid_argument(
@@ -100,7 +100,8 @@ impl Auth {
         Ok(auth::hash_in_request(&hash))
     }
 
-    /// Verifies the password and creates a token. Repeats this if users or roles have changed in between.
+    /// Verifies the password and creates a token. Starts over if users or roles changed between the two
+    /// steps.
     async fn authenticate_now(
         &self,
         attempt: LoginAttempt,
@@ -174,8 +175,8 @@ impl auth_server::Auth for Auth {
         // Check the login rate limit first, so that rejected attempts cost little.
         self.access.passwords.admit(attempt, self.replica.now_ms()).await.map_err(LoginError::status)?;
         match self.replica.reads().barrier().await {
-            // A member that has halted because it met two lineages still accepts logins, so that an operator
-            // can run `etcdctl endpoint keep`.
+            // Accept logins even if this member has halted on meeting a second lineage (data from another
+            // bootstrap or restore), so that an operator can run `etcdctl endpoint keep`.
             Ok(()) | Err(ErrorKind::TwoLineages) => {}
             Err(error) => return Err(status(error)),
         }
@@ -276,9 +277,9 @@ impl auth_server::Auth for Auth {
 
     /// Grants a permission and revokes other permissions on the same range, so that the last grant counts.
     ///
-    /// In the state machine, a grant replaces only the first permission with the same key. If the role also
-    /// had a write permission on this range, it would survive a grant of read permission. The state machine
-    /// has to behave like etcd's, so the other permission is revoked with a separate request.
+    /// The state machine must behave like etcd's, where a grant replaces only the first permission with the
+    /// same key. So an old write permission on the range could survive a grant of read permission. This
+    /// handler revokes such a permission with a separate proposal.
     async fn role_grant_permission(
         &self,
         request: Request<AuthRoleGrantPermissionRequest>,

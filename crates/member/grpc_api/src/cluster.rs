@@ -1,10 +1,9 @@
 //! `etcdserverpb.Cluster`. Its response headers have no revision.
 //!
-//! Two kinds of rules protect membership changes. This file has those that depend on the current state of
-//! connections and members: whether a quorum of started and connected members would remain. They prevent
-//! mistakes, and `--strict-reconfig-check=false` disables them. The other rules depend only on the log, for
-//! example whether a peer URL is already in use. The state machine checks them on all members when it applies
-//! the change.
+//! Two kinds of rules protect membership changes. This file checks that a quorum of started and connected
+//! members would remain. That check prevents mistakes, and `--strict-reconfig-check=false` disables it. The
+//! other rules, such as that a peer URL must be unused, depend only on the log. The state machine checks them
+//! on all members when it applies the change.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! Dispatches [direct calls](connections::direct), the frequent gRPC calls that bypass tonic's servers.
 //!
-//! They run the same handlers as tonic's services. Those serve all other methods, the JSON gateway, and calls
-//! that are compressed or traced.
+//! Direct calls run the same handlers as tonic's services. Tonic still serves all other methods, the JSON
+//! gateway, and calls that are compressed or traced.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -31,7 +31,6 @@ use crate::kv::{Encoder, Kv, RangeReply, Write};
 use crate::lease::Leases;
 use crate::watch::Watches;
 
-/// The responses of a streaming call.
 struct Responses<S>(S);
 
 impl<M, S> MessageStream for Responses<S>

@@ -86,7 +86,6 @@ fn leader_response(header: Option<ResponseHeader>, leader: KeyValue) -> LeaderRe
     LeaderResponse { header, kv: Some(leader) }
 }
 
-/// The key and value of the current leader, if there is one.
 async fn current_leader(
     client: &InternalClient,
     queue: &Queue,
@@ -100,7 +99,7 @@ async fn current_leader(
 struct Observer {
     client: InternalClient,
     queue: Queue,
-    /// The watch on the leader's key, and the events from it that have not been sent to the client yet.
+    /// The watch on the leader's key, and its events that the client has not been sent yet.
     watched: Option<(InternalWatch, std::vec::IntoIter<LeaderResponse>)>,
     /// The mod revision of the value that was sent last.
     sent_revision: i64,

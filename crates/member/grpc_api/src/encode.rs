@@ -8,8 +8,8 @@ use prost::encoding::{WireType, encoded_len_varint};
 use proto::etcdserverpb::{LeaseGrantResponse, LeaseKeepAliveResponse, LeaseRevokeResponse};
 use proto::raw;
 
-/// A large range response is encoded in parts of this size: the four HTTP/2 frames that a stream may send per
-/// turn. A smaller response is encoded in one piece.
+/// The size of the parts in which a large range response is encoded: the four HTTP/2 frames that a stream may
+/// send per turn. A smaller response is encoded in one piece.
 const PART_BYTES: usize = 64 << 10;
 
 /// A key-value of at least this size is sent as a separate part, without being copied.
@@ -122,7 +122,8 @@ fn take_header(range: &mut raw::RangeResponse) -> raw::RangeResponse {
     raw::RangeResponse { header: range.header.take(), ..Default::default() }
 }
 
-/// The number of key-values that are copied into the next part, and their encoded length.
+/// Returns how many of `kvs` can be copied into a part with `room` bytes, and their encoded length. Stops
+/// before a key-value that is large enough to be sent uncopied.
 fn next_part(kvs: &[Bytes], room: usize) -> (usize, usize) {
     let mut length = 0;
     for (count, kv) in kvs.iter().enumerate() {
@@ -159,7 +160,6 @@ fn encode_kv_head(kv: &[u8], out: &mut Vec<u8>) {
     out.push(length as u8);
 }
 
-/// One of the messages in a stream of responses.
 pub(crate) trait StreamedResponse {
     /// Splits the message into the fields that must be encoded for this stream, and the trailing fields that
     /// were encoded once for all streams.

@@ -156,9 +156,9 @@ async fn propose_grant(
 
 /// Checks that the caller may write all keys of a lease, which is the condition for renewing it.
 ///
-/// A follower catches up first, because it may lag arbitrarily and miss the latest keys and permissions. The
-/// leader catches up only if its local check fails, because the lease could expire while it waits for slow
-/// applies.
+/// A follower first waits for a read index, because it may lag arbitrarily and miss the latest keys and
+/// permissions. The leader waits only if its local check fails, because the lease could expire during a wait
+/// for slow applies.
 async fn may_renew(access: &Access, head: &CallHead, id: LeaseId) -> Result<(), ErrorKind> {
     if !access.replica.status.auth_enabled()
         || access.replica.status.raft().leads && may_write_keys(access, head, id).await.is_ok()

@@ -1,8 +1,8 @@
 //! The gRPC services of the client port. A handler checks the request, converts it, passes it to the replica,
 //! and converts the result.
 //!
-//! Each service has a file, and a struct with the parts of the member that it uses. [`Services`] routes calls
-//! to them.
+//! Each service has its own file, with a struct that holds the member's components that the service uses.
+//! [`Services`] routes calls to the services.
 
 mod archive_calls;
 mod auth;

@@ -1,7 +1,7 @@
 //! Waits until a lock or an election is granted to a call.
 //!
-//! Crate `lock_queue` computes the next step. This module carries it out by calling this member's own KV,
-//! lease and watch services with the caller's token, so the caller needs the same permissions as if it made
+//! Crate `lock_queue` computes each step. This module executes the step by calling this member's own KV,
+//! lease and watch services with the caller's token. So the caller needs the same permissions as if it made
 //! those calls itself.
 
 use std::future::poll_fn;
@@ -38,8 +38,8 @@ use crate::watch::may_watch;
 /// TTL of the lease that is created if a call names no lease. That lease is never renewed.
 const NEW_LEASE_TTL_SECS: i64 = 60;
 
-/// Pause between attempts to delete the key of a call that has given up. Other calls wait for the deletion,
-/// so it is repeated until it succeeds.
+/// Pause between attempts to delete the queue key of a call that has given up. The deletion is retried until
+/// it succeeds, because other calls wait for it.
 const LEAVE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The services that carry out the steps of locks and elections.
@@ -65,7 +65,7 @@ impl InternalClient {
         Ok((client, request))
     }
 
-    /// Like [`admit`](Self::admit), for a call that writes.
+    /// Like [`admit`](Self::admit), for a call that writes. Also adds the request to the call's audit record.
     pub(crate) fn admit_write<T: Subject>(
         steps: &Arc<LockSteps>,
         request: Request<T>,
@@ -131,9 +131,9 @@ impl InternalClient {
         }
     }
 
-    /// Carries out the contender's steps until it has the lock, or until the client disconnects. A
-    /// transaction is never interrupted, because it could otherwise create the key after the cleanup has
-    /// looked for that key.
+    /// Executes the contender's steps until it has the lock or the client disconnects. A transaction is never
+    /// interrupted, because it could then create the queue key after the cleanup has already looked for the
+    /// key.
     async fn wait_for_grant<T>(
         &self,
         contender: &mut Contender,
@@ -167,9 +167,9 @@ impl InternalClient {
 pub(crate) struct AcquireOptions {
     /// The name of the lock or the election.
     pub name: Bytes,
-    /// The lease of the key. If it is 0, a lease is created for this call.
+    /// The lease of the call's key in the queue. If 0, a lease is created for this call.
     pub lease: i64,
-    /// The value of the key.
+    /// The value of the call's key in the queue.
     pub value: Bytes,
     /// The error text if the key is deleted while the call waits.
     pub lost_error: &'static str,
@@ -216,7 +216,7 @@ pub(crate) async fn acquire<T: Send + 'static>(
     outcome.await.unwrap_or_else(|_| Err(status(ErrorKind::Stopped)))
 }
 
-/// A call's entry in the queue of a lock or an election. It must be removed if the call gives up.
+/// A call's entry in the queue of a lock or an election. The entry must be removed if the call gives up.
 struct QueueEntry {
     replica: Arc<Replica>,
     contender: Contender,
@@ -298,7 +298,7 @@ pub(crate) fn is_deletion(event: &Event) -> bool {
     event.r#type() == EventType::Delete
 }
 
-/// Converts a response whose parts are already encoded into one with readable fields.
+/// Converts a `raw` response, whose key-values are still encoded, into the fully decoded type `T`.
 fn decoded<T: Message + Default>(response: &impl Message) -> Result<T, Status> {
     T::decode(Bytes::from(response.encode_to_vec())).map_err(|error| Status::data_loss(error.to_string()))
 }

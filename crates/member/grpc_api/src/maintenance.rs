@@ -37,7 +37,7 @@ const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 /// `client` reads it.
 const NOTICE_KEY: &str = "keelson-notice";
 
-/// A backup that takes longer than this to start has waited for a free thread, and is reported as delayed.
+/// The wait for a free thread beyond which a backup is reported as delayed.
 const BACKUP_START_MAX: Duration = Duration::from_secs(1);
 static BACKUPS: logging::Limit = logging::Limit::new("backups being sent", "take fewer backups at a time");
 
@@ -69,8 +69,8 @@ impl maintenance_server::Maintenance for Maintenance {
         }
         check::alarm(&alarm).map_err(status)?;
         if alarm.action == AlarmAction::Get as i32 {
-            // Clear the member ID. Listing does not need it, and a reserved ID in the log would make all
-            // members compare their contents.
+            // Clear the member ID, which listing does not need. In the log, an alarm request with a reserved
+            // ID would make all members compare their data.
             alarm.member_id = 0;
         }
         match self

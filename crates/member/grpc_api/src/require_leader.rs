@@ -1,5 +1,5 @@
-//! Ends a stream when the member has lost the leader, if the client requires one (`hasleader`). The client
-//! can then connect to another member instead of waiting for events that this one can't receive.
+//! Ends a stream when the member has lost the leader, if the client requires a leader (`hasleader`). The
+//! client can then switch to another member instead of waiting for events that will not arrive here.
 //!
 //! Source: etcd's `server/etcdserver/api/v3rpc/interceptor.go`.
 
@@ -14,8 +14,8 @@ use tokio_stream::Stream;
 use tonic::Status;
 use types::ErrorKind;
 
-/// The leader counts as lost after this many election timeouts without one, which allows for a failed and
-/// repeated election.
+/// The number of election timeouts without a leader after which the leader counts as lost. This allows for an
+/// election that fails and is repeated.
 const LOST_AFTER_ELECTIONS: u32 = 3;
 
 /// Resolves when the leader is lost.

@@ -15,8 +15,8 @@ pub(crate) fn complete_header(header: &mut Option<ResponseHeader>, replica: &Rep
     *header = Some(replica.header(revision));
 }
 
-/// Counts a stream that failed because of an invalid request. If the client has disconnected, the error has a
-/// transport error as its source and is not counted.
+/// Counts and logs a stream that failed because of an invalid request. A client's disconnect is not counted;
+/// it is recognized by the transport error in `error.source()`.
 pub(crate) fn count_failure(replica: &Replica, api: &str, error: &Status) {
     if error.source().is_none() {
         let failures = &replica.metrics.network_server_stream_failures_total;
@@ -39,8 +39,8 @@ pub(crate) fn unexpected_outcome() -> Status {
     Status::internal("keelson: unexpected result type")
 }
 
-/// The status for a failed read. If a value can't be read, the member's data files are damaged. The read
-/// then fails instead of returning wrong data, and the log says so.
+/// Converts the error of a read to a status. An unreadable value means that the member's data files are
+/// damaged: this is logged, and the read fails instead of returning wrong data.
 pub(crate) fn range_failed(error: RangeError) -> Status {
     match error.kind() {
         Some(kind) => status(kind),

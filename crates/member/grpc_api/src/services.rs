@@ -177,7 +177,8 @@ impl ConsoleCalls for Services {
 /// The body of a request after decompression.
 type CallRequest = RequestBody<GrpcRequestBody>;
 
-/// Calls a clone, because tower's services need `&mut self`. A clone is an `Arc` and two numbers.
+/// Calls a clone of `service`, because tower's services need `&mut self`. The clone is cheap: an `Arc` and
+/// two numbers.
 fn call<S>(service: &S, request: Request<CallRequest>) -> S::Future
 where
     S: tower_service::Service<Request<CallRequest>> + Clone,

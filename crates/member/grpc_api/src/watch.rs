@@ -1,7 +1,7 @@
 //! `etcdserverpb.Watch`: one stream with many watchers.
 //!
 //! A task passes the client's requests to the watch loop, one at a time. The watch loop puts the responses
-//! into the stream's outbox, from which they are sent.
+//! into the stream's outbox, a bounded queue from which the connection sends them.
 
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -66,8 +66,8 @@ impl watch_server::Watch for Watches {
     }
 }
 
-/// Passes the client's requests to the watch loop until there are no more or the stream has ended. The
-/// watchers continue after the last request. Permissions are checked once, when a watcher is created.
+/// Passes the client's requests to the watch loop until the client half-closes or the stream ends. Watchers
+/// keep running after a half-close. Permissions are checked once, when a watcher is created.
 async fn forward_requests(
     access: &Access,
     stream: OpenStream,
@@ -152,12 +152,12 @@ pub(crate) struct ResponseStream {
     /// would get no response.
     failure: oneshot::Receiver<Status>,
     metrics: Arc<Metrics>,
-    /// The response that was returned last, kept to measure how long sending it takes.
+    /// The last response returned, kept to measure how long it takes to send.
     sending: Option<Sending>,
     _counted: StreamGuard,
 }
 
-/// A response that is being sent. It counts as sent when the connection requests the next one.
+/// A response that is being sent. It counts as sent when the connection polls for the next response.
 struct Sending {
     since: Instant,
     events: u32,

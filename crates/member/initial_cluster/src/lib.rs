@@ -37,7 +37,7 @@ pub struct Bootstrap {
     pub cluster_id: ClusterId,
     /// All members, this one included.
     pub members: Vec<Member>,
-    /// Whether these members bootstrap a new cluster. Otherwise, this member joins a running one.
+    /// True if `members` bootstrap a new cluster, false if this member joins a running one.
     pub is_new_cluster: bool,
     /// The lineage of the cluster that this member joins, as its running members have reported it.
     pub lineage: LineageIdentity,
@@ -71,7 +71,7 @@ impl Bootstrap {
     }
 }
 
-/// Checks that a cluster lists this member with its advertised URLs, and no URL twice.
+/// Checks that `cluster` lists the member `name` with its `advertised` URLs, and lists no URL twice.
 pub fn check_initial_cluster(
     name: &str,
     cluster: &InitialCluster,
@@ -114,7 +114,6 @@ pub fn show_cluster(cluster: &InitialCluster) -> String {
         .join(",")
 }
 
-/// Whether a URL is listed more than once.
 pub fn has_duplicate_url(cluster: &InitialCluster) -> bool {
     let mut all: Vec<_> = cluster.values().flatten().collect();
     all.sort_unstable();

@@ -11,7 +11,6 @@ use std::net::IpAddr;
 use thiserror::Error;
 use types::print::without_user;
 
-/// The transport of a [`Url`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scheme {
     Http,
@@ -21,7 +20,6 @@ pub enum Scheme {
 }
 
 impl Scheme {
-    /// Whether TLS is used.
     pub fn is_tls(self) -> bool {
         matches!(self, Scheme::Https | Scheme::Unixs)
     }
@@ -95,7 +93,6 @@ impl Url {
         Ok(urls)
     }
 
-    /// Builds an `http` URL.
     pub fn http(host: &str, port: u16) -> Self {
         Url(format!("http://{host}:{port}"))
     }
@@ -122,7 +119,7 @@ impl Url {
         }
     }
 
-    /// The port. `None` for a Unix socket.
+    /// Returns `None` for a Unix socket.
     pub fn port(&self) -> Option<u16> {
         let (scheme, address) = self.parts();
         match split_host_port(address) {

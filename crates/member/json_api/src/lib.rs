@@ -1,7 +1,7 @@
 //! The JSON gateway: calls that arrive as JSON over HTTP.
 //!
-//! Crate [`json_gateway`] maps paths to methods, and JSON to messages. This crate reads and writes the
-//! bodies, and makes the call. It calls the same gRPC services as network clients do, with the same metrics,
+//! Crate [`json_gateway`] maps paths to methods, and JSON to messages. This crate reads and writes the HTTP
+//! bodies, and makes the call. Calls reach the same gRPC services and metrics as those of network clients,
 //! but in-process: the client stub uses the service itself as its channel.
 //!
 //! Streams have flow control. The next response is taken from the service only when the connection has
@@ -48,8 +48,8 @@ use tonic::client::Grpc;
 use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 
-/// A request's JSON may be this many times as large as the largest gRPC request. Base64 needs four bytes for
-/// three, and the JSON of small fields in a transaction is a few times as large as the fields.
+/// The ratio of the JSON size limit to the gRPC request size limit. Base64 needs four bytes for three, and
+/// the JSON of small fields in a transaction is a few times as large as the fields.
 const JSON_BYTES_PER_BYTE: usize = 4;
 
 /// Messages up to this size are converted from or to JSON on the connection's thread. Larger ones are
@@ -107,7 +107,6 @@ impl Gateway {
         Some(record)
     }
 
-    /// Handles a request for one of the gateway's paths.
     pub fn respond(self, request: Request<DrainOnDrop>) -> ResponseFuture {
         Box::pin(self.serve(request))
     }
@@ -143,7 +142,7 @@ impl Gateway {
         self.call(method, &Caller::of(&head), chunks, share.clone()).await
     }
 
-    /// Makes a call with the requests in the body.
+    /// Calls `method` with the requests in the body `chunks`, and converts the result to an HTTP response.
     async fn call(
         self,
         method: Option<&'static Method>,
@@ -158,8 +157,8 @@ impl Gateway {
             Ok(deadline) => deadline,
             Err(refusal) => return error_response(&refusal),
         };
-        // Only long calls are canceled when the client half-closes the connection. Other calls end soon
-        // anyway, and such a client may still want the response.
+        // Cancel only long calls when the client half-closes the connection. Other calls end soon anyway, and
+        // a client that half-closes may still want the response.
         let is_long =
             method.client_streaming || method.server_streaming || LONG_CALLS.contains(&&*method.rpc);
         let limits = CallLimits { deadline, half_close: caller.half_close.clone().filter(|_| is_long) };
@@ -188,7 +187,7 @@ impl Gateway {
     }
 }
 
-/// Wraps a body so that, if it is large, reading waits until its memory is reserved. A large body without
+/// Wraps a body so that reading a large body waits until memory is reserved for it. A large body without
 /// `Content-Length` is assumed to have `bytes_max` bytes.
 fn wait_for_memory(
     mut chunks: BodyChunks,
@@ -236,7 +235,6 @@ impl Caller {
         }
     }
 
-    /// The extensions of the gRPC call.
     fn extensions(&self) -> tonic::Extensions {
         let mut extensions = tonic::Extensions::default();
         extensions.insert(AsJson);
@@ -270,7 +268,7 @@ fn route(path: &str) -> String {
     path.replacen("/v3beta/", "/v3/", 1)
 }
 
-/// The deadline of the call, if the client has set one.
+/// The deadline from the header `Grpc-Timeout`, if the client has set one.
 fn deadline(headers: &HeaderMap) -> Result<Option<Instant>, ErrorResponse> {
     let Some(text) = headers.get("grpc-timeout") else {
         return Ok(None);
@@ -284,7 +282,7 @@ fn metadata(headers: &HeaderMap) -> MetadataMap {
     let mut forwarded = HeaderMap::new();
     for (name, value) in headers {
         let name = match name.as_str().strip_prefix("grpc-metadata-") {
-            // None of the services uses binary metadata.
+            // Binary metadata (`-bin`) is not forwarded, because no service uses it.
             Some(key) if !key.ends_with("-bin") => HeaderName::try_from(key),
             None if name == AUTHORIZATION => Ok(AUTHORIZATION),
             _ => continue,
@@ -297,7 +295,7 @@ fn metadata(headers: &HeaderMap) -> MetadataMap {
     MetadataMap::from_headers(forwarded)
 }
 
-/// Reads the requests in a body.
+/// Splits an HTTP body into JSON requests, and converts them to protobuf.
 struct RequestReader {
     method: &'static Method,
     chunks: BodyChunks,
@@ -335,7 +333,7 @@ impl RequestReader {
         }
     }
 
-    /// Reads the request of a call that has only one. An empty body is an empty request.
+    /// Reads the request of a method without client streaming. An empty body is an empty request.
     async fn single_request(mut self) -> Result<Bytes, ErrorResponse> {
         Ok(self.next().await?.unwrap_or_default())
     }
@@ -350,7 +348,7 @@ impl RequestReader {
     }
 }
 
-/// Converts a message from or to JSON. Large messages are converted on another thread.
+/// Runs `task`, which converts `bytes` from or to JSON. Large messages are converted on another thread.
 async fn convert<T: Send + 'static>(
     bytes: Bytes,
     task: impl FnOnce(Bytes) -> Result<T, ErrorResponse> + Send + 'static,
@@ -384,8 +382,8 @@ impl Call {
         let response =
             limits.run(async { self.grpc.unary(request, path, EncodedCodec).await.map_err(to_refusal) });
         let (_, message, mut extensions) = response.await?.into_parts();
-        // The response stays in memory until its JSON has been sent, so under a memory limit its reservation
-        // is held until then.
+        // Under a memory limit, hold the reservation until the JSON is sent, because the response stays in
+        // memory until then.
         let reservation = extensions.remove::<Reservation>().filter(|_| self.has_memory_limit);
         let method = self.method;
         let json = convert(message, move |message| method.write(message)).await?;
@@ -425,7 +423,6 @@ impl Call {
     }
 }
 
-/// The responses of a stream.
 struct ResponseStream {
     method: &'static Method,
     limits: CallLimits,
@@ -470,7 +467,7 @@ struct CallLimits {
 }
 
 impl CallLimits {
-    /// Runs a task within the limits. Returns an error if the call has to end before the task is done.
+    /// Runs `task`, but returns an error if the deadline passes or the client half-closes first.
     async fn run<T>(&self, task: impl Future<Output = Result<T, ErrorResponse>>) -> Result<T, ErrorResponse> {
         let exceeded = || Err(ErrorResponse::new(4, "context deadline exceeded"));
         if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
@@ -495,7 +492,6 @@ fn to_refusal(status: Status) -> ErrorResponse {
     ErrorResponse::new(status.code() as i32, status.message())
 }
 
-/// A successful response.
 fn ok_response(body: ResponseBody) -> Response<ResponseBody> {
     let mut response = Response::new(body);
     let headers = response.headers_mut();
@@ -507,7 +503,6 @@ fn ok_response(body: ResponseBody) -> Response<ResponseBody> {
     response
 }
 
-/// A response that consists of an error.
 fn error_response(refusal: &ErrorResponse) -> Response<ResponseBody> {
     let mut response = error_with_body(refusal, ResponseBody::http(refusal.body().into()));
     if let (16, Ok(problem)) = (refusal.code, HeaderValue::try_from(&*refusal.message)) {
@@ -537,7 +532,7 @@ fn lines(lines: impl Stream<Item = Bytes> + Send + 'static) -> ResponseBody {
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// The gRPC services, as the channel of a client stub.
+/// Lets a tonic client stub call the gRPC services in-process, in place of a network channel.
 #[derive(Clone)]
 struct ServiceChannel(Metered);
 

@@ -31,7 +31,8 @@ use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 
 use crate::{BodyChunks, Caller, Gateway, JSON_REQUEST};
 
-/// Maximum number of client messages that are queued for the call. The task that reads them holds one more.
+/// Maximum number of client messages that are queued for the call. `read_messages` holds one more while it
+/// waits for room.
 const MESSAGES_MAX: usize = 1;
 
 /// Whether the request is a websocket upgrade.
@@ -48,7 +49,8 @@ fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
         .any(|word| word.trim().eq_ignore_ascii_case(token))
 }
 
-/// Opens a websocket for a call. A separate task serves it until the call ends or the connection closes.
+/// Accepts a websocket upgrade for a call. A separate task serves the websocket until the call ends or the
+/// connection closes.
 pub(crate) fn open(
     gateway: Gateway,
     method: Option<&'static Method>,
@@ -178,8 +180,8 @@ where
     }
 }
 
-/// Reads the client's messages until there are no more. If the call accepts no further requests, messages are
-/// dropped, but the websocket stays open, because the response may still follow.
+/// Forwards the client's messages to `requests` until the websocket closes. Once the call accepts no more
+/// requests, messages are dropped. The websocket stays open, because the response may still follow.
 async fn read_messages(
     mut incoming: impl Stream<Item = Result<Message, Error>> + Unpin,
     requests: mpsc::Sender<Bytes>,

@@ -11,8 +11,8 @@ use super::latency::{Latencies, LatencyCounts};
 use super::text::Text;
 
 /// Each entry is a service, whether its metrics are exported before its first call, and its methods. Methods
-/// are unary unless their type is given. As in etcd, locks and elections are exported only after a call, and
-/// so are Keelson's own services.
+/// are unary unless their type is given. The lock and election services are exported only after a call, as in
+/// etcd, and so are Keelson's own services.
 const SERVICES: [(&str, bool, &str); 13] = [
     ("etcdserverpb.KV", true, "Range RangeStream:server_stream Put DeleteRange Txn Compact"),
     ("etcdserverpb.Watch", true, "Watch:bidi_stream"),
@@ -50,7 +50,6 @@ const UNARY: &str = "unary";
 /// without `grpc_code`.
 const LABELS: [&str; 4] = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
 
-/// The metrics of one method.
 pub struct Method {
     service: &'static str,
     name: &'static str,
@@ -85,7 +84,7 @@ pub struct Counts {
 }
 
 impl Method {
-    /// The sum of one counter over all threads.
+    /// Sums the counter that `counter` selects over all threads.
     fn count(&self, counter: impl Fn(&Counts) -> &AtomicU64) -> u64 {
         self.counts.sum(|counts| counter(counts).load(Relaxed))
     }
@@ -125,7 +124,7 @@ impl Method {
         }
     }
 
-    /// Whether this method exists. All calls of unknown methods are counted together.
+    /// Whether this is a real method, and not the catch-all entry that counts calls of unknown methods.
     pub fn is_known(&self) -> bool {
         !self.service.is_empty()
     }
@@ -148,12 +147,12 @@ impl Method {
     }
 }
 
-/// The metrics of all methods. A process creates them once and never frees them, so a call can refer to its
-/// method without a reference count, which all cores would have to share.
+/// The metrics of all gRPC methods. A process creates them once and never frees them. A call can thus refer
+/// to its method's metrics without a reference count, on which all cores would contend.
 pub struct Grpc {
     methods: &'static [Method],
-    /// The path of each method. The most frequently called come first, so a linear search is faster than
-    /// hashing.
+    /// The path of each entry in `methods`. The most frequently called methods come first, so a linear search
+    /// is faster than hashing.
     paths: Vec<String>,
 }
 
@@ -227,7 +226,7 @@ impl Grpc {
         });
     }
 
-    /// Writes the counts as etcd's proxy does: a series is shown after its first call.
+    /// Writes the counts as etcd's proxy does: a method's series appear only after its first call.
     pub fn write_for_proxy(&self, text: &mut Text) {
         for method in self.called() {
             let values = [method.call_type, method.service, method.name];

@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use super::text::Text;
 use types::go;
 
-/// The declaration from which a metric is created.
+/// The label names and histogram buckets with which a metric is created.
 #[derive(Clone, Copy)]
 pub struct Spec {
     pub labels: &'static [&'static str],
@@ -22,7 +22,7 @@ pub trait Metric {
 
     fn new(spec: &Spec) -> Self;
 
-    /// Writes the metric's samples. The caller must have set their family in `text`.
+    /// Writes the metric's samples. The caller must first select the metric's family with `Text::family`.
     fn write(&self, text: &mut Text);
 }
 
@@ -54,7 +54,8 @@ impl Buckets {
 /// Number of threads that can count without sharing a cache line.
 const SHARDS: usize = 8;
 
-/// One value for each thread, on its own cache lines. If there are many threads, several share a value.
+/// One value per thread, each on its own cache lines to avoid contention. With more than `SHARDS` threads,
+/// several share a value.
 pub struct Sharded<T>([Padded<T>; SHARDS]);
 
 #[repr(align(64))]
@@ -72,7 +73,6 @@ impl<T> Sharded<T> {
         &self.0[SHARD.with(|shard| *shard)].0
     }
 
-    /// The sum of what `read` returns for each value.
     pub(crate) fn sum(&self, read: impl Fn(&T) -> u64) -> u64 {
         self.iter().map(read).sum()
     }
@@ -163,7 +163,6 @@ impl Metric for Gauge {
     }
 }
 
-/// Counts values by the bucket that they belong to.
 pub struct Histogram {
     bounds: Vec<f64>,
     shards: Sharded<HistogramShard>,
@@ -204,7 +203,7 @@ impl Histogram {
         let _ = shard.sum.fetch_update(Relaxed, Relaxed, add);
     }
 
-    /// Adds a duration, in seconds.
+    /// Records `took` in seconds.
     pub fn observe_duration(&self, took: Duration) {
         self.observe(took.as_secs_f64());
     }
@@ -257,8 +256,8 @@ pub struct Family<M> {
 type Series<M> = (Box<[String]>, Arc<M>);
 
 impl<M: Metric> Family<M> {
-    /// Returns the metric with these label values, which are in the order of the declaration. Creates it if
-    /// it does not exist.
+    /// Returns the metric with the label `values`, and creates the metric on first use. `values` must be in
+    /// the order in which the labels were declared.
     pub fn with(&self, values: &[&str]) -> Arc<M> {
         debug_assert_eq!(values.len(), self.spec.labels.len());
         let find = |series: &[Series<M>]| {

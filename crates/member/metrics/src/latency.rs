@@ -1,8 +1,8 @@
 //! Fine-grained latency histograms, for percentiles over any period. Buckets start at one microsecond, and
 //! each is about 20% wider than the previous one.
 //!
-//! etcd's histograms are too coarse for this: their buckets begin at 0.1 ms or later, and many requests take
-//! less.
+//! etcd's histograms are too coarse for percentiles: their buckets begin at 0.1 ms or later, and many
+//! requests take less.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -10,14 +10,13 @@ use std::time::Duration;
 
 use super::kinds::Sharded;
 
-/// Each power of two has this many buckets.
 const BUCKETS_PER_DOUBLING: u32 = 4;
-/// The last bucket begins at about a minute.
+/// The number of buckets. The last one begins at about a minute.
 const BUCKETS: usize = 26 * BUCKETS_PER_DOUBLING as usize;
 
 type Buckets = [AtomicU32; BUCKETS];
 
-/// Counts durations by bucket. The memory for a thread's counts is allocated when it first counts.
+/// A histogram of durations. Each thread's buckets are allocated when that thread first records a duration.
 pub struct Latencies(Sharded<OnceLock<Box<Buckets>>>);
 
 impl Default for Latencies {
@@ -55,7 +54,7 @@ impl Default for LatencyCounts {
 }
 
 impl LatencyCounts {
-    /// The counts since `earlier`.
+    /// Returns the counts that were added since the reading `earlier`.
     pub fn since(&self, earlier: &LatencyCounts) -> LatencyCounts {
         LatencyCounts(std::array::from_fn(|at| self.0[at].wrapping_sub(earlier.0[at])))
     }

@@ -1,13 +1,14 @@
 //! The metrics of a member, with etcd's names.
 //!
 //! Each entry of the table below is a family: its field in [`Metrics`], kind, labels, buckets, name and help
-//! text. Dashboards and alerts use the names, labels and buckets of etcd, so these are the same, even the odd
-//! ones (gauges named `_total`, buckets in milliseconds). A test compares every family with etcd's own list.
+//! text. Names, labels and buckets are exactly etcd's, because dashboards and alerts depend on them. That
+//! includes the odd ones (gauges named `_total`, buckets in milliseconds). A test compares every family with
+//! etcd's own list.
 //!
-//! Updates are cheap. Threads count on separate cache lines, and the counts are added up when the metrics are
-//! requested. Values that other code stores anyway are read at that time ([`Counter::read_with`],
-//! [`Gauge::read_with`]). A family with labels shows a series after its first use. Code that updates a series
-//! often keeps the handle that [`Family::with`] returns.
+//! Updates are cheap. Threads count on separate cache lines, and the counts are added up at each scrape.
+//! Values that other code stores anyway are also read at scrape time ([`Counter::read_with`],
+//! [`Gauge::read_with`]). In a family with labels, a series appears after its first use. Code that updates a
+//! series often should keep the handle that [`Family::with`] returns.
 //!
 //! The text format is Prometheus' 0.0.4. OpenMetrics is not supported, because it would rename counters.
 
@@ -34,8 +35,8 @@ use kinds::{Buckets, BySuccess, Spec};
 /// The content type of a response with metrics.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
-/// The status codes by which scrapes are counted. Their series are exported from the start, even while they
-/// are 0.
+/// The HTTP status codes by which scrapes are counted. Their series are exported from the start, even while
+/// they are 0.
 const SCRAPE_CODES: [&str; 3] = ["200", "500", "503"];
 
 /// The description of a metric family, for comparing it with etcd's.
@@ -344,7 +345,6 @@ impl Metrics {
         metrics
     }
 
-    /// Records how long a request took.
     pub fn measure_request(&self, kind: &str, took: Duration, success: bool) {
         let known = self.requests.iter().find(|(known, _)| *known == kind);
         debug_assert!(known.is_some(), "{kind}");
@@ -355,7 +355,6 @@ impl Metrics {
         }
     }
 
-    /// Records how long a range took.
     pub fn measure_range(&self, took: Duration, success: bool) {
         let make = |success: &str| self.server_range_duration_seconds.with(&[success]);
         self.ranges.get(success, make).observe_duration(took);
@@ -373,8 +372,8 @@ impl Metrics {
         self.server_id.with(&[&id.to_string()]).set(1);
     }
 
-    /// Updates `etcd_network_known_peers`, where removed members get the value 0, and this member's
-    /// replacement time.
+    /// Updates `etcd_network_known_peers`: 1 for current members, 0 for removed ones. If this member has
+    /// replaced one that lost its data, also exports the time of the replacement.
     pub fn set_members(&self, local: MemberId, membership: &Membership) {
         if let Some(stamp) = membership.get(local).and_then(Stamp::of) {
             self.replaced_secs.set(stamp.unix_secs.into());
@@ -458,7 +457,7 @@ impl Metrics {
     }
 }
 
-/// All kinds of requests: those in the log, and transactions that only read.
+/// The names of all request kinds: those that go through the raft log, and read-only transactions.
 fn request_kinds() -> impl Iterator<Item = &'static str> {
     [READ_TXN].iter().chain(state_machine::KINDS).copied()
 }

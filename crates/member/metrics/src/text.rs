@@ -20,7 +20,7 @@ pub struct Text {
     family: (&'static str, &'static str, &'static str),
     /// The labels of the next samples.
     labels: Vec<(String, String)>,
-    /// The same labels, formatted.
+    /// `labels`, formatted as `{name="value",…}`.
     formatted_labels: String,
 }
 
@@ -38,7 +38,7 @@ impl Text {
         self.sample_with_suffix("", value);
     }
 
-    /// Adds a sample with the name of the family and a suffix.
+    /// Adds a sample whose name is the family's name followed by `suffix`, such as `_bucket`.
     pub(crate) fn sample_with_suffix(&mut self, suffix: &str, value: f64) {
         let (name, kind, help) = self.family;
         let header = || format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
@@ -52,8 +52,8 @@ impl Text {
         self.with_labels([(name, value)], write);
     }
 
-    /// Calls `write`, and adds labels to all samples that it writes. Labels are ordered by name, as in etcd,
-    /// because scripts depend on that.
+    /// Calls `write`, and adds `labels` to all samples that it writes. Labels are ordered by name, as in
+    /// etcd, because scripts depend on that order.
     pub(crate) fn with_labels<'a, V: AsRef<str>>(
         &mut self,
         labels: impl IntoIterator<Item = (&'a str, V)>,

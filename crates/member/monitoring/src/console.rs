@@ -7,9 +7,9 @@
 //! Keys can be changed only with `--console-writes`: see [`write`].
 //!
 //! [`crate::policy::decide`] determines what each caller may see. A page of another site can't use the
-//! console: browsers don't send the token automatically, and no CORS header allows other origins. If the name
-//! of that site resolves to this server (DNS rebinding), its page gets no details and can't log in: see
-//! [`crate::known_hosts`].
+//! console: browsers don't send the token automatically, and no CORS header allows other origins. Even if
+//! that site's name resolves to this server (DNS rebinding), its page gets no sensitive data and can't log
+//! in: see [`crate::known_hosts`].
 
 mod keys;
 pub(crate) mod state;
@@ -40,7 +40,6 @@ use crate::routes::{ConsoleRoute, KeysRoute};
 #[derive(Clone, Debug)]
 pub struct ReceivedValue(pub Bytes);
 
-/// The parts of a member that the console uses.
 pub struct Console {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
@@ -49,8 +48,8 @@ pub struct Console {
     pub calls: Arc<dyn ConsoleCalls>,
 }
 
-/// Prepares a console request. A request for keys is counted in its caller's load. For a write or a login,
-/// begins and returns an audit record.
+/// Prepares a console request before access is checked. Counts a request for keys in its caller's load. For a
+/// write or a login, begins and returns an audit record.
 pub(crate) fn begin(console: &Console, route: ConsoleRoute, request: &mut Parts) -> Option<AuditRecord> {
     if let ConsoleRoute::Keys(_) = route {
         let load =
@@ -81,7 +80,7 @@ pub(crate) async fn respond(
         (ConsoleRoute::Page, _) if request.uri.path() == "/console" => {
             redirect(StatusCode::PERMANENT_REDIRECT)
         }
-        // A temporary redirect, which browsers don't cache, because another server may use this address
+        // Use a temporary redirect, which browsers don't cache, because another server may use this address
         // later.
         (ConsoleRoute::Page, _) if request.uri.path() == "/" => redirect(StatusCode::FOUND),
         (ConsoleRoute::Login, &Method::POST) => login(console, request).await,

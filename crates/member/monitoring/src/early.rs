@@ -11,8 +11,8 @@ use metrics::Metrics;
 use crate::endpoints::{HttpEndpoints, health};
 use crate::routes::Route;
 
-/// Serves health and metrics until the member has started. All of its responses are public, so it checks no
-/// access. Cheap to clone.
+/// Serves health and metrics until the member has started. Needs no access checks, because all its responses
+/// are public. Cheap to clone.
 #[derive(Clone)]
 pub struct EarlyEndpoints {
     waiting: Waiting,
@@ -27,7 +27,7 @@ impl EarlyEndpoints {
         EarlyEndpoints { waiting, metrics, started: Arc::default(), only: None }
     }
 
-    /// Endpoints that refuse every request with this text.
+    /// Returns endpoints that answer every request with status 503 and `text`.
     pub fn with_only(&self, text: &'static str) -> Self {
         EarlyEndpoints { only: Some(text), ..EarlyEndpoints::new(self.waiting.clone(), self.metrics.clone()) }
     }

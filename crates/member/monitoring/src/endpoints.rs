@@ -1,4 +1,5 @@
-//! The endpoints of one port: checks a request, applies [`decide`] to it, and calls its handler.
+//! The HTTP endpoints of one port. Each request is checked, authorized by [`decide`], and passed to its
+//! handler.
 //!
 //! Response bodies, status codes and headers match etcd's byte for byte, including newlines, because load
 //! balancers and probes compare them. On the client port, `request_checks` rejects requests for unlisted host
@@ -31,7 +32,7 @@ use crate::response::{json, refused};
 use crate::routes::Route;
 use crate::{console, insight, known_hosts, login};
 
-/// The endpoints of one port. Cheap to clone.
+/// The HTTP endpoints of one port. Cheap to clone.
 #[derive(Clone)]
 pub struct HttpEndpoints(Arc<Inner>);
 
@@ -65,7 +66,7 @@ impl HttpEndpoints {
         }
     }
 
-    /// Whether the endpoint of this request reads its body, as a
+    /// Whether the handler of `request` needs the body, which it receives as a
     /// [`ReceivedValue`](crate::console::ReceivedValue).
     pub fn takes_body(&self, request: &Parts) -> bool {
         self.0.port == Port::Metrics && self.0.config.console && console::takes_body(request)
@@ -102,8 +103,8 @@ impl HttpEndpoints {
         response
     }
 
-    /// Returns a response if the request must not reach the gateway: because a check rejects it, or because
-    /// it is the preflight request of a browser.
+    /// Returns the response for a request that must not reach the JSON gateway: a request that fails a check,
+    /// or a browser's CORS preflight. `None` lets the request through.
     pub fn refuse_gateway_request(&self, request: &Parts) -> Option<HttpResponse> {
         let Inner { request_checks, member, .. } = &*self.0;
         let preflight = || {
@@ -118,7 +119,7 @@ impl HttpEndpoints {
             .or_else(|| request_checks.refuse_origin(request))
     }
 
-    /// Adds the CORS headers that allow pages of this origin to read the response.
+    /// Adds the CORS headers that let pages of `origin` read the response, if `--cors` allows that origin.
     pub fn allow_origin(&self, origin: Option<&HeaderValue>, response: &mut HeaderMap) {
         self.0.request_checks.allow_origin(origin, response);
     }
@@ -147,13 +148,14 @@ impl Inner {
             Route::Insight | Route::Overview | Route::Report | Route::Console(_) => {
                 self.member.respond_as_keelson(route, request, grant).await
             }
-            // The router handles these routes itself. They arrive here only if they are disabled.
+            // The port's router serves these routes itself, so their requests arrive here only if the routes
+            // are disabled.
             Route::Gateway | Route::Members => not_found(),
         }
     }
 
-    /// Applies [`decide`] to a request. A password or a token is checked only if the missing login is the
-    /// only reason for a denial.
+    /// Applies [`decide`] to a request. Checks a password or token only if a missing login is the sole reason
+    /// for denial.
     async fn authorize(&self, route: Route, request: &Parts) -> Result<Grant, HttpResponse> {
         let address = request.extensions.get::<ClientAddress>();
         let mut caller = HttpCaller {

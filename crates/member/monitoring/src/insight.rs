@@ -46,7 +46,7 @@ pub use findings::find;
 pub use members::member_reports;
 pub use report::{InsightReport, member_report, with_details};
 
-/// The collected statistics.
+/// The load statistics and cluster events that this member has collected for operators.
 pub struct Insight {
     pub(crate) replica: Arc<Replica>,
     audit: Audit,

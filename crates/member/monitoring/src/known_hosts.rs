@@ -1,8 +1,8 @@
-//! Protects the details on the metrics port from DNS rebinding.
+//! Protects sensitive data on the metrics port from DNS rebinding.
 //!
-//! The owner of a web site can make its name resolve to this server. For the browser, that site's page and
-//! the console then have the same origin, so the page can read the responses. But its requests still carry
-//! the site's host name, by which they can be recognized.
+//! The owner of a web site can make the site's name resolve to this server. For the browser, that site's page
+//! and the console then have the same origin, so the page can read the responses. But the page's requests
+//! still carry the site's host name, which gives them away.
 //!
 //! Known names are those that can't belong to another site: IP addresses, `localhost`, the hosts of this
 //! member's URLs, and the names in `--host-whitelist`. With TLS, the browser has compared the name with the

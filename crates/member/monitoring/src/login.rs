@@ -1,9 +1,9 @@
 //! Logins over plain HTTP, and the responses to callers that are refused.
 //!
 //! The `Authorization` header carries a token from `Authenticate`, or a name and a password (`Basic`).
-//! Without the header, a client certificate identifies the user only for `/keelson/insight` and
-//! `/keelson/overview` on the client port, as it does for gRPC there. Other routes ignore the certificate,
-//! like the JSON gateway, because it may belong to a browser or a proxy.
+//! Without the header, a client certificate identifies the user, but only for `/keelson/insight` and
+//! `/keelson/overview` on the client port, as for gRPC on that port. Other routes ignore the certificate, as
+//! the JSON gateway does, because it may belong to a browser or a proxy.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The state of a member as the endpoints see it. It is a trait so that tests can supply a fake member.
+//! The state of a member that the HTTP endpoints need. A trait, so that tests can supply a fake member.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub trait MemberStatus: Send + Sync {
     /// The current leader, if this member knows one.
     fn leader(&self) -> Option<MemberId>;
     fn is_learner(&self) -> bool;
-    /// What this member is waiting for before it serves clients. `None` if it is not waiting, or only lacks a
+    /// The reason why this member does not serve clients yet. `None` if it is not waiting, or only lacks a
     /// leader.
     fn waits_for(&self) -> Option<String> {
         None
@@ -35,7 +35,6 @@ pub trait MemberStatus: Send + Sync {
     }
     /// Checks whether this member can serve a read now.
     async fn probe(&self, linearizable: bool) -> Result<(), ErrorKind>;
-    /// The version on which the cluster has agreed.
     fn cluster_version(&self) -> Option<String>;
     fn storage_version(&self) -> Option<String>;
     /// Whether authentication is enabled.
@@ -50,7 +49,7 @@ pub trait MemberStatus: Send + Sync {
     fn prefix_usages(&self) -> Vec<PrefixUsage> {
         Vec::new()
     }
-    /// Adds the metrics that only some members have.
+    /// Writes the metrics of optional features, such as the audit log.
     fn write_metrics(&self, _out: &mut Text) {}
     /// Prepares a console request before access is checked. Returns its audit record, if the request is
     /// audited.
@@ -83,14 +82,13 @@ pub struct RaftStatus {
     pub state: &'static str,
     /// Index of the last applied entry.
     pub applied: u64,
-    /// Replication to each member. Empty unless this member is the leader.
+    /// The replication progress of each member. Empty unless this member is the leader.
     pub progress: BTreeMap<String, RaftProgress>,
     /// The member to which the leadership is being transferred.
     #[serde(rename = "leadtransferee")]
     pub transferee: String,
 }
 
-/// The replication progress of a member.
 #[derive(Clone, Debug, Serialize)]
 pub struct RaftProgress {
     /// Index of the last entry that the member is known to have.

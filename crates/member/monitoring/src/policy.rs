@@ -14,8 +14,8 @@
 //! authentication is on, *details* also need the role `root`. Details are names of prefixes, keys and users,
 //! addresses, paths and flags.
 //!
-//! The exception is etcd's protocol between members, which carries all data. Only peer certificates protect
-//! it.
+//! The one exception to the rule is etcd's peer protocol, which carries all data. Only peer certificates
+//! protect that protocol.
 
 use std::net::IpAddr;
 
@@ -26,7 +26,7 @@ use settings::{Config, Url};
 
 use crate::routes::{ConsoleRoute, Route};
 
-/// The known properties of a request's sender.
+/// The facts about a request's sender on which `decide` bases its decision.
 #[derive(Clone, Copy, Debug)]
 pub struct HttpCaller {
     pub port: Port,
@@ -80,7 +80,6 @@ pub enum Denial {
     NeedsRoot,
 }
 
-/// Decides what a caller gets from a route.
 pub fn decide(config: &Config, route: Route, caller: HttpCaller) -> Decision {
     let all_or_nothing =
         |check: Result<(), Denial>| check.map_or_else(Decision::Refuse, |()| Decision::Serve);
@@ -99,7 +98,7 @@ pub fn decide(config: &Config, route: Route, caller: HttpCaller) -> Decision {
         (Route::Metrics, Port::Client | Port::Metrics) if config.public_prefix_metrics => Decision::Serve,
         (Route::Metrics, Port::Client | Port::Metrics) | (Route::Insight, Port::Metrics) => figures,
         (Route::Insight | Route::Overview, Port::Client) => all_or_nothing(details),
-        // The routes for debugging need no login in etcd either.
+        // As in etcd, the debug routes need no login.
         (Route::Debug, Port::Client) => all_or_nothing(client),
         (Route::Console(route), Port::Metrics) if config.console => match route {
             ConsoleRoute::Page => Decision::Serve,
@@ -121,8 +120,8 @@ pub fn decide(config: &Config, route: Route, caller: HttpCaller) -> Decision {
 
 /// Checks that the client port would accept this caller.
 fn check_client(config: &Config, caller: HttpCaller) -> Result<(), Denial> {
-    // Without the gateway, a port of `--listen-client-http-urls` serves no keys, so it is like the metrics
-    // port.
+    // With the JSON gateway off, a port of `--listen-client-http-urls` serves no keys, so it is checked like
+    // the metrics port.
     let http_serves_keys = config.listen_client_http_urls.is_empty() || config.enable_grpc_gateway;
     if caller.port == Port::Client && http_serves_keys {
         return Ok(());
@@ -200,9 +199,11 @@ impl Distance {
     }
 }
 
-/// The result of authorizing a request: who the caller is, and whether details are hidden from them.
+/// The result of authorizing a request: who the caller is, and whether sensitive details are hidden from the
+/// caller.
 pub struct Grant {
-    /// Why the response must have no details. `None` if it may have them.
+    /// Why the response must omit sensitive details (names, addresses, paths and flags). `None` if it may
+    /// include them.
     pub hidden: Option<Denial>,
     /// Empty unless the route needed a login.
     pub identity: Principal,

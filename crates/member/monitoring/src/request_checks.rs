@@ -3,10 +3,10 @@
 //! A web page can make the browser send requests to ports of the machine that the browser runs on. There are
 //! three protections:
 //!
-//! * If the host name of the page resolves to this server (DNS rebinding, CVE-2018-5702), the page could even
-//!   read the responses. With TLS, the certificate does not match the name. On plain ports,
-//!   `--host-whitelist` lists the names that requests may be for. Health checks, metrics and
-//!   `/keelson/insight` are also served for hosts that [can't be another site's](crate::known_hosts).
+//! * If the page's host name resolves to this server (DNS rebinding, CVE-2018-5702), the page could even read
+//!   the responses. With TLS, that fails because the certificate does not match the name. On plain ports,
+//!   `--host-whitelist` lists the permitted host names. Health checks, metrics and `/keelson/insight` are
+//!   also served for hosts that [can't be another site's](crate::known_hosts).
 //! * A page of another origin can't read responses, unless CORS headers allow it, but it could send requests
 //!   that change data (CVE-2018-1098). Browsers name the origin in all such requests, and the gateway rejects
 //!   origins that `--cors` does not allow. Other clients send no origin and are not restricted, whatever the
@@ -88,7 +88,7 @@ impl RequestChecks {
         Some(text(StatusCode::FORBIDDEN, refusal))
     }
 
-    /// Adds the CORS headers that allow pages of this origin to read the response.
+    /// Adds the CORS headers that let pages of `origin` read the response, if `--cors` allows that origin.
     pub(crate) fn allow_origin(&self, origin: Option<&HeaderValue>, response: &mut HeaderMap) {
         let origin = match origin {
             _ if self.origins.is_all() => HeaderValue::from_static("*"),
@@ -109,7 +109,7 @@ impl RequestChecks {
     }
 }
 
-/// Whether the page has the same origin as the URL of the request.
+/// Whether `origin` has the same host and port as the request's URL.
 pub(crate) fn is_same_origin(origin: &str, request: &Parts) -> bool {
     let own_authority = authority(request);
     origin

@@ -17,11 +17,11 @@ pub(crate) fn refused_with(error: ErrorKind) -> HttpResponse {
     refused(&status(error))
 }
 
-/// An error response, in the form of the JSON gateway.
+/// An error response in the JSON gateway's format.
 pub(crate) fn refused(status: &Status) -> HttpResponse {
     let refusal = ErrorResponse::new(status.code() as i32, status.message());
     let code = match ErrorKind::from_text(status.message()) {
-        // The gateway responds with 400, but here the request is valid and only lacks a login.
+        // Respond with 401, unlike the gateway's 400, because the request is valid and only lacks a login.
         Some(ErrorKind::UserEmpty | ErrorKind::AuthFailed) => StatusCode::UNAUTHORIZED,
         Some(ErrorKind::TooManyRequests) => StatusCode::TOO_MANY_REQUESTS,
         _ => StatusCode::from_u16(refusal.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),

@@ -2,7 +2,7 @@
 //!
 //! A path that is not in [`ROUTES`] is served on no port. [`decide`](crate::decide) determines on which ports
 //! a route exists, and what each caller may see there. A test in crate `etcd` requests every path in the
-//! table, and fails if it has no expectation for one.
+//! table, so a new path needs an expected result in that test.
 
 use archiver::RUNS_PATH;
 use cluster::comparison::CONTENTS_PATH;

@@ -48,8 +48,8 @@ impl MemberStatus for RunningMember {
 
     fn waits_for(&self) -> Option<String> {
         match (self.waiting.reason()?.as_str(), self.replica.raft_group().incoming_transfer()) {
-            // Return nothing here, because the health check's read fails with the reason why the member is
-            // out of service.
+            // Report no wait if the member is out of service. The health check's read then fails, and gives
+            // the reason.
             _ if self.replica.status.out_of_service().is_some() => None,
             (CATCHING_UP, _) if self.replica.leader().is_none() => None,
             (_, Some(progress)) => Some(format!("receiving missing changes: {progress}")),

@@ -22,16 +22,16 @@ use crate::request_ids::random_seed;
 
 pub use self::leases::{checkpoint_all, lease_checkpoints};
 
-/// The pause between two attempts to publish this member. Without it, attempts that fail immediately would
-/// spin.
+/// The pause between two attempts to publish this member's name and URLs. Attempts that fail immediately
+/// would otherwise spin.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(500);
 /// A member keeps running for this long after it has applied its own removal.
 const REMOVAL_GRACE: Duration = Duration::from_secs(1);
-/// After this time without a leader, the log explains how to recover. An election takes less time.
+/// After this time without a leader, a warning explains how to recover. An election takes less time.
 const LEADERLESS_WARNING_DELAY: Duration = Duration::from_secs(5);
 
-/// Spawns on the current runtime the tasks that run for as long as the member. `on_expiry` is called with
-/// each lease that this member has revoked as the leader, and with the result.
+/// Spawns the member's periodic tasks on the current runtime. `on_expiry` receives each expired lease that
+/// this member revokes as the leader, and the result of the revocation.
 pub fn spawn_periodic_tasks(replica: &Arc<Replica>, on_expiry: OnExpiry) {
     tasks::spawn(census::count_prefixes(replica.clone()));
     tasks::spawn(leases::expire_leases(replica.clone(), on_expiry));
@@ -45,7 +45,7 @@ pub fn spawn_periodic_tasks(replica: &Arc<Replica>, on_expiry: OnExpiry) {
 pub type OnExpiry = Box<dyn Fn(LeaseId, &ProposalResult) + Send + Sync>;
 
 /// Publishes the name and the client URLs of this member, unless the cluster already knows them. Returns once
-/// this member has applied everything that was committed before.
+/// this member has applied all entries that were committed before the call.
 pub async fn publish(replica: Arc<Replica>) {
     failpoint::hit_async("beforePublishing").await;
     replica.status.wait_leader().await;
@@ -91,8 +91,8 @@ pub async fn publish(replica: Arc<Replica>) {
     );
 }
 
-/// Proposes the name and the client URLs of this member. With an origin, it also proposes a new identity for
-/// the lineage.
+/// Proposes the name and the client URLs of this member. If `origin` is given, the entry also proposes a new
+/// identity for the cluster's lineage.
 pub async fn propose_publication(replica: &Replica, origin: Option<Origin>) -> ProposalResult {
     let set =
         ClusterMemberAttrSetRequest { member_id: replica.id.0, member_attributes: Some(attributes(replica)) };
@@ -127,7 +127,7 @@ async fn warn_without_leader(replica: Arc<Replica>) {
     }
 }
 
-/// Waits until this member is removed from its cluster, and ends its part in raft.
+/// Waits until this member is removed from its cluster, and then disconnects from all peers.
 pub async fn wait_for_removal(replica: Arc<Replica>) {
     replica.status.wait_removed().await;
     warn!(
@@ -143,9 +143,9 @@ pub async fn wait_for_removal(replica: Arc<Replica>) {
                 has its current data. Keep both until the cluster is healthy",
         "data-dir used by this member must be removed"
     );
-    // A member that has applied its own removal stays briefly, because the others may still need the commit
-    // index from it. One that was only notified of its removal stops right away: its membership is outdated,
-    // so it could form a quorum with other removed members.
+    // A member that has applied its own removal stays briefly, because its peers may still need the commit
+    // index from it. A member that was only notified of its removal stops at once: with its outdated
+    // membership, it could form a quorum with other removed members.
     if replica.status.replicated().membership.is_removed(replica.id) {
         sleep(REMOVAL_GRACE).await;
     }

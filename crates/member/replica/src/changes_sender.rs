@@ -21,11 +21,11 @@ use crate::compactions::Compactions;
 use crate::lineages::Lineages;
 use crate::outgoing_transfers::{Content, OutgoingTransfers};
 
-/// One snapshot of the store is used for at most this long, because segments that are rewritten in the
-/// meantime stay on the disk until it is dropped.
+/// The transfer takes a new snapshot of the store after this time, because an open snapshot keeps rewritten
+/// segments on the disk.
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// The parts of a member from which its state is sent.
+/// The components needed to send this member's state to a peer.
 #[derive(Clone)]
 pub(crate) struct ChangeSources {
     pub store: Arc<Store>,
@@ -35,7 +35,8 @@ pub(crate) struct ChangeSources {
     pub part_bytes_max: u64,
 }
 
-/// Sends changes until the member has the whole state, and then `message`, a `MsgSnap`, for that state.
+/// Sends changes until the recipient has the whole state. Then sends `message`, a `MsgSnap`, updated to match
+/// that state.
 pub(crate) async fn send(
     sources: &ChangeSources,
     transport: &Transport,
@@ -57,8 +58,8 @@ pub(crate) async fn send(
         while let Some(read) = reading.take().filter(|_| Instant::now() < expires) {
             let PartRead { source, from, part } = read.await.map_err(failed)?.map_err(failed)?;
             if from != position {
-                // The member expects another position than was read ahead, because it has received some
-                // changes from elsewhere.
+                // The part that was read ahead starts at the wrong position, because the recipient has
+                // received some changes from elsewhere.
                 reading = Some(start_reading(source, position));
                 continue;
             }
@@ -86,7 +87,7 @@ pub(crate) async fn send(
                 exchange(&sender, end.await?).await?;
                 sender.finish();
                 info!("remote-peer-id" = %to, bytes, "sent changes instead of a database");
-                // Tools wait for this line of etcd's log, so it is written too.
+                // Also write etcd's log line, because tools wait for it.
                 info!("remote-peer-id" = %to, bytes, "sent database snapshot");
                 return Ok(());
             };
@@ -116,7 +117,7 @@ pub(crate) async fn send(
 struct PartRead {
     source: TransferSource,
     from: Revision,
-    /// It is `None` if the snapshot has no changes from there on.
+    /// `None` if the snapshot has no changes at or after `from`.
     part: Option<Bytes>,
 }
 

@@ -1,5 +1,5 @@
-//! The progress of compactions. The apply loop only decides on a compaction, and the maintenance loop removes
-//! the history afterwards.
+//! The progress of compactions. The apply loop only sets the compact revision; the maintenance loop removes
+//! the history later.
 
 use tokio::sync::watch;
 
@@ -7,7 +7,6 @@ use crate::job_progress::JobProgress;
 
 pub struct Compactions {
     finished: watch::Sender<i64>,
-    /// The progress of the running compaction.
     pub progress: JobProgress,
 }
 
@@ -29,7 +28,7 @@ impl Compactions {
 
     /// Waits until the history below `revision` is removed.
     pub async fn wait(&self, revision: i64) {
-        // This can't fail, because `self` has the sender.
+        // `wait_for` can't fail, because `self` owns the sender.
         let _ = self.finished.subscribe().wait_for(|finished| *finished >= revision).await;
     }
 }

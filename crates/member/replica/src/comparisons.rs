@@ -1,5 +1,5 @@
-//! This member's part in [comparisons of contents](cluster_policy::comparison): the state that the apply loop
-//! has kept for the next one, and the digests of the last ones.
+//! This member's part in [comparisons of contents](cluster_policy::comparison): the store snapshot for the
+//! next comparison, and the digests of recent comparisons.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use store::Snapshot;
 use tokio::sync::Notify;
 use types::Index;
 
-/// The digests of this many comparisons are kept, because other members may take a long time to read their
-/// stores before they request them.
+/// The number of comparisons whose digests are kept. Peers request a digest only after reading their own
+/// store, which can take a long time.
 const REMEMBERED_MAX: usize = 16;
 
 pub struct Comparisons {
@@ -29,10 +29,10 @@ struct State {
     difference: Option<String>,
 }
 
-/// A comparison whose entry this member has applied.
+/// A comparison that is waiting to run. This member has applied the log entry that requests it.
 pub struct Requested {
     pub index: Index,
-    /// The store as of that entry, or `None` if a compaction was in progress.
+    /// The store as of the entry at `index`, or `None` if a compaction was in progress.
     pub snapshot: Option<Snapshot>,
 }
 
@@ -40,7 +40,7 @@ pub struct Requested {
 pub enum Digest {
     Pending,
     Done(Contents),
-    /// This member will never have a digest for this entry.
+    /// This member will never compute a digest for this comparison.
     Unavailable,
 }
 
@@ -68,8 +68,8 @@ impl Comparisons {
         self.state_hashes.lock().compare(marks)
     }
 
-    /// Queues a comparison, replacing one that has not begun yet. So at most two snapshots are kept, and all
-    /// members do the latest comparison.
+    /// Queues a comparison, replacing any that has not started. This keeps at most two store snapshots open,
+    /// and all members still run the latest comparison.
     pub fn request(&self, requested: Requested) {
         let mut state = self.state.lock();
         if let Some(skipped) = state.next.replace(requested) {
@@ -95,12 +95,14 @@ impl Comparisons {
         self.state.lock().next.is_some()
     }
 
-    /// `Pending` has to be set before other threads see that the entry of a request is applied.
+    /// The caller must set `Digest::Pending` before other threads can see that the entry at `index` is
+    /// applied.
     pub fn set_digest(&self, index: Index, digest: Digest) {
         self.state.lock().digests.insert(index, digest);
     }
 
-    /// The digest at an entry that this member has applied, or skipped with a snapshot.
+    /// Returns the digest for the comparison at `index`. This member must have applied that entry, or skipped
+    /// it by installing a snapshot.
     pub fn digest(&self, index: Index) -> Digest {
         let state = self.state.lock();
         state.digests.get(&index).copied().unwrap_or(Digest::Unavailable)
@@ -115,8 +117,8 @@ impl Comparisons {
         self.state.lock().difference = difference;
     }
 
-    /// Makes this member request a comparison soon. That is needed when the rolling hashes have differed, or
-    /// after installing a snapshot, which they do not cover.
+    /// Makes this member request a comparison soon. Call this after the running state hashes have differed,
+    /// or after installing a snapshot, which those hashes do not cover.
     pub fn make_due(&self) {
         self.due.notify_one();
     }

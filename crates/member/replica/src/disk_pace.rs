@@ -14,7 +14,7 @@ const WINDOW: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskPace {
-    /// Clients write, but not much.
+    /// The write load is light, so small steps keep up and delay clients least.
     Slow,
     Normal,
     /// The store is near its quota, or the disk is nearly full.
@@ -51,7 +51,6 @@ impl From<DiskPace> for store::Pace {
     }
 }
 
-/// The measurements from which the pace is derived.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct DiskUsage {
     /// Total bytes that this process has written to the raft log.
@@ -60,7 +59,7 @@ pub(crate) struct DiskUsage {
     pub is_disk_nearly_full: bool,
 }
 
-/// Derives the pace from the usage of the disk in the last window.
+/// Chooses the `DiskPace` from the disk usage in the last measurement window.
 pub(crate) struct DiskMonitor {
     quota_bytes: Option<u64>,
     window_start: Instant,

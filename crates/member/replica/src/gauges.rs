@@ -1,4 +1,4 @@
-//! Exposes as gauges the values that the member keeps anyway.
+//! Gauges that read the member's existing state on demand.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use crate::replica::Replica;
 /// Registers gauges whose values are read when the metrics are requested.
 pub(crate) fn register_gauges(replica: &Arc<Replica>) {
     let gauge = |read: fn(&Replica) -> f64| {
-        // The replica owns the metrics, so they must not own it.
+        // A weak reference avoids a cycle: the replica owns the metrics.
         let replica = Arc::downgrade(replica);
         move || replica.upgrade().map_or(0.0, |replica| read(&replica))
     };

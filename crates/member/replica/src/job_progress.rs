@@ -1,7 +1,7 @@
 //! The progress of a long job, for clients that follow it.
 //!
-//! The job never waits for clients. Only the newest state is kept. So a slow client misses some states, and
-//! nothing is queued for it.
+//! The job never waits for clients. Only the newest state is kept, so a slow client skips states instead of
+//! building up a queue.
 
 use std::time::Duration;
 
@@ -24,7 +24,6 @@ struct State {
 }
 
 impl JobProgress {
-    /// Reports how much of the job is done.
     pub fn report(&self, done: u64, total: u64) {
         self.0.send_replace(State { progress: ProgressResponse { done, total }, is_running: true });
     }

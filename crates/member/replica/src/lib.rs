@@ -5,15 +5,15 @@
 //! until a linearizable read may run, and [`Leases`] and [`RaftGroup`] serve the leader's tasks. All threads
 //! can read [`shared_status`]. The results of proposals come back through [`pending`].
 //!
-//! * [`peers`] sends raft messages to other members, and `peer_receiver` receives theirs.
-//!   `snapshot_sender` sends the missing changes, or the whole store, to a member that lags too far.
-//!   `outgoing_transfers` reports the progress of that.
+//! * [`peers`] sends raft messages to other members, and `peer_receiver` receives theirs. `snapshot_sender`
+//!   sends the missing changes, or the whole store, to a member that lags too far. `outgoing_transfers`
+//!   reports the progress of these transfers.
 //! * [`background`] has the tasks that propose requests: they publish the client URLs, revoke expired
 //!   leases, compact, and warn before the store is full.
 //! * [`pacer`] makes backups and other long jobs pause while clients write. `disk_pace` decides how fast they
 //!   may use the disk.
 //! * [`prefix_counts`] counts keys, reads and writes by prefix, for operators.
-//! * [`lineages`] keeps members with another lineage out.
+//! * [`lineages`] refuses members of another lineage: those descended from a different bootstrap or restore.
 
 pub mod background;
 mod changes_sender;

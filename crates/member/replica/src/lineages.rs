@@ -1,4 +1,4 @@
-//! The lineage of this member, and those of the members that it is in contact with.
+//! Tracks the lineage (descent from one bootstrap or restore) of this member and of its peers.
 //! [`cluster_policy::lineage`] has the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,10 +19,12 @@ use types::{MemberId, Revision};
 use crate::shared_status::SharedStatus;
 use cluster_policy::id_check::Confirmers;
 
-/// A meeting lasts this long after the last request or response. A running member sends several in a second.
+/// A member of another lineage counts as in contact for this long after its last request or response. A
+/// running member sends several per second.
 const MEETING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// At most this many contacts are remembered. Beyond that, the one that has been silent longest is forgotten.
+/// The maximum number of remembered peers. When it is exceeded, the peer that has been silent longest is
+/// forgotten.
 const CONTACTS_MAX: usize = 64;
 
 pub struct Lineages {
@@ -32,7 +34,7 @@ pub struct Lineages {
     entry_applied: Notify,
 }
 
-/// The parts of a member that describe its lineage.
+/// The components from which the summary of this member's lineage is built.
 pub struct LineageSources {
     pub files: LineageFiles,
     pub status: Arc<SharedStatus>,
@@ -47,17 +49,19 @@ pub struct LineageSources {
 
 struct State {
     identity: LineageIdentity,
-    /// The number of applied entries with a lineage, plus the number of installed snapshots, which may stand
-    /// for such entries.
+    /// The number of applied entries that propose a lineage, plus the number of installed snapshots, which
+    /// may cover such entries.
     entries: u64,
     /// See [`LineageIdentity::after_entry`].
     has_queried: bool,
-    /// The contacts with this cluster ID, and those with another. The same member ID can be in both.
+    /// Peers with this member's cluster ID. `of_other_clusters` has those with another cluster ID. A member
+    /// ID can be in both maps.
     contacts: Contacts,
     of_other_clusters: Contacts,
-    /// The members whose data has turned out to be of another lineage, although no identity shows that.
+    /// Members whose data proved to be of another lineage, although the lineage identities do not show a
+    /// difference.
     refused: BTreeSet<MemberId>,
-    /// The members that have confirmed the ID of this one.
+    /// The peers that have confirmed this member's ID.
     confirmers: Confirmers,
     /// The lineages that an operator has declared obsolete, by [`Contact::lineage_key`].
     dismissed: BTreeSet<u64>,
@@ -66,12 +70,12 @@ struct State {
 
 type Contacts = BTreeMap<MemberId, Contact>;
 
-/// The last request or response of another member.
+/// A peer, as described by its last request or response.
 #[derive(Clone, Debug)]
 pub struct Contact {
     pub id: MemberId,
     pub urls: Vec<String>,
-    /// etcd members and older releases send no summary.
+    /// `None` for etcd members and older Keelson releases, which send no summary of their lineage.
     pub summary: Option<Summary>,
     pub is_of_other_cluster: bool,
     at: Instant,
@@ -96,7 +100,7 @@ impl Contact {
 pub struct Meeting {
     pub other: Contact,
     pub reaction: Reaction,
-    /// If this member is a sole voter, the ID under which the other cluster lists its peer URL.
+    /// If this member is the only voter: the ID under which the other cluster lists this member's peer URL.
     pub listed_id: Option<MemberId>,
 }
 
@@ -131,27 +135,29 @@ impl Lineages {
         self.is_bootstrapping_alone() || self.sources.status.raft().lone_leader
     }
 
-    /// Returns the members that have confirmed the ID of this one. The guard holds the lock, so calling
-    /// another method while it exists would deadlock.
+    /// Returns the peers that have confirmed this member's ID. Drop the guard before calling another method
+    /// of `self`, which would deadlock.
     pub fn confirmers(&self) -> MappedMutexGuard<'_, Confirmers> {
         MutexGuard::map(self.state.lock(), |state| &mut state.confirmers)
     }
 
-    /// Records a raft message, and returns whether it is accepted. Until identities can be compared, a
-    /// bootstrapping member accepts messages only from members that have confirmed its ID. It may have lost
-    /// its data, and have been confirmed only by others that have lost theirs too.
+    /// Records that `from` sent a raft message, and returns whether to accept it.
+    ///
+    /// Until lineage identities can be compared, a bootstrapping member accepts messages only from peers that
+    /// have confirmed its ID. The member may have lost its data, and been confirmed only by peers that lost
+    /// theirs too.
     pub fn accepts_message(&self, from: MemberId) -> bool {
         let mut state = self.state.lock();
-        // Messages from a refused leader are dropped too, or its heartbeats would keep the followers from
-        // electing another.
+        // Drop messages from a refused leader too. Its heartbeats would keep the followers from electing a
+        // new leader.
         !state.refused.contains(&from)
             && (!state.identity.is_bootstrapping() || state.confirmers.receive_message(from))
     }
 
     pub fn summary(&self) -> Summary {
         let (identity, sources) = (self.identity(), &self.sources);
-        // This is read before the state, so that a write that is applied in between shows in at least one of
-        // the two.
+        // Read this flag before the revision, users and leases. A write that is applied in between then shows
+        // in at least one of them.
         let has_unapplied_write = sources.status.has_unapplied_write();
         let revision = sources.mvcc.current();
         Summary {
@@ -182,8 +188,8 @@ impl Lineages {
         own.zip(other).is_some_and(|(own, other)| own.id == other.id)
     }
 
-    /// Handles a log entry that proposes a lineage. If the entry counts, this acts and returns like
-    /// [`adopt`](Self::adopt).
+    /// Handles a log entry that proposes `lineage`. If the entry sets this member's lineage identity, the
+    /// effect and the result are those of [`adopt`](Self::adopt).
     pub(crate) fn apply_entry(&self, lineage: Lineage) -> Vec<MemberId> {
         let others = self.update(|state| {
             state.entries += 1;
@@ -193,8 +199,8 @@ impl Lineages {
         others
     }
 
-    /// Handles a snapshot from the leader, before it is installed. It returns the same as
-    /// [`adopt`](Self::adopt).
+    /// Call this before installing a snapshot from the leader. Returns the members that now prove to be of
+    /// another lineage, like [`adopt`](Self::adopt).
     pub(crate) fn skip_entries(&self) -> Vec<MemberId> {
         self.update(|state| {
             (state.entries, state.has_queried) = (state.entries + 1, false);
@@ -202,9 +208,11 @@ impl Lineages {
         })
     }
 
-    /// Replaces an unknown identity by the leader's, if this member began without data. Otherwise it would
-    /// hold the leader's data without an identity until it can query the others, and could pass that data to
-    /// another lineage.
+    /// Returns the leader's lineage identity if `identity` is unknown and this member started without data.
+    /// Otherwise returns `identity`.
+    ///
+    /// Without this, the member would hold the leader's data with no identity until it can query its peers,
+    /// and could pass that data to another lineage.
     fn complete_from_leader(&self, identity: LineageIdentity, state: &State) -> LineageIdentity {
         let leader = self.sources.status.raft().leader;
         match leader.and_then(|id| state.contacts.get(&id)?.summary?.identity.lineage()) {
@@ -215,8 +223,8 @@ impl Lineages {
         }
     }
 
-    /// Takes the identity that the other members have, and waits until it is stored. Returns the members that
-    /// now turn out to be of another lineage. The caller has to close their connections.
+    /// Adopts the peers' `lineage` if this member has none, and waits until it is stored. Returns the members
+    /// that now prove to be of another lineage. The caller must close their connections.
     pub fn adopt(&self, lineage: Lineage) -> Vec<MemberId> {
         self.update(|state| LineageIdentity::Known(state.identity.lineage().unwrap_or(lineage)))
     }
@@ -227,9 +235,9 @@ impl Lineages {
         self.state.lock().entries
     }
 
-    /// Records that the query has found no member with an identity. Returns whether this member may propose
-    /// one. It may not if an entry with an identity was applied during the query, because another member may
-    /// have taken that one.
+    /// Records that no peer in the query had a lineage identity. Returns whether this member may propose one.
+    /// It may not if an entry proposing an identity was applied during the query, because a peer may have
+    /// adopted that identity.
     pub fn found_none(&self, began: u64) -> bool {
         let mut state = self.state.lock();
         let is_current = state.entries == began;
@@ -270,7 +278,7 @@ impl Lineages {
         others
     }
 
-    /// Records a request or a response of another member. Returns whether it may have the same lineage.
+    /// Records a peer's request or response. Returns `false` if the peer is known to be of another lineage.
     pub fn admit(&self, id: MemberId, urls: Vec<String>, header: Option<&HeaderValue>) -> bool {
         // A server without data that proposes its own replacement sends neither URLs nor a lineage.
         if urls.is_empty() && header.is_none() {
@@ -285,15 +293,15 @@ impl Lineages {
         !has_other_lineage
     }
 
-    /// Records a request of a member with another cluster ID. That ID is computed from the bootstrap members,
-    /// so it also differs between a cluster that has grown and its restored backup.
+    /// Records a request from a member with another cluster ID. The cluster ID is computed from the bootstrap
+    /// members, so a cluster that has grown also differs in it from its own restored backup.
     pub(crate) fn record_other_cluster(&self, mut contact: Contact) {
         contact.is_of_other_cluster = true;
         remember(&mut self.state.lock().of_other_clusters, contact);
         self.called.notify_one();
     }
 
-    /// Treats a member as one with another lineage until this process ends.
+    /// Treats member `id` as being of another lineage until this process ends.
     pub fn refuse(&self, id: MemberId) {
         let mut state = self.state.lock();
         if state.contacts.contains_key(&id) && state.refused.len() < CONTACTS_MAX {
@@ -301,8 +309,8 @@ impl Lineages {
         }
     }
 
-    /// Whether the data of member `id` must be compared with this one's, because their identities do not
-    /// prove a common lineage. It is false for members that can't compare, such as etcd's.
+    /// Whether the data of member `id` must be compared with this member's, because their identities do not
+    /// prove a common lineage. Returns `false` for members that can't compare data, such as etcd members.
     pub(crate) fn needs_comparison(&self, id: MemberId) -> bool {
         let state = self.state.lock();
         state
@@ -328,7 +336,8 @@ impl Lineages {
             || contact.summary.is_some_and(|other| other.identity.differs_from(self.identity()))
     }
 
-    /// The members of other lineages that this one is in contact with, except those that are dismissed.
+    /// Returns the members of other lineages that were recently in contact, except those whose lineage an
+    /// operator has dismissed.
     pub fn callers(&self) -> Vec<Contact> {
         let state = self.state.lock();
         let all = state.contacts.values().chain(state.of_other_clusters.values());
@@ -346,7 +355,7 @@ impl Lineages {
         self.called.notified().await;
     }
 
-    /// The [`callers`](Self::callers) that concern this member, as of the last check.
+    /// Returns the [`callers`](Self::callers) that this member has to react to, as of the last check.
     pub fn meetings(&self) -> Vec<Meeting> {
         self.state.lock().meetings.clone()
     }
@@ -355,7 +364,8 @@ impl Lineages {
         self.state.lock().meetings = meetings;
     }
 
-    /// Records durably that the lineages of the current meetings are obsolete. Returns their members.
+    /// Records durably that the other lineages in `meetings()` are obsolete. Returns the IDs of the members
+    /// in those meetings.
     pub fn dismiss(&self) -> std::io::Result<Vec<MemberId>> {
         let (meetings, mut dismissed) = (self.meetings(), self.state.lock().dismissed.clone());
         dismissed.extend(meetings.iter().map(|meeting| meeting.other.lineage_key()));

@@ -1,5 +1,5 @@
-//! The loops of a member. Each owns a part of the state, and takes all items in its queue at once. Each has a
-//! thread, except the raft loop, which runs on the thread that has work for it.
+//! The loops of a member. Each loop owns a part of the state, and takes all items in its queue at once. Each
+//! has its own thread, except the raft loop, which runs on whichever thread has work for it.
 //!
 //! ```text
 //!  handlers ──commands──► raft ──appends──► log (WAL) ──persisted──► raft
@@ -7,8 +7,8 @@
 //!                                            └──batches──► store ◄──sync_step── sync
 //! ```
 //!
-//! A loop that can't continue after an error reports it to [`Failure`] and ends. Then the process stops. No
-//! acknowledged write is lost by that.
+//! A loop that can't continue after an error reports the error to [`Failure`] and ends. The process then
+//! stops, without losing any acknowledged write.
 
 pub(crate) mod apply;
 pub(crate) mod log;
@@ -30,8 +30,7 @@ pub struct Failure(Arc<SetOnce<FailureReason>>);
 #[derive(Clone, Debug)]
 pub struct FailureReason {
     pub text: String,
-    /// Whether the cause is a log entry that could not be applied. With a store fetched from another member,
-    /// that may succeed.
+    /// Whether a log entry could not be applied. If so, replacing the store with another member's may help.
     pub is_of_entry: bool,
 }
 

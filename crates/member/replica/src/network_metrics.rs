@@ -11,7 +11,6 @@ use metrics::{Counter, Family, Metric, Metrics};
 /// The label for all peers that are not members.
 const UNKNOWN_PEER: &str = "unknown";
 
-/// Creates the metrics of each peer.
 pub(crate) struct NetworkMetrics {
     metrics: Arc<Metrics>,
     local: String,
@@ -42,7 +41,7 @@ struct Peer {
     local: String,
     remote: String,
     is_member: bool,
-    /// These two are cached, because every message needs one of them.
+    /// The `sent` and `received` counters are cached, because every message updates one of them.
     sent: OnceLock<Arc<Counter>>,
     received: OnceLock<Arc<Counter>>,
 }
@@ -58,7 +57,7 @@ impl Peer {
         family.with(&[&self.local, &self.remote])
     }
 
-    /// Counts active peers. Only members count.
+    /// Adds `change` to the gauge of active peers, if this peer is a cluster member.
     fn count_active(&self, change: i64) {
         if self.is_member {
             self.by_both_members(&self.metrics.network_active_peers).add(change);

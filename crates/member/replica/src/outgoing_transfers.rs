@@ -1,5 +1,5 @@
-//! Tracks the progress of transfers to lagging and new members. The sender reports it, because a new member
-//! serves no clients until it has everything.
+//! Tracks the progress of state transfers to lagging and new members. The sender reports the progress,
+//! because a new member serves no clients until the transfer is complete.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(crate) enum Content {
 #[derive(Clone, Default)]
 pub(crate) struct OutgoingTransfers(Arc<Mutex<BTreeMap<MemberId, (Content, Amount)>>>);
 
-/// A running transfer. It is no longer reported after this is dropped.
+/// A running transfer, which is listed in `OutgoingTransfers` until this value is dropped.
 pub(crate) struct OutgoingTransfer {
     transfers: OutgoingTransfers,
     to: MemberId,

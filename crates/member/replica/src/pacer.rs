@@ -31,8 +31,8 @@ impl Pacer {
         Pacer { pace: Mutex::new(Pace::new(Instant::now(), status.applied())), status: status.clone() }
     }
 
-    /// Sleeps if that is due. The job calls this after each short step, while it holds no lock that requests
-    /// need.
+    /// Sleeps if a pause is due. Call this after each short step of a job, without holding a lock that
+    /// requests need.
     pub fn pause(&self) {
         let mut pace = self.pace.lock();
         match pace.is_pause_due(Instant::now(), self.status.applied()) {

@@ -21,11 +21,10 @@ use crate::lineages::{Contact, Lineages};
 use crate::loops::raft::Input;
 use crate::shared_status::SharedStatus;
 
-/// A function that passes an input to the raft loop. It must not own that loop, which holds the same
-/// transport, or neither would ever be dropped.
+/// Passes an input to the raft loop. The closure must hold the loop only weakly: the loop owns the transport,
+/// so a strong reference would form a cycle.
 pub(crate) type SubmitToRaft = Box<dyn Fn(Input) -> Result<(), Refused> + Send + Sync>;
 
-/// Receives messages from other members.
 pub struct PeerReceiver {
     status: Arc<SharedStatus>,
     lineages: Arc<Lineages>,
@@ -35,7 +34,7 @@ pub struct PeerReceiver {
     /// Changes that other members send instead of a database.
     received: Arc<Received>,
     store: Arc<Store>,
-    /// When the first of these changes arrived.
+    /// When the first changes of the current transfer arrived.
     receiving_since: Mutex<Option<Instant>>,
     /// Set when this member takes part in raft. Before that, messages are refused.
     raft: OnceLock<SubmitToRaft>,
@@ -69,7 +68,7 @@ impl PeerReceiver {
         let _ = self.raft.set(raft);
     }
 
-    /// The members that have voted for this one or acknowledged entries to it since it started.
+    /// The peers that have voted for this member or acknowledged its entries since this process started.
     pub(crate) fn promised_by(&self) -> BTreeSet<MemberId> {
         self.promised_by.read().clone()
     }
@@ -80,8 +79,8 @@ impl PeerReceiver {
 
     fn submit_message(&self, message: Message) -> Result<(), Refused> {
         if self.lineages.accepts_message(MemberId(message.from)) {
-            // If the leader has committed entries that it has not even sent yet, this member lags, and those
-            // entries are a backlog.
+            // If the leader has committed entries beyond this message, this member lags. Mark them as a
+            // backlog, which the quota check exempts until it is compressed.
             if message.r#type() == MessageType::MsgApp
                 && message.commit.saturating_sub(message.index) > message.entries.len() as u64
             {
@@ -109,7 +108,7 @@ fn log_progress(before: Option<TransferProgress>, after: Option<TransferProgress
     }
 }
 
-/// Whether this is a vote or an acknowledgement, which the sender must remember.
+/// Whether `message` grants a vote or acknowledges entries: a promise that its sender must not forget.
 fn is_promise(message: &Message) -> bool {
     match message.r#type() {
         MessageType::MsgVoteResp => !message.reject,

@@ -1,4 +1,4 @@
-//! Sends to the other members. [`PeerReceiver`] handles what they send.
+//! Sends messages to the other members. [`PeerReceiver`] handles incoming messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,6 @@ use types::MemberId;
 use crate::peer_receiver::{PeerReceiver, SubmitToRaft};
 use crate::snapshot_sender::{OutgoingSnapshot, SendError, SnapshotSender};
 
-/// Connects to the other members, and sends to them.
 pub struct Peers {
     id: MemberId,
     transport: Arc<Transport>,
@@ -25,8 +24,8 @@ pub struct Peers {
     known: Mutex<KnownMembers>,
 }
 
-/// The other members. They are passed to the transport only once this member takes part in raft, because
-/// connecting would break the connections of another process that may have the same member ID.
+/// The peers' URLs. They are passed to the transport only once this member takes part in raft. Connecting
+/// earlier would break the connections of another process that may have the same member ID.
 #[derive(Default)]
 struct KnownMembers {
     urls: BTreeMap<MemberId, Vec<String>>,
@@ -56,7 +55,7 @@ impl Peers {
         &self.client
     }
 
-    /// Sends raft messages, and never waits. Raft learns which messages are lost.
+    /// Sends raft messages without blocking. Raft is notified of lost messages.
     pub fn send(&self, messages: Vec<Message>) {
         if !messages.is_empty() {
             self.transport.send(messages);
@@ -100,9 +99,9 @@ impl Peers {
         self.connect(&mut self.known.lock(), members);
     }
 
-    /// Connects to new members, and disconnects removed ones. All others stay connected even if `membership`
-    /// lacks them, because a member that replays the log from its beginning gets messages from members that
-    /// are added only later in the log.
+    /// Connects to new members, and disconnects removed ones. A member that `membership` merely lacks stays
+    /// connected: while this member replays its log, it gets messages from peers that the log adds only
+    /// later.
     pub(crate) fn update_members(&self, membership: &Membership) {
         let mut known = self.known.lock();
         known.urls.retain(|id, _| {
@@ -149,12 +148,12 @@ impl Peers {
         self.known.lock().takes_part
     }
 
-    /// The members that have voted for this one or acknowledged entries to it since it started.
+    /// The peers that have voted for this member or acknowledged its entries since this process started.
     pub fn promised_by(&self) -> BTreeSet<MemberId> {
         self.receiver.promised_by()
     }
 
-    /// The time since which this member has been connected to another one.
+    /// Returns since when this member has been connected to member `id`.
     pub fn active_since(&self, id: MemberId) -> Option<Instant> {
         self.transport.active_since(id)
     }

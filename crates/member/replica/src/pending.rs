@@ -37,7 +37,8 @@ pub struct PendingRequests {
     runtimes: Vec<RuntimeResults>,
 }
 
-/// A fast hasher is enough, because this member assigns the IDs itself, so clients can't make them collide.
+/// A fast hasher for request IDs. It need not resist collision attacks, because this member assigns the IDs
+/// itself.
 #[derive(Default)]
 struct IdHasher(u64);
 
@@ -97,7 +98,8 @@ impl PendingRequests {
         })
     }
 
-    /// Passes results on to the tasks of a runtime, and never returns. It has to run on this runtime.
+    /// Passes results on to the tasks of runtime number `runtime`, and never returns. Must be spawned on that
+    /// runtime.
     pub async fn deliver_results(self: Arc<Self>, runtime: usize) {
         RUNTIME_INDEX.set(runtime);
         let runtime = &self.runtimes[runtime];
@@ -110,13 +112,13 @@ impl PendingRequests {
                 runtime.recently_pending.store(before, Relaxed);
             }
             for (sender, result) in results.drain(..) {
-                // The receiver may be gone. The entry is applied all the same.
+                // The caller may have stopped waiting. The entry is applied regardless.
                 let _ = sender.send(result);
             }
         }
     }
 
-    /// Blocks the thread of a runtime until there is a result for it, or until the timeout.
+    /// Blocks the calling runtime's thread until a result for that runtime arrives or `timeout` passes.
     pub fn wait_for_results(&self, timeout: Duration) {
         let runtime = &self.runtimes[runtime_index()];
         let mut results = runtime.results.lock();
@@ -145,27 +147,26 @@ impl PendingRequests {
         }
     }
 
-    /// The numbers of pending proposals whose result is awaited on the caller's runtime: now, and just before
-    /// the last results were returned.
+    /// Returns how many proposals are pending on the caller's runtime: now, and just before the last results
+    /// were returned.
     pub fn counts_of_this_runtime(&self) -> (usize, usize) {
         let runtime = &self.runtimes[runtime_index()];
         (runtime.pending.load(Relaxed), runtime.recently_pending.load(Relaxed))
     }
 
-    /// The number of pending proposals.
     pub fn count(&self) -> usize {
         self.requests.lock().len()
     }
 
-    /// When the caller that has waited longest began to wait.
+    /// Returns when the oldest pending proposal began, in milliseconds since the process started.
     pub(crate) fn oldest_ms(&self) -> Option<u64> {
         self.requests.lock().values().map(|pending| pending.began_ms).min()
     }
 
-    /// Calls `error(id, began_ms)` for each proposal, and fails those for which it returns `Some`. Returns
-    /// how many.
+    /// Fails each pending proposal for which `error(id, began_ms)` returns an error. Returns the number of
+    /// failed proposals.
     ///
-    /// Raft may have taken them, so the error must be one of [`ErrorKind::UNKNOWN_OUTCOME`].
+    /// Raft may still commit these proposals, so the error must be one of [`ErrorKind::UNKNOWN_OUTCOME`].
     pub fn fail(&self, error: impl Fn(RequestId, u64) -> Option<ErrorKind>) -> u64 {
         // The list is copied, because `error` may take other locks.
         let all: Vec<_> = self.requests.lock().iter().map(|(id, pending)| (*id, pending.began_ms)).collect();

@@ -1,7 +1,7 @@
-//! Counts reads and writes by prefix, and takes the census of the keys: see crate [`prefix_usage`].
+//! Counts reads, writes and stored keys by prefix: see crate [`prefix_usage`].
 //!
-//! Each thread has counters of its own, which [`PrefixCounts::collect`] empties. The census runs in the
-//! background and costs a fixed share of one core, however many keys there are.
+//! Each thread has its own counters, which [`PrefixCounts::collect`] empties. The census (the count of stored
+//! keys) runs in the background and costs a fixed share of one core, however many keys there are.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub struct ThreadCounts {
     prefixes: Arc<Prefixes>,
     /// The activity by prefix number. It is empty if nothing was counted.
     activity: Vec<Activity>,
-    /// Writes to prefixes that are not listed yet.
+    /// Writes to prefixes that are not in `prefixes` yet.
     unlisted: BTreeMap<Vec<u8>, Activity>,
 }
 
@@ -37,7 +37,7 @@ impl ThreadCounts {
         &mut self.activity[number]
     }
 
-    /// Counts a change of a key, whose record has this many bytes.
+    /// Counts a write to `key` whose stored record is `bytes` long.
     pub(crate) fn add_write(&mut self, key: &[u8], bytes: u32) {
         let number = self.prefixes.find(key);
         let activity = match self.prefixes.unlisted(key, number) {
@@ -88,7 +88,7 @@ impl PrefixCounts {
         self.usage.lock().report(now_ms)
     }
 
-    /// The figures of the prefixes that become metrics.
+    /// Returns the usage of the prefixes that are exported as metrics.
     pub fn lasting(&self, now_ms: u64) -> Vec<PrefixUsage> {
         self.usage.lock().lasting(now_ms)
     }
@@ -98,7 +98,7 @@ impl PrefixCounts {
         self.usage.lock().grew_most(now_ms)
     }
 
-    /// Counts all keys.
+    /// Counts the keys and bytes of each prefix in the whole store.
     pub(crate) fn take_census(&self, mvcc: &Mvcc, pacer: &Pacer, now_ms: u64) -> Result<(), ReadError> {
         let (mut census, mut cursor) = (Census::default(), Cursor::default());
         while !cursor.is_done() {
@@ -113,7 +113,7 @@ impl PrefixCounts {
     }
 }
 
-/// Returns the number of the longest prefix with which all keys of a request's range begin.
+/// Returns the index in `prefixes` of the longest prefix that all keys in the range share.
 pub(crate) fn prefix_of(prefixes: &Prefixes, key: &[u8], range_end: &[u8]) -> usize {
     match range_end {
         [] => prefixes.find(key),

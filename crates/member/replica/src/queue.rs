@@ -21,7 +21,6 @@ struct State<T> {
     closed: bool,
 }
 
-/// The reason why an item was not added.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Refused {
     Full,
@@ -35,7 +34,6 @@ impl<T> State<T> {
 }
 
 impl<T> Queue<T> {
-    /// Creates a queue for at most `capacity` items.
     pub(crate) fn new(capacity: usize) -> Self {
         Queue {
             state: Mutex::new(State { items: VecDeque::new(), closed: false }),
@@ -60,17 +58,16 @@ impl<T> Queue<T> {
         Ok(())
     }
 
-    /// Adds an item and wakes the loop. Waits while the queue is full, so that a slow loop slows down the one
-    /// before it. Returns `false` if the queue is closed.
+    /// Adds an item and wakes the loop. Blocks while the queue is full, so that a slow consumer slows down
+    /// the producer. Returns `false` if the queue is closed.
     pub(crate) fn push(&self, item: T) -> bool {
         let added = self.push_all_no_wake([item]);
         self.wake();
         added
     }
 
-    /// Adds several items, and waits only until there is room for the first. The caller processes them
-    /// itself,
-    /// or calls [`wake`](Self::wake).
+    /// Adds several items, waiting only until there is room for the first. The caller must then drain the
+    /// queue itself, or call [`wake`](Self::wake).
     pub(crate) fn push_all_no_wake(&self, items: impl IntoIterator<Item = T>) -> bool {
         let mut state = self.state.lock();
         while state.items.len() >= self.capacity && !state.closed {
@@ -88,15 +85,15 @@ impl<T> Queue<T> {
         self.item_added.notify_one();
     }
 
-    /// Adds an item regardless of the capacity, and does not wake the loop. It is meant for reports that can
-    /// wait until the loop is awake anyway. Their number stays bounded, because there is at most one for each
-    /// item that the loop has passed on.
+    /// Adds an item regardless of the capacity, without waking the loop. Use this for non-urgent reports
+    /// about work that the loop has handed off. The queue stays bounded, because each handed-off item causes
+    /// at most one report.
     pub(crate) fn push_unbounded_no_wake(&self, item: T) {
         self.state.lock().items.push_back(item);
     }
 
-    /// Adds an item regardless of the capacity, and wakes the loop. It is meant for reports about items that
-    /// the loop has passed on.
+    /// Adds an item regardless of the capacity, and wakes the loop. Use this for reports about work that the
+    /// loop has handed off.
     pub(crate) fn push_unbounded(&self, item: T) {
         self.push_unbounded_no_wake(item);
         self.wake();
@@ -129,7 +126,8 @@ impl<T> Queue<T> {
         open
     }
 
-    /// Moves all items to `out` if `accepts` returns `true` for them. Returns whether it did.
+    /// Moves all items to `out` if `accepts` returns `true` for the queue's contents. Returns the result of
+    /// `accepts`.
     pub(crate) fn drain_if(&self, out: &mut Vec<T>, accepts: impl FnOnce(&VecDeque<T>) -> bool) -> bool {
         let mut state = self.state.lock();
         let is_accepted = accepts(&state.items);
@@ -153,7 +151,6 @@ impl<T> Queue<T> {
         self.room_made.notify_all();
     }
 
-    /// Whether the loop has to end.
     pub(crate) fn is_closed(&self) -> bool {
         self.state.lock().closed
     }

@@ -48,9 +48,9 @@ pub struct Replica {
     pub id: MemberId,
     pub cluster_id: ClusterId,
     pub status: Arc<SharedStatus>,
-    /// Handlers only read keys through this. The apply loop writes them.
+    /// Read-only for request handlers. The apply loop writes the keys.
     pub mvcc: Arc<Mvcc>,
-    /// The files with the keys.
+    /// The files that hold the keys.
     pub store: Arc<store::Store>,
     pub peers: Arc<Peers>,
     pub lineages: Arc<Lineages>,
@@ -62,7 +62,7 @@ pub struct Replica {
 
     /// Prepares the raft log's next segment, and knows how much space the log has left.
     pub(crate) log_preparer: wal::Preparer,
-    /// Changes that another member is sending because this one lags.
+    /// The changes that a peer is sending so that this member can catch up.
     pub(crate) received: Arc<state_transfer::Received>,
     /// Data transfers to lagging and new members.
     pub(crate) transfers: OutgoingTransfers,
@@ -70,13 +70,14 @@ pub struct Replica {
     /// Proposals whose result is awaited.
     pub(crate) pending: Arc<PendingRequests>,
     pub(crate) raft: Arc<RaftLoop>,
-    /// The members that the cluster reported, if this process has joined it.
+    /// The member list that the cluster reported when this process joined. Empty if the process did not join
+    /// a cluster.
     pub(crate) joined_members: Vec<Member>,
     pub(crate) ids: RequestIds,
     pub(crate) may_have_published: AtomicBool,
     /// The commit index that the log had when the process started.
     pub(crate) commit_at_start: Index,
-    /// The revision at which this member has last caught up: after its start, a snapshot, or a lag.
+    /// The revision at which this member last caught up after a restart, a snapshot or a lag.
     pub(crate) backlog_end: AtomicI64,
     /// When the process started. Lease times count from here.
     pub(crate) started: Instant,
@@ -123,8 +124,8 @@ impl Replica {
         self.raft.send(Command::TakePart);
     }
 
-    /// Marks the current revision as the end of a backlog. The revisions up to it arrived faster than this
-    /// member could compress them, which the quota check allows for.
+    /// Records that this member has caught up at the current revision. Earlier revisions arrived faster than
+    /// they could be compressed, so the quota check exempts their uncompressed data.
     pub(crate) fn end_backlog(&self) {
         self.backlog_end.store(self.mvcc.current(), Ordering::Relaxed);
     }
@@ -133,13 +134,13 @@ impl Replica {
         self.config.election_timeout
     }
 
-    /// The timeout of a request. Two elections fit into it.
+    /// The timeout of a request, which is long enough for two elections.
     pub fn request_timeout(&self) -> Duration {
         self.config.request_timeout()
     }
 
-    /// Returns the current memory limit, which decides what is refused. Buffers are sized by the limit that
-    /// was in effect at the start.
+    /// Returns the current memory limit, which decides which requests are refused. Buffer sizes follow the
+    /// limit that was in effect when the process started.
     pub fn memory_limit(&self) -> MemoryLimit {
         MemoryLimit(Some(self.metrics.memory_limit.get() as u64).filter(|bytes| *bytes > 0))
     }
@@ -155,12 +156,12 @@ impl Replica {
         Ok(self.store.snapshot()?.with_pauses(move || pacer.pause()))
     }
 
-    /// Milliseconds since the process started, which is the time that leases use.
+    /// Milliseconds since the process started. Leases use this clock.
     pub fn now_ms(&self) -> u64 {
         self.uptime().as_millis() as u64
     }
 
-    /// A response header. Revision 0 stands for the current revision.
+    /// Returns a response header for `revision`, or for the current revision if `revision` is 0.
     pub fn header(&self, revision: i64) -> ResponseHeader {
         let revision = if revision == 0 { self.mvcc.current() } else { revision };
         ResponseHeader { revision, ..self.header_without_revision() }
@@ -237,7 +238,7 @@ impl Replica {
         Some(self.status.replicated().versions.storage()?.to_string())
     }
 
-    /// The identity for requests that this member proposes itself.
+    /// The user for requests that this member proposes itself: root if authentication is on.
     pub fn root(&self) -> Principal {
         if self.status.auth_enabled() {
             self.status.auth().identity(auth::ROOT)

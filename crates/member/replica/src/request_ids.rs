@@ -5,9 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Counts up from a random number, which is chosen when the process starts.
 ///
-/// So the IDs of two processes are the same only if their 64-bit numbers happen to be close together. With a
-/// thousand starts that use a thousand million IDs each, the probability of that is about one in twenty
-/// thousand.
+/// Two processes share an ID only if their 64-bit starting numbers happen to be close. With 1,000 starts that
+/// use a billion IDs each, the probability is about one in 20,000.
 pub struct RequestIds(AtomicU64);
 
 impl RequestIds {

@@ -1,8 +1,8 @@
-//! Shows in the log what a slow request has waited for.
+//! Breaks down the time of a slow request, for the warning in the log.
 //!
 //! Each loop adds up how long it has worked. A request reads these sums when it begins, and again if it was
-//! slow. This costs two loads per request. The result is what the loops did during the request, and not how
-//! long each step of the request took.
+//! slow, which costs two atomic loads per request. The differences show what the loops did during the
+//! request, not how long the request's own steps took.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ pub struct LoopTimes {
     apply_ns: AtomicU64,
 }
 
-/// The beginning of a request.
+/// The time and the loops' totals when a request began.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestStart {
     pub at: Instant,
@@ -22,7 +22,6 @@ pub(crate) struct RequestStart {
     apply_ns: u64,
 }
 
-/// The phases of a request's time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TimeSpent {
     pub total: Duration,
@@ -47,7 +46,6 @@ impl LoopTimes {
         self.apply_ns.fetch_add(took.as_nanos() as u64, Relaxed);
     }
 
-    /// Marks the beginning of a request.
     pub(crate) fn start_request(&self) -> RequestStart {
         RequestStart {
             at: Instant::now(),
@@ -56,9 +54,11 @@ impl LoopTimes {
         }
     }
 
-    /// Divides the time from `start` to `now`. `returned_at` is when the apply loop returned the result. Each
-    /// part is limited to what the parts before it leave over. Otherwise the sum could be too large, because
-    /// the loops work at the same time, and may have begun before the request.
+    /// Splits the time from `start` to `now` into phases. `returned_at` is when the apply loop returned the
+    /// result.
+    ///
+    /// Each phase is capped at the time not yet assigned. The sum could otherwise exceed the total, because
+    /// the loops run in parallel and may have begun their work before the request.
     pub(crate) fn time_spent(
         &self,
         start: &RequestStart,

@@ -37,7 +37,7 @@ pub struct SharedStatus {
     is_removed: AtomicBool,
     service_changed: Notify,
     replicated_changed: Notify,
-    /// Entries up to this index were committed long before they reached this member.
+    /// Entries up to this index are a backlog: they were committed long before they reached this member.
     pub backlog_index: AtomicU64,
     /// The time that the loops have worked on requests.
     pub loop_times: LoopTimes,
@@ -89,7 +89,7 @@ impl SharedStatus {
         }
     }
 
-    /// The state of raft after one round of its loop. All fields are from the same round.
+    /// Returns the state of raft. All fields come from the same round of the raft loop.
     pub fn raft(&self) -> RaftStatus {
         *self.raft.read()
     }
@@ -119,8 +119,8 @@ impl SharedStatus {
         raft.lone_leader && raft.committed <= self.applied()
     }
 
-    /// Notes the last entry that may create data. Only the raft loop may call this. The entries replace all
-    /// earlier ones from their first index on.
+    /// Tracks the index of the last entry that may create data. `entries` overwrite the log from their first
+    /// index on. Only the raft loop may call this.
     pub(crate) fn record_entries(&self, entries: &[Entry]) {
         if let Some(write) = entries.iter().rfind(|entry| may_create_data(entry)) {
             self.last_write.store(write.index, Release);
@@ -157,7 +157,8 @@ impl SharedStatus {
         self.set_reason(&self.is_halted, is_halted);
     }
 
-    /// Whether this member is out of service because it has met another lineage.
+    /// Whether this member is out of service after contact with a member of another lineage (another
+    /// bootstrap or restore).
     pub fn is_halted(&self) -> bool {
         self.is_halted.load(SeqCst)
     }
@@ -188,7 +189,7 @@ impl SharedStatus {
         wait_until(&self.applied_changed, || self.applied() >= index).await;
     }
 
-    /// Waits until every entry that is in the log now is applied, or was replaced by those of a new leader.
+    /// Waits until every entry now in the log is applied, or overwritten by a new leader.
     pub(crate) async fn wait_log_applied(&self) {
         let last = self.raft().last;
         wait_until(&self.applied_changed, || self.applied() >= last.min(self.raft().last)).await;
@@ -203,7 +204,7 @@ impl SharedStatus {
         wait_until(&self.leader_changed, || self.raft().leader != known).await;
     }
 
-    /// Waits until there has been no leader for this long.
+    /// Waits until there has been no leader for `duration`.
     pub async fn wait_leaderless(&self, duration: Duration) {
         loop {
             match self.raft().leader {
@@ -214,7 +215,7 @@ impl SharedStatus {
         }
     }
 
-    /// Waits until the members differ from `known`, or have published something else.
+    /// Waits until the member list, including published names and URLs, differs from `known`.
     pub async fn members_change(&self, known: &[Member]) {
         wait_until(&self.replicated_changed, || self.replicated().members != known).await;
     }
@@ -256,13 +257,13 @@ impl SharedStatus {
         self.auth.read().clone()
     }
 
-    /// Whether authentication is on. Every request needs this, so it is cheaper than [`auth`](Self::auth).
+    /// Whether authentication is on. Cheaper than [`auth`](Self::auth), because every request checks it.
     pub fn auth_enabled(&self) -> bool {
         self.auth_enabled.load(Acquire)
     }
 
-    /// Whether any alarm is active. Every write needs this, so it is cheaper than
-    /// [`replicated`](Self::replicated).
+    /// Whether any alarm is active. Cheaper than [`replicated`](Self::replicated), because every write checks
+    /// it.
     pub(crate) fn has_alarms(&self) -> bool {
         self.has_alarms.load(Acquire)
     }
@@ -274,7 +275,7 @@ impl SharedStatus {
 
 async fn wait_until(changes: &Notify, holds: impl Fn() -> bool) {
     loop {
-        // This comes first, so that a change after the check is not missed.
+        // Subscribe before checking, so that a change right after the check is not missed.
         let changed = changes.notified();
         if holds() {
             return;

@@ -1,10 +1,12 @@
 //! Sends snapshots to other members.
 //!
-//! A follower that needs entries which the log no longer has gets the changes that it lacks (module
-//! `changes_sender`). If it does not support that, it gets the whole state: raft's message with the
-//! membership in it, and then the store as a bbolt file. The store is frozen when the transfer begins. That
-//! is later than the index that raft requested, so the message gets the index of the frozen store. The file
-//! is generated while it is sent, so its size does not matter for memory.
+//! A follower that needs entries which the log no longer has gets only the changes that it lacks (module
+//! `changes_sender`). A follower that can't use changes gets the whole state: raft's message with the
+//! membership, and then the store as a bbolt file.
+//!
+//! The store is frozen when the transfer begins, at a later index than raft requested, so the message gets
+//! the frozen store's index. The file is generated while it is sent, so memory use does not depend on its
+//! size.
 
 use std::sync::Arc;
 
@@ -44,7 +46,7 @@ pub struct OutgoingSnapshot {
     pub message: Message,
     /// Length of the file in bytes.
     pub len: u64,
-    /// The file in chunks. If they end too early, the store could not be read, or the disk is nearly full.
+    /// The file in chunks. The channel closes early if the store can't be read or the disk is nearly full.
     pub chunks: mpsc::Receiver<Bytes>,
 }
 
@@ -60,9 +62,9 @@ impl SnapshotSender {
         SnapshotSender { sources, permits: Arc::new(Semaphore::new(SENDING_MAX)) }
     }
 
-    /// Sends the missing changes for `message`, a `MsgSnap`, and returns `None`. If the member does not
-    /// support that, it returns the database for the caller to send. Waits while [`SENDING_MAX`] other
-    /// snapshots are being sent.
+    /// Sends the missing changes for `message`, a `MsgSnap`, and returns `None`. If the recipient can't use
+    /// changes, returns the database for the caller to send. Waits while [`SENDING_MAX`] other snapshots are
+    /// being sent.
     pub async fn send(
         &self,
         message: Message,
@@ -123,7 +125,7 @@ impl SnapshotSender {
     }
 }
 
-/// Freezes the store, and puts its index into the message.
+/// Takes a snapshot of the store for export, and updates `message` to that snapshot's index.
 fn freeze(store: &Store, finished: i64, message: Message) -> Result<(Message, Export), SendError> {
     let export = Export::new(store.snapshot()?, finished);
     let snapshot = Some(v2store::raft_snapshot(export.snapshot())?);

@@ -1,7 +1,8 @@
-//! Passes the pieces of a database to a receiver that may be slow, but must not fill the disk.
+//! Passes the pieces of a database to a receiver, and aborts if a slow receiver would make the local disk
+//! fill up.
 //!
-//! The database is read from a snapshot of the store, which keeps the segments that are rewritten meanwhile.
-//! A slow receiver keeps them for a long time.
+//! The database is read from a snapshot of the store. Segments that are rewritten meanwhile stay on disk
+//! until the snapshot is dropped, which takes long with a slow receiver.
 
 use std::time::Duration;
 

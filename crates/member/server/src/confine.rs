@@ -13,17 +13,18 @@
 //! by renaming too.
 //!
 //! **The parent directory is included**, because whole directories are replaced too
-//! (`mv ssl ssl.old; mkdir ssl`), and a rule does not apply to the new directory. Parents in which other
-//! software has its directories are not included: `/var/lib/ssl` does not make `/var/lib` readable. If such a
-//! directory is replaced, the log explains why the process can't read the new one.
+//! (`mv ssl ssl.old; mkdir ssl`), and a rule does not apply to the new directory. A parent that other
+//! software shares is not included: `/var/lib/ssl` does not make `/var/lib` readable. If a directory in such
+//! a parent is replaced, the log explains why the process can't read the new one.
 //!
-//! Files and sockets that are already open stay open, such as those that the log is written to. The process
-//! has full access to the directories of rotated log files. It may create and write files in the directory of
-//! the audit log, so that it can recreate a removed audit log, unless other software uses that directory too,
-//! as with `/var/log`.
+//! Files and sockets that are already open, such as log outputs, stay usable. The process has full access to
+//! the directories of rotated log files. It may also create and write files in the directory of the audit
+//! log, so that it can recreate a removed audit log. That right is not granted for a directory that other
+//! software shares, such as `/var/log`.
 //!
 //! The restriction is as strict as the kernel supports. If a rule for one of the member's own directories
-//! can't be made, the process is not restricted at all. Otherwise it would behave as if a disk were lost.
+//! can't be made, the process is not restricted at all, because losing access to that directory would look
+//! like a lost disk.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -53,7 +54,7 @@ const WRITE: BitFlags<AccessFs> = make_bitflags!(AccessFs::{
     ReadFile | ReadDir | WriteFile | Truncate | MakeReg | MakeDir | RemoveFile | RemoveDir | Refer
 });
 
-/// Access to the directory of a log that is not rotated.
+/// Access to the directory of the audit log, so that a removed file can be recreated.
 const CREATE: BitFlags<AccessFs> = make_bitflags!(AccessFs::{MakeReg | WriteFile});
 
 /// Files for name resolution, and the CA certificates that this machine trusts. If the [`RESOLVER_FILES`] are
@@ -68,8 +69,8 @@ const SYSTEM_PATHS: [&str; 6] = [
 ];
 
 /// Kernel statistics about this process, for metrics. All of `/proc` is allowed, because a rule for only this
-/// process's directory would be lost when the kernel frees memory. Reading private data of other processes
-/// there, such as their environment, needs a capability (`CAP_PERFMON`).
+/// process's directory would be lost when the kernel frees memory. Other processes' private data in `/proc`,
+/// such as their environment, stays unreadable without the capability `CAP_PERFMON`.
 const KERNEL_STATISTICS: [&str; 2] = ["/proc", "/sys/fs/cgroup"];
 
 /// Directories of shared libraries. Only the profiler needs them: the libraries are already loaded when the
@@ -100,7 +101,6 @@ pub const PROBE_COMMAND: &str = "--internal-probe-landlock";
 /// The exit status of the probe process if Landlock is unavailable or returns an error.
 const PROBE_REFUSED: u8 = 3;
 
-/// The level to which the process is restricted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Confined {
     Fully,
@@ -110,7 +110,6 @@ pub(crate) enum Confined {
     NotAtAll,
 }
 
-/// Why the process can't be restricted.
 #[derive(Debug, Error)]
 pub(crate) enum ConfineError {
     #[error("cannot create directory {}: {cause}", directory.display())]
@@ -123,9 +122,9 @@ pub(crate) enum ConfineError {
     Rules(#[from] RulesetError),
 }
 
-/// Restricts this thread, and those that it starts afterwards, to the files of a configuration. Creates the
-/// member's directories first, because rules need existing directories. Call this after the ports are bound
-/// and before other threads start.
+/// Restricts this thread, and the threads that it starts afterwards, to the files that `config` needs.
+/// Creates the member's directories first, because rules need existing directories. Call this after the ports
+/// are bound and before other threads start.
 pub(crate) fn confine(config: &Config) -> Result<Confined, ConfineError> {
     create_directories(config)?;
     let confined = AllowedPaths::of(config).confine(archiver::open_directory(config))?;
@@ -191,7 +190,6 @@ pub fn probe_landlock() -> ExitCode {
     }
 }
 
-/// Creates the member's directories if they do not exist.
 fn create_directories(config: &Config) -> Result<(), ConfineError> {
     let log_directory = disk::parent(&config.wal_path()).to_owned();
     for directory in [config.member_dir(), log_directory] {
@@ -204,12 +202,13 @@ fn create_directories(config: &Config) -> Result<(), ConfineError> {
 /// The paths that the process may access, by kind of access.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct AllowedPaths {
-    /// Data: full access.
+    /// The directories of data and of rotated logs, with full access.
     write: BTreeSet<PathBuf>,
     read: BTreeSet<PathBuf>,
     /// The directory of the audit log.
     create: BTreeSet<PathBuf>,
-    /// Directories of Unix sockets, which are removed when the server stops.
+    /// The directories of Unix sockets. The server may remove files there, because it removes its sockets
+    /// when it stops.
     remove: BTreeSet<PathBuf>,
     /// Files of the system, for reading. Paths that do not exist are skipped.
     system: BTreeSet<PathBuf>,
@@ -247,7 +246,8 @@ impl AllowedPaths {
             paths.system.extend(directories_of_resolver_file(Path::new(file)));
         }
         if let Some(archive) = &config.archive {
-            // These paths are optional: a missing file should break only the archive, not the member.
+            // Add these paths to `system`, where missing paths are skipped. A missing file should break only
+            // the archive, not the member.
             let files = archive.key_file.iter().cloned().chain(bucket::credential_files());
             paths.system.extend(files.flat_map(|file| directories_of_file(&file)));
         }
@@ -260,7 +260,8 @@ impl AllowedPaths {
         paths
     }
 
-    /// Adds the data directories. Each is listed, because each may be a link to another disk.
+    /// Adds the data directory, its subdirectories and the log's directory. Each needs its own rule, because
+    /// each may be a link to another disk.
     fn data(&mut self, config: &Config) {
         let member = config.member_dir();
         let below = ["snap", "kv"].map(|name| member.join(name));
@@ -269,8 +270,8 @@ impl AllowedPaths {
         let log = config.wal_path();
         // An error is reported later, when the storage is opened.
         if !Storage::is_initialized(&disk::RealDisk, &replica::data_dir_of(config)).unwrap_or(true) {
-            // The directory of a new log is created next to its final path and then renamed, so the parent
-            // directory has to be writable. It stays so until the next start.
+            // A new log's directory is created under a temporary name and then renamed, so its parent has to
+            // be writable. The parent stays writable until the next start.
             self.write.insert(disk::parent(&log).to_owned());
         }
         self.write.extend(log.exists().then_some(log));
@@ -390,8 +391,8 @@ fn parts(path: &Path) -> Vec<PathBuf> {
     path.components().rev().map(|part| PathBuf::from(part.as_os_str())).collect()
 }
 
-/// The directory of `path`. Returns the file itself if it is in the root directory, because a rule for that
-/// would allow everything.
+/// Returns the directory that contains `path`. For a file in `/`, returns the file itself, because a rule for
+/// `/` would allow everything.
 fn directory_of(path: &Path) -> PathBuf {
     match path.parent() {
         Some(directory) if directory.as_os_str().is_empty() => ".".into(),

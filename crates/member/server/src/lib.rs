@@ -23,6 +23,5 @@ pub use cluster::bootstrap;
 pub use confine::{PROBE_COMMAND, probe_landlock};
 pub use run::{RunError, check, run};
 
-/// The global allocator of every binary that links this crate.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

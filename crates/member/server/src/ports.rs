@@ -1,7 +1,7 @@
 //! The ports of a member: binds the sockets that the flags configure, and routes each request to its handler.
 //!
 //! Sockets are bound early ([`Listeners::bind`]), so that a port in use is noticed before any data is
-//! changed. Metrics and health are served from then on, and clients once the member can handle their
+//! changed. Metrics and health are served from then on. Clients are served once the member can handle their
 //! requests. Crate [`connections`] accepts and limits the connections, and passes their requests to a
 //! [`Router`].
 

@@ -1,7 +1,7 @@
 //! Starts a server, runs it and stops it.
 //!
-//! A [`Process`] binds its ports and reads its keys once. Its [`member`] may restart several times within the
-//! process: after it has left an empty cluster, or has fetched a replacement store.
+//! A [`Process`] binds its ports and reads its token keys once. Its [`member`] may restart several times
+//! within the process: after leaving an empty cluster, or after fetching a replacement store.
 
 mod member;
 
@@ -47,7 +47,8 @@ pub enum RunError {
     Unfit(#[from] cluster::Unfit),
     #[error(transparent)]
     FirstUser(#[from] call_middleware::first_user::PasswordMissing),
-    /// A loop has failed, or the store is unusable and no other member has provided its state.
+    /// One of the member's loops, such as raft's, has failed. Or the store is unusable, and no other member
+    /// has provided its state.
     #[error("{0}")]
     Failed(String),
 }
@@ -67,8 +68,8 @@ fn peer_client(tls: &Tls) -> Result<Option<tls::Client>, ListenError> {
     Ok(client.transpose()?)
 }
 
-/// Checks the configuration without touching data or ports or connecting to other members: the files of
-/// certificates and keys, the initial cluster if there is no data yet, and the bucket of the archive.
+/// Checks the certificate and key files, the initial cluster if there is no data yet, and the bucket of the
+/// archive. Changes no data, binds no ports, and does not connect to other members.
 pub fn check(config: &Config) -> Result<(), RunError> {
     ports::check(config)?;
     peer_client(&config.peer_tls)?;
@@ -82,9 +83,9 @@ pub fn check(config: &Config) -> Result<(), RunError> {
 /// Runs a server until `stop` resolves or the server fails. Calls `ready` once the member has caught up and
 /// serves clients.
 ///
-/// Ports are bound before data is touched. Metrics and health are served early, clients only once the member
-/// has published its client URLs to the cluster and has caught up. A member that replaces one that lost its
-/// data must also become a voter first.
+/// Ports are bound before data is touched. Metrics and health are served early. Clients are served only once
+/// the member has published its client URLs to the cluster and has caught up. The replacement of a member
+/// that lost its data must also become a voter first.
 pub async fn run(
     config: Config,
     ready: impl FnOnce(),
@@ -135,11 +136,12 @@ enum Next {
 /// them again.
 struct Process<'a> {
     config: Arc<Config>,
-    /// The member serves clones of these listeners. They are closed as soon as the process is going to exit.
+    /// The member serves clones of these listeners. The originals are closed as soon as the process is going
+    /// to exit.
     listeners: Listeners,
     tokens: TokenProvider,
     audit_log: Option<Arc<QueuedLog>>,
-    /// For connections to other members.
+    /// The TLS client for connections to other members.
     tls: Option<tls::Client>,
     client: peer::Client,
     /// Announces that the member serves clients. `None` after it has been called.
@@ -148,7 +150,7 @@ struct Process<'a> {
 }
 
 impl<'a> Process<'a> {
-    /// Binds the ports, reads the keys, and confines the process.
+    /// Binds the ports, reads the token keys, and restricts the process to its own files.
     fn start(mut config: Config, ready: Box<dyn FnOnce() + 'a>, stop: Stop<'a>) -> Result<Self, RunError> {
         let audit_log =
             config.audit_log.as_ref().map(QueuedLog::open).transpose().map_err(RunError::AuditLog)?;

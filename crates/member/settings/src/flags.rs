@@ -1,8 +1,9 @@
 //! The table of all flags.
 //!
 //! Each line has a flag's field in [`Flags`], its type, its default, whether it has an effect, and its help
-//! text. The rest is derived from these: the name on the command line (with dashes for underscores), the name
-//! of the variable (`ETCD_` and capitals), the parser (the type's `Value`), and the text of `--help`.
+//! text. The rest is derived from these: the name on the command line (with dashes for underscores), the
+//! environment variable (`ETCD_` and the field in upper case), the parser (the type's `Value`), and the text
+//! of `--help`.
 
 mod value;
 
@@ -29,7 +30,6 @@ const NO_BBOLT: &str = "the store commits with every batch and has no bbolt page
 const NO_DEFRAG: &str = "the store releases space while it runs and needs no defragmentation at start";
 const NO_BATCHES: &str = "compaction runs in short time slices";
 
-/// The definition of one flag.
 pub struct Flag {
     /// Heading in the help text.
     pub group: &'static str,
@@ -56,7 +56,7 @@ impl Flag {
         FLAGS.iter().find(|flag| flag.name() == name).or_else(|| Self::renamed(name))
     }
 
-    /// Returns the flag that had this name in an earlier release of Keelson. The old name still works,
+    /// Returns the flag that was called `name` in an earlier release of Keelson. The old name still works,
     /// without a warning.
     pub fn renamed(name: &str) -> Option<&'static Flag> {
         let is_former = name.eq_ignore_ascii_case("wait-for-all-founders");

@@ -13,8 +13,8 @@ const WATCH_PROGRESS_DEFAULT: Duration = Duration::from_secs(600);
 const WATCH_PROGRESS_MIN: Duration = Duration::from_millis(100);
 
 impl Config {
-    /// Converts the flags that can't be invalid. Crate `etcd` replaces the fields that need a check, a
-    /// warning, or the source of a flag's value, such as those for TLS, tokens and bootstrapping.
+    /// Converts the flags that need no validation. Crate `etcd` then overwrites the fields that need a check,
+    /// a warning, or the source of a flag's value, such as those for TLS, tokens and bootstrapping.
     pub fn from_flags(flags: &Flags) -> Self {
         let unless_zero = |count: u64| (count > 0).then_some(count as usize);
         // For some flags, 0 means the default.
@@ -112,8 +112,8 @@ impl Config {
     }
 }
 
-/// The configuration of a server without flags: a cluster of one member, for clients on this machine. Files
-/// are not confined, because the member may share its process with a test.
+/// The configuration of a server without flags: a cluster of one member, for clients on this machine. File
+/// access is not restricted (`confine_files`), because the member may share its process with a test.
 impl Default for Config {
     fn default() -> Self {
         Config { confine_files: false, ..Config::from_flags(&Flags::default()) }

@@ -1,6 +1,6 @@
 //! Feature gates: switches for experimental features (`--feature-gates A=true,B=false`).
 //!
-//! All gates of etcd are accepted. Some have no effect here, because there is nothing to switch.
+//! All of etcd's gates are accepted. Some have no effect, because Keelson has nothing for them to switch.
 
 use std::fmt;
 
@@ -74,7 +74,7 @@ impl Gate {
         self.parts().0
     }
 
-    /// The stage. `AllAlpha` and `AllBeta` set the gates of their own stage.
+    /// The gate's maturity. `AllAlpha` and `AllBeta` set all gates of the matching stage.
     pub fn stage(self) -> Stage {
         self.parts().1
     }
@@ -84,7 +84,6 @@ impl Gate {
     }
 }
 
-/// The values of all gates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gates {
     /// The gates that were set, in order. The last value of a gate counts.

@@ -1,7 +1,7 @@
 //! The configuration of a server.
 //!
-//! Crate `etcd` builds a [`Config`] from the [`flags`]. All values in it are parsed and checked, and defaults
-//! are filled in. An option that is `None` is switched off, unless its comment says otherwise.
+//! Crate `etcd` builds a [`Config`] from the [`flags`]. All values in a `Config` are parsed and checked, and
+//! defaults are filled in. An option that is `None` is switched off, unless its comment says otherwise.
 
 pub mod flags;
 mod from_flags;
@@ -76,9 +76,9 @@ pub struct JwtOptions {
 #[derive(Clone, Debug)]
 pub struct Config {
     pub name: String,
-    /// The directory that contains `member` with the member's data.
+    /// The data directory. The member's data is in its subdirectory `member`.
     pub data_dir: PathBuf,
-    /// The directory of the raft log. `None`: it is in `data_dir`.
+    /// The directory of the raft log. `None`: `member/wal` in `data_dir`.
     pub wal_dir: Option<PathBuf>,
 
     /// URLs to listen on for other members.
@@ -103,13 +103,14 @@ pub struct Config {
     /// Whether other processes can listen on the same ports (SO_REUSEPORT).
     pub socket_reuse_port: bool,
 
-    /// The members of the cluster when this member first starts; ignored if it has data. If `discovery` is
-    /// set, the other members are found through it.
+    /// The members of the cluster at this member's first start; ignored once this member has data. If
+    /// `discovery` is set, the other members are discovered instead.
     pub initial_cluster: InitialCluster,
     /// The way to find the other members at the first start, if `initial_cluster` does not list them.
     pub discovery: Option<Discovery>,
     pub initial_cluster_state: ClusterState,
-    /// Is hashed into the member and cluster IDs, so that clusters with equal URLs have different IDs.
+    /// A token that is hashed into the member and cluster IDs, so that clusters with equal URLs have
+    /// different IDs.
     pub initial_cluster_token: String,
     /// Whether to keep the data but remove all other members from the cluster. Used to recover after the
     /// others were lost.
@@ -124,8 +125,8 @@ pub struct Config {
     /// How long a member that has lost its data waits before it automatically replaces itself with a new
     /// member. `None`: it exits with an error instead.
     pub auto_replace_delay: Option<Duration>,
-    /// For this long after one member was replaced, replacing another needs an operator. `None`: there is no
-    /// such restriction.
+    /// The minimum time between automatic member replacements. Within it, only an operator can replace
+    /// another member. `None`: no limit.
     pub auto_replace_interval: Option<Duration>,
     /// Whether to refuse membership changes that could cost the quorum.
     pub strict_reconfig_check: bool,
@@ -141,8 +142,8 @@ pub struct Config {
     pub pre_vote: bool,
     /// Whether a leader with a slow disk transfers its leadership to a member with a faster one.
     pub slow_disk_handover: bool,
-    /// Whether a write that was lost together with the leader fails as soon as that is known, instead of
-    /// after the request timeout.
+    /// Whether a write that a leader change has lost fails as soon as the loss is known, instead of after the
+    /// request timeout.
     pub fail_lost_writes_early: bool,
     /// A connection to another member is closed if nothing is received for this long.
     pub raft_read_timeout: Duration,
@@ -165,17 +166,17 @@ pub struct Config {
     pub nospace_clear_delay: Option<Duration>,
     /// Whether the process gives up access to all files that it does not need (`--confine-files`).
     pub confine_files: bool,
-    /// Whether the metrics port serves the console.
+    /// Whether the metrics port serves the web console.
     pub console: bool,
     /// Whether users can change keys in the console (`--console-writes`).
     pub console_writes: bool,
     /// The memory limit of the process's cgroup. It is not a flag: the server fills it in at startup.
     pub memory_limit: MemoryLimit,
-    /// Log files that are rotated, so the process needs access to their directories.
+    /// The log files that are rotated. Rotation needs access to their directories.
     pub rotated_log_files: Vec<PathBuf>,
     /// Where the audit log is written (`--audit-log`).
     pub audit_log: Option<logging::Destination>,
-    /// Whether to wait until data is synced to disk. Without this, a crash can lose acknowledged writes.
+    /// Whether to wait until data is synced to disk. If `false`, a crash can lose acknowledged writes.
     pub fsync: bool,
 
     /// Number of operations allowed in one transaction.
@@ -203,9 +204,9 @@ pub struct Config {
     pub archive: Option<ArchiveConfig>,
     /// The interval between progress notifications of an idle watch.
     pub watch_progress_notify_interval: Duration,
-    /// An entry that takes longer to apply is logged.
+    /// A warning is logged if applying an entry takes longer than this.
     pub warning_apply_duration: Duration,
-    /// A request that takes longer is logged.
+    /// A warning is logged if a unary request takes longer than this.
     pub warning_unary_request_duration: Duration,
     /// The interval at which the leader compares the data of all members.
     pub corrupt_check_time: Option<Duration>,
@@ -258,10 +259,9 @@ pub struct ArchiveConfig {
     pub retention: Duration,
 }
 
-/// Settings of distributed tracing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tracing {
-    /// The origin of the collector's URL.
+    /// The scheme, host and port of the OpenTelemetry collector.
     pub collector: Uri,
     /// The name of the service in traces. Empty: none.
     pub service_name: String,
@@ -272,7 +272,7 @@ pub struct Tracing {
 }
 
 impl Tracing {
-    /// Returns the origin of a collector at `host:port`, or `None` if the address is invalid.
+    /// Converts a collector's `host:port` to a URI. Returns `None` if `address` is invalid.
     pub fn collector_at(address: &str) -> Option<Uri> {
         let uri = Uri::builder().scheme("http").authority(address);
         uri.path_and_query("/").build().ok()
@@ -326,9 +326,9 @@ pub struct Keepalive {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
     Off,
-    /// Keeps the history of this period.
+    /// Keeps the revisions that were written within this period.
     Periodic(Duration),
-    /// Keeps this many revisions.
+    /// The number of revisions to keep.
     Revision(u64),
 }
 
@@ -368,7 +368,7 @@ impl Config {
         Duration::from_secs(5) + 2 * self.election_timeout
     }
 
-    /// Checks `--initial-cluster`. Only a member without data needs it.
+    /// Checks `--initial-cluster`. Only a member without data needs this check.
     pub fn check_initial_cluster(&self) -> Result<(), InitialClusterError> {
         check_initial_cluster(&self.name, &self.initial_cluster, &self.initial_advertise_peer_urls)
     }

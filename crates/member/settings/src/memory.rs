@@ -1,9 +1,8 @@
 //! Divides the memory limit of the process among its caches and buffers.
 //!
-//! Each budget is only an upper bound: a cache has its own default size, and uses the lower of the two. So
-//! nothing changes without a limit, and no cache shrinks under a limit of 2 GiB or more. The budgets leave
-//! room for the key index, which can't be bounded, and for freed memory that the allocator has not returned
-//! yet.
+//! Each budget is only an upper bound: a cache has its own default size, and uses the lower of the two.
+//! Without a memory limit, or with one of 2 GiB or more, no cache shrinks. The budgets leave room for the key
+//! index, which can't be bounded, and for freed memory that the allocator has not returned yet.
 
 /// Memory that even an idle member takes.
 const BASE_BYTES: u64 = 16 << 20;
@@ -12,7 +11,7 @@ const BASE_BYTES: u64 = 16 << 20;
 /// themselves.
 const BUSY_BYTES: u64 = 64 << 20;
 
-/// A smaller limit is rounded up to this, so that no budget is too small to make progress.
+/// A smaller memory limit is rounded up to this value, so that no budget is too small to make progress.
 const LIMIT_MIN: u64 = 32 << 20;
 
 /// The memory limit of the process in bytes, if there is one.
@@ -41,14 +40,14 @@ impl MemoryLimit {
         self.share(8)
     }
 
-    /// Budget for all large requests in progress. It is small because each request is in memory both as
-    /// received and in every member's log, and the allocator returns freed memory only after a delay.
+    /// Budget for all large requests in progress. The budget is small because each request is in memory both
+    /// as received and in every member's log, and the allocator returns freed memory only after a delay.
     pub fn requests_bytes(self) -> Option<u64> {
         let part_of_rest = self.0?.saturating_sub(BUSY_BYTES) / 16;
         Some(part_of_rest.max(self.share(32)))
     }
 
-    /// Budget for the bytes already received of requests that are waiting for room in
+    /// Budget for partly received requests that are waiting for room in
     /// [`requests_bytes`](Self::requests_bytes).
     pub fn waiting_requests_bytes(self) -> u64 {
         self.share(8)
@@ -66,8 +65,8 @@ impl MemoryLimit {
     }
 
     /// The size above which a response that must be held in memory can't possibly fit. Unlike a budget, this
-    /// leaves no margin: a smaller response is served even if it may exhaust the memory, because rejecting it
-    /// would break clients whose responses do fit.
+    /// limit leaves no margin, because a margin would reject responses that do fit. A smaller response is
+    /// served even if it may exhaust the memory.
     pub fn response_bytes_max(self) -> u64 {
         self.0.map_or(u64::MAX, |limit| limit.max(LIMIT_MIN) - BASE_BYTES)
     }
@@ -77,8 +76,8 @@ impl MemoryLimit {
         self.0.map_or(u64::MAX, |_| self.response_bytes_max() / 2)
     }
 
-    /// The size above which the changes of one request are rejected. It leaves room for the index of their
-    /// keys.
+    /// The size above which the changes of one request are rejected. The limit leaves room for the index
+    /// entries of the changed keys.
     pub fn changes_bytes_max(self) -> u64 {
         self.share(3)
     }

@@ -76,7 +76,7 @@ impl NameSet {
         &self.0
     }
 
-    /// Whether the set contains all names.
+    /// Whether the set contains the wildcard `*`.
     pub fn is_all(&self) -> bool {
         self.0.iter().any(|name| name == "*")
     }

@@ -7,8 +7,8 @@ use types::go;
 use crate::{AuthToken, AutoCompaction, Config, Version};
 
 impl Config {
-    /// Returns the effective values of the shared settings by flag name, whether a flag, an environment
-    /// variable or a file has set them. They are shown to operators, so they contain no secrets and no paths.
+    /// Returns the effective value of each shared setting by flag name, no matter how it was set. The values
+    /// are shown to operators, so they must contain no secrets and no paths.
     pub fn shared_flags(&self) -> BTreeMap<String, String> {
         let token = match self.auth_token {
             AuthToken::Simple => "simple",

@@ -14,8 +14,8 @@ pub(crate) const NO_AUTHORITIES: &str = "No CA certificates";
 /// The start of the error text for a request that has timed out.
 pub(crate) const NO_PROGRESS: &str = "no progress";
 
-/// Pairs of substrings of an error text and the remedy to suggest. The first match wins. In a remedy, `*` is
-/// replaced by the pattern of the cloud's environment variables, such as `AWS_*`.
+/// Each entry pairs substrings of an error text with the remedy to suggest. The first match wins. In a
+/// remedy, `*` is replaced by the pattern of the cloud's environment variables, such as `AWS_*`.
 const CURES: [(&[&str], &str); 13] = [
     (
         &["NoSuchBucket", "ContainerNotFound", "404 Not Found"],
@@ -102,8 +102,8 @@ pub(crate) fn with_causes(error: &object_store::Error) -> String {
     text
 }
 
-/// Reduces an error text to one line. Of an XML response it keeps only the code and the message, and it
-/// strips the query from URLs, because the rest of the response and the query may contain a token.
+/// Reduces an error text to one line, without the parts that may contain a token: it keeps only the code and
+/// the message of an XML response, and strips the query from URLs.
 fn one_line(text: &str) -> String {
     let element = |tag| Some(text.split_once(tag)?.1.split_once('<')?.0);
     let parts = [text.split('<').next(), element("<Code>"), element("<Message>")];

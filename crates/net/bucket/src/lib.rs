@@ -7,8 +7,8 @@
 //! | `gs://BUCKET/PREFIX` | `GOOGLE_*`, or the same |
 //! | `az://CONTAINER/PREFIX` | `AZURE_*`, or the same |
 //!
-//! A bucket has its own tokio runtime, which runs only while a call blocks on it. Its methods must therefore
-//! not be called from an async task.
+//! A bucket's methods must not be called from an async task, because each call blocks on the bucket's own
+//! tokio runtime. That runtime runs only during such a call.
 
 mod errors;
 mod location;
@@ -34,14 +34,13 @@ use tokio::sync::watch;
 
 pub use location::{Location, credential_files};
 
-/// A larger object is reported as damaged instead of being read. Objects are normally a few megabytes, unless
-/// a single value or the small tables are larger.
+/// An object above this size is reported as damaged instead of being read. Objects are normally a few
+/// megabytes, unless a single value or the tables of leases, users and so on are larger.
 const OBJECT_BYTES_MAX: u64 = 1 << 30;
 
 /// A request fails if it makes no progress for this long.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// The progress of an upload can't be observed, so its timeout allows for this minimum rate: about 250
-/// kbit/s.
+/// An upload's timeout assumes this minimum rate, about 250 kbit/s, because its progress can't be observed.
 const UPLOAD_BYTES_PER_SEC_MIN: u64 = 32 << 10;
 /// The limit for threads that do blocking file I/O. A call on a hung file system never frees its thread.
 const FILE_THREADS_MAX: usize = 16;
@@ -64,8 +63,8 @@ pub fn open(url: &str) -> Result<Arc<dyn Bucket>, Error> {
     Ok(Arc::new(Objects::open(url, None)?))
 }
 
-/// Like `open`, but retries each request for up to ten minutes while the storage is unavailable. Meant for
-/// long jobs that can't be resumed.
+/// Like `open`, but retries each request for up to ten minutes while the object store is unavailable. Meant
+/// for long jobs that can't be resumed.
 pub fn open_with_retries(url: &str, on_retry: OnRetry) -> Result<Arc<dyn Bucket>, Error> {
     Ok(Arc::new(Objects::open(url, Some(on_retry))?))
 }
@@ -146,15 +145,15 @@ impl Objects {
         Ok(())
     }
 
-    /// Like [`Self::put`], but in a local directory the file and its new parent directories are accessible
-    /// only to their owner. They get the owner of the directory above if this process may change owners,
+    /// Like [`Self::put`], but in a local directory, makes the file and its new parent directories accessible
+    /// only to their owner. If this process may change owners, they inherit the owner of the directory above,
     /// because root may run tools on an archive that belongs to the members.
     async fn put_private(&self, name: &str, content: Bytes) -> object_store::Result<()> {
         let Location::Directory(root) = &self.location else {
             return self.put(name, content).await;
         };
-        // Errors of the extra steps are ignored: either `put` fails too, with a better error, or the file
-        // system does not support permissions.
+        // Ignore errors from setting permissions and owners: either `put` fails too, with a better error, or
+        // the file system does not support permissions.
         let (file, same_file) = (root.join(name), root.join(name));
         let _ = tasks::run_blocking(move || create_private_parents(file)).await;
         self.put(name, content).await?;
@@ -210,7 +209,7 @@ async fn in_time<T>(
     })
 }
 
-/// Passes the items of a stream to `take` until it returns false. The timeout applies to each item, not to
+/// Passes each item of `items` to `take` until `take` returns false. The timeout applies to each item, not to
 /// the whole stream.
 async fn each_in_time<T>(
     mut items: impl Stream<Item = object_store::Result<T>> + Unpin,
@@ -323,8 +322,8 @@ impl Bucket for Objects {
 
 impl Drop for Objects {
     fn drop(&mut self) {
-        // A plain drop of the runtime would wait for calls on a hung file system, and an async task must not
-        // block.
+        // Shut down in the background. A plain drop of the runtime would wait for calls on a hung file
+        // system, and this may run in an async task, which must not block.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

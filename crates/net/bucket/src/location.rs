@@ -21,8 +21,8 @@ use crate::variables::{self, Variable};
 /// The number of retries inside `object_store`. It is low because the callers retry their work themselves,
 /// and report errors in the meantime.
 const RETRIES_MAX: usize = 3;
-/// Some providers accept only one write per second to the same name. With this pause, the retries span more
-/// than a second.
+/// The first pause between retries. It makes the retries span more than a second, because some providers
+/// accept only one write per second to the same name.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(400);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -140,8 +140,8 @@ impl Location {
     }
 }
 
-/// Keeps only the variables that configure the client, since other programs use the same prefix. Adds the two
-/// that lack their cloud's prefix: `SERVICE_ACCOUNT` and `IDENTITY_ENDPOINT`.
+/// Keeps only the variables that configure the client, since other programs use the same prefix. Also adds
+/// the two variables without a cloud prefix: `SERVICE_ACCOUNT` for Google and `IDENTITY_ENDPOINT` for Azure.
 fn used_variables(scheme: &str, mut variables: Vec<Variable>) -> Vec<Variable> {
     variables.retain(|it| {
         let name = it.name.to_lowercase();
@@ -161,8 +161,8 @@ fn used_variables(scheme: &str, mut variables: Vec<Variable>) -> Vec<Variable> {
 }
 
 fn client_options(variables: &[Variable]) -> Result<ClientOptions, String> {
-    // HTTP is allowed, because only an endpoint that is set explicitly in a variable can lack TLS. The
-    // overall timeout is disabled, because the callers limit the time without progress.
+    // Allow HTTP, because only an endpoint that is set explicitly in a variable can lack TLS. Disable the
+    // overall timeout, because the callers time out requests that make no progress.
     let mut options = ClientOptions::new()
         .with_allow_http(true)
         .with_timeout_disabled()

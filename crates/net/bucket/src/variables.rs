@@ -20,7 +20,7 @@ pub(crate) struct Variable {
     pub value: String,
 }
 
-/// The variables of this process whose names begin with `prefix`. An empty one counts as not set.
+/// Returns the environment variables whose names begin with `prefix`. An empty variable counts as not set.
 pub(crate) fn read(prefix: &str) -> Vec<Variable> {
     let all = env::vars_os().filter_map(|(name, value)| {
         let name = name.into_string().ok().filter(|it| it.starts_with(prefix))?;

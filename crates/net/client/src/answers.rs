@@ -32,8 +32,8 @@ enum State<A> {
 }
 
 impl Client {
-    /// Reads the whole database of a member as a file; [`Client::at`] selects the member. The last 32 bytes
-    /// are the SHA-256 of all bytes before them.
+    /// Streams a member's whole database as a snapshot file; [`Client::at`] selects the member. The last 32
+    /// bytes are the SHA-256 of all bytes before them.
     pub fn snapshot(&self) -> Answers<SnapshotRequest, SnapshotResponse> {
         self.answers("/etcdserverpb.Maintenance/Snapshot", SnapshotRequest::default())
     }
@@ -76,7 +76,8 @@ impl Client {
 /// The keys of a range, in several parts; see [`Client::range_stream`].
 pub struct RangeStream {
     answers: Answers<RangeRequest, RangeStreamResponse>,
-    /// Set if the request cannot be mapped into the namespace. The first call of `next` returns this error.
+    /// The error from adding the namespace prefix to the request, if any. The first call of `next` returns
+    /// it.
     refused: Option<Error>,
 }
 

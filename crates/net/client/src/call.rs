@@ -1,6 +1,6 @@
 //! Calls with a single response, and their retries.
 //!
-//! Whether a failed attempt is repeated depends on what is known about it:
+//! Whether a failed attempt is retried depends on how it failed:
 //!
 //! * The request has certainly not reached a server: every call is repeated (mostly in [`crate::channel`]).
 //! * The server reports a timeout or that it is unavailable, the connection broke, or a load balancer ended
@@ -42,8 +42,8 @@ pub(crate) enum Retry {
     IfUnsent,
 }
 
-/// The maximum number of attempts for a read that a learner refuses, if the client has no other endpoint.
-/// Together they take a fraction of a second.
+/// The maximum number of attempts for a read that a learner refuses, if the client has no other endpoint. All
+/// attempts together take a fraction of a second.
 const LEARNER_ATTEMPTS_MAX: u32 = 10;
 
 /// The version of etcd's API that the client supports. It is sent with every call.
@@ -174,7 +174,8 @@ impl Client {
             Failure::Status(status) if self.requires_leader && kind(status) == Some(ErrorKind::NoLeader) => {
                 Next::Retry
             }
-            // A learner that was just promoted may not know it yet.
+            // Retry at another member. With only one endpoint, retry reads briefly, because a learner that
+            // was just promoted may not know that yet.
             Failure::Status(status) if kind(status) == Some(ErrorKind::NotSupportedForLearner) => retry_if(
                 self.core.channel.len() > 1 || retry == Retry::Always && attempt < LEARNER_ATTEMPTS_MAX,
             ),
@@ -195,7 +196,7 @@ impl Client {
     }
 
     /// Whether a call that failed with `error` may be repeated with a new token. A token from
-    /// [`Client::on_behalf_of`] belongs to another user, so this client can't renew it.
+    /// [`Client::on_behalf_of`] belongs to another user, so this client can't renew that token.
     pub(crate) fn may_renew(&self, error: Option<ErrorKind>) -> bool {
         self.token.is_none() && self.core.login.may_renew(error)
     }
@@ -205,7 +206,8 @@ impl Client {
         self.core.login.generation()
     }
 
-    /// Authenticates again to get a new token, unless another task has renewed it since `token_generation`.
+    /// Authenticates again to get a new token, unless another task has renewed the token since
+    /// `token_generation` was read.
     pub(crate) async fn renew_token(&self, token_generation: u64) -> Result<(), Error> {
         let sign_in = async |request: proto::etcdserverpb::AuthenticateRequest| {
             let request = Bytes::from(request.encode_to_vec());
@@ -226,8 +228,8 @@ impl Client {
         self.core.login.renew(token_generation, sign_in).await
     }
 
-    /// Wraps `message` in a request with the metadata of all calls: the API version and, if set, the token
-    /// and the requirement of a leader.
+    /// Wraps `message` in a request with the metadata that every call carries: the API version and, if set,
+    /// the token and `hasleader`.
     pub(crate) fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let metadata = request.metadata_mut();
@@ -248,8 +250,8 @@ impl Client {
             .max_decoding_message_size(config.max_receive_bytes)
     }
 
-    /// Opens a bidirectional stream. This returns when the server has sent its headers, which some servers do
-    /// only with their first message.
+    /// Opens a bidirectional stream. Returns once the server has sent its headers, which some servers do only
+    /// with their first message.
     pub(crate) async fn open<Q, A, S>(
         &self,
         reopen: Reopen,
@@ -283,8 +285,8 @@ pub(crate) struct Reopen {
     pub renew_token: bool,
 }
 
-/// Waits for the next message of a stream that should not end. If the stream is not open yet, this waits
-/// forever.
+/// Waits for the next message, and treats the end of the stream as an error. Waits forever if `stream` is
+/// `None` (not open yet).
 pub(crate) async fn next_message<A>(stream: &mut Option<Streaming<A>>) -> Result<A, Error> {
     let Some(stream) = stream else {
         return std::future::pending().await;

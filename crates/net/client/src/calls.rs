@@ -43,7 +43,7 @@ calls! {
     compact(CompactionRequest) -> CompactionResponse = "etcdserverpb.KV/Compact", call IfUnsent;
 
     /// Creates a lease. If the server chooses the ID, the call is retried like a read. That is safe, because
-    /// a lease left by an earlier attempt is known to no client, has no keys, and expires.
+    /// a lease left over from an earlier attempt is unknown to all clients, has no keys, and expires.
     lease_grant(LeaseGrantRequest) -> LeaseGrantResponse = "etcdserverpb.Lease/LeaseGrant", call_grant Always;
     /// Revokes a lease, which deletes its keys.
     lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse = "etcdserverpb.Lease/LeaseRevoke", call Always;
@@ -69,17 +69,17 @@ calls! {
 
     /// Lists, raises or clears alarms.
     alarm(AlarmRequest) -> AlarmResponse = "etcdserverpb.Maintenance/Alarm", call Always;
-    /// Returns the status of a member; [`Client::at`] selects it.
+    /// Returns the status of a member; [`Client::at`] selects the member.
     status(StatusRequest) -> StatusResponse = "etcdserverpb.Maintenance/Status", call Always;
-    /// Releases the unused disk space of a member; [`Client::at`] selects it.
+    /// Releases the unused disk space of a member; [`Client::at`] selects the member.
     defragment(DefragmentRequest) -> DefragmentResponse = "etcdserverpb.Maintenance/Defragment",
         call IfUnsent;
     /// Returns the hash of a member's whole database; [`Client::at`] selects the member.
     hash(HashRequest) -> HashResponse = "etcdserverpb.Maintenance/Hash", call Always;
     /// Returns the hash of a member's keys at a revision; [`Client::at`] selects the member.
     hash_kv(HashKvRequest) -> HashKvResponse = "etcdserverpb.Maintenance/HashKV", call Always;
-    /// Transfers the leadership to another member. Only the leader accepts this call; [`Client::at`] selects
-    /// it.
+    /// Transfers the leadership to another member. Only the leader accepts this call, so select the leader
+    /// with [`Client::at`].
     move_leader(MoveLeaderRequest) -> MoveLeaderResponse = "etcdserverpb.Maintenance/MoveLeader", call Always;
     /// Validates, enables or cancels a downgrade of the cluster to an older version.
     downgrade(DowngradeRequest) -> DowngradeResponse = "etcdserverpb.Maintenance/Downgrade", call IfUnsent;
@@ -90,7 +90,8 @@ calls! {
     auth_disable(AuthDisableRequest) -> AuthDisableResponse = "etcdserverpb.Auth/AuthDisable", call IfUnsent;
     /// Returns whether authentication is enabled.
     auth_status(AuthStatusRequest) -> AuthStatusResponse = "etcdserverpb.Auth/AuthStatus", call IfUnsent;
-    /// Exchanges a password for a token. A client with a [`crate::User`] does this by itself.
+    /// Exchanges a password for a token. A client that is configured with a [`crate::User`] logs in
+    /// automatically.
     authenticate(AuthenticateRequest) -> AuthenticateResponse = "etcdserverpb.Auth/Authenticate",
         call IfUnsent;
     /// Adds a user.
@@ -148,21 +149,22 @@ calls! {
     /// Returns the timestamps of the revisions that a member has. Only members that run Keelson support this
     /// call.
     times(TimesRequest) -> TimesResponse = "keelson.v1.Times/Get", call Always;
-    /// Describes the archive of a member; [`Client::at`] selects the member. Only members that run Keelson
-    /// support this call.
+    /// Describes a member's archive (its continuous backup); [`Client::at`] selects the member. Only members
+    /// that run Keelson support this call.
     archive_status(ArchiveStatusRequest) -> ArchiveStatusResponse = "keelson.v1.Archive/Status", call Always;
     /// Makes a member compare its archive with its store; [`Client::at`] selects the member.
     archive_check(ArchiveCheckRequest) -> ArchiveCheck = "keelson.v1.Archive/Check", call IfUnsent;
     /// Makes a member replace its store with the state of another member; [`Client::at`] selects the member
     /// to repair.
     refetch(RefetchRequest) -> RefetchResponse = "keelson.v1.Repair/Refetch", call IfUnsent;
-    /// Makes a member keep its own history and ignore the other lineages (diverged histories of the cluster)
-    /// that it currently sees; [`Client::at`] selects the member. This call also reaches a halted member,
-    /// which refuses the client's other connections.
+    /// Makes a member keep its own data and ignore the diverged copies of the cluster (other lineages) that
+    /// it currently sees; [`Client::at`] selects the member. This call also reaches a halted member, which
+    /// refuses ordinary connections.
     keep(KeepRequest) -> KeepResponse = "keelson.v1.Repair/Keep", call_as_operator Always;
 }
 
-/// The metadata key under which a `Status` response carries the member's notices.
+/// The gRPC metadata key under which a `Status` response carries notices: informational messages for
+/// operators.
 const NOTICE_KEY: &str = "keelson-notice";
 
 impl Client {
@@ -180,8 +182,8 @@ impl Client {
         Ok((decode(response.into_inner())?, notices))
     }
 
-    /// Makes a call that contains keys: adds the namespace prefix to the keys of the request, and removes it
-    /// from those of the response.
+    /// Makes a call that contains keys: adds the namespace prefix to the request's keys, and strips the
+    /// prefix from the response's keys.
     async fn call_with_keys<Q, A>(&self, path: &'static str, mut request: Q, retry: Retry) -> Result<A, Error>
     where
         Q: Message + AddPrefix + Clone + 'static,

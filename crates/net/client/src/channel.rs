@@ -49,12 +49,12 @@ impl Channel {
         }))
     }
 
-    /// Replaces the endpoints. Connections to those that stay are kept.
+    /// Replaces the endpoints. Connections to endpoints that remain in the list are kept.
     pub(crate) fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
         self.0.subchannels.send_modify(|current| *current = subchannels(endpoints, current, &self.0.dialer));
     }
 
-    /// Returns a channel that uses only `endpoints`. It shares this channel's existing connections to them.
+    /// Returns a channel that uses only `endpoints`, and reuses existing connections to them.
     pub(crate) fn only(&self, endpoints: Vec<Endpoint>) -> Self {
         let subchannels = subchannels(endpoints, &self.0.subchannels.borrow(), &self.0.dialer);
         Channel(Arc::new(Shared {
@@ -64,8 +64,8 @@ impl Channel {
         }))
     }
 
-    /// Returns a channel to the same endpoints whose connections are marked as an operator's. A member
-    /// accepts those even while it is out of service.
+    /// Returns a channel to the same endpoints whose connections are marked as coming from an operator. A
+    /// member accepts such connections even while it is out of service.
     pub(crate) fn for_operator(&self) -> Self {
         let dialer = Dialer { is_operator: true, ..Dialer::clone(&self.0.dialer) };
         let subchannels = self.0.subchannels.borrow();
@@ -96,7 +96,8 @@ impl Channel {
         })
     }
 
-    /// Waits until a member is connected, or until the last attempt to connect has failed for each of them.
+    /// Waits until a member is connected. Fails once the latest attempt to connect has failed for every
+    /// member.
     pub(crate) async fn reached(&self) -> Result<(), Unreachable> {
         let subchannels = self.0.subchannels.borrow().clone();
         let mut states: Vec<_> = subchannels.iter().map(|subchannel| subchannel.state.subscribe()).collect();
@@ -113,7 +114,7 @@ impl Channel {
             if let (true, Some(failure)) = (down == states.len(), self.last_failure()) {
                 return Err(failure);
             }
-            // This can't fail, because `subchannels` keeps the senders alive.
+            // Waiting can't fail, because `subchannels` keeps the senders alive.
             let _ = select_all(states.iter_mut().map(|state| Box::pin(state.changed()))).await;
         }
     }
@@ -221,11 +222,11 @@ enum State {
     Up(Arc<SendRequest>),
 }
 
-/// The wait before reconnecting after the first failure. Each further failure multiplies it by 1.6, up to
-/// `PAUSE_MAX`.
+/// The wait before reconnecting after the first failure. Each further failure multiplies the wait by 1.6, up
+/// to `PAUSE_MAX`.
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// A connection that did not last this long counts as a failure, since a server may accept connections only
+/// A connection that closes sooner than this counts as a failure, since a server may accept connections only
 /// to drop them.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 
@@ -249,7 +250,8 @@ impl Subchannel {
         }
     }
 
-    /// Takes a connection out of use. Calls that are already on it may still get a response.
+    /// Stops sending new calls on the connection `failed`. Calls that are already on it may still get a
+    /// response.
     fn retire(&self, failed: &Arc<SendRequest>) {
         self.state.send_if_modified(|state| {
             let is_it = matches!(state, State::Up(sender) if Arc::ptr_eq(sender, failed));
@@ -268,7 +270,7 @@ impl Subchannel {
         parts.scheme = Some(scheme);
         parts.authority = Some(self.endpoint.authority.clone());
         parts.path_and_query = path.or(Some(PathAndQuery::from_static("/")));
-        // This can't fail, because all three parts are set.
+        // `from_parts` can't fail, because all three parts are set.
         *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
     }
 
@@ -279,9 +281,9 @@ impl Subchannel {
 
     /// Builds the error for a call whose response is plain HTTP instead of gRPC.
     ///
-    /// With status 5xx, 408 or 429, a load balancer reports a server that is down, slow or busy, possibly
-    /// after forwarding the call. Any other status comes from a web server without etcd's API, such as a peer
-    /// port or a metrics port. Only a refusal by such a server proves that the call had no effect.
+    /// Status 5xx, 408 or 429 comes from a load balancer whose server is down, slow or busy, so the call may
+    /// have been forwarded. Any other status comes from a web server without etcd's API, such as a peer port
+    /// or a metrics port. Only a refusal by such a web server proves that the call had no effect.
     fn not_grpc(&self, status: StatusCode) -> Lost {
         let is_temporary = status.is_server_error()
             || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
@@ -301,8 +303,8 @@ impl Drop for Subchannel {
     }
 }
 
-/// Whether this is a gRPC response. A `grpc-status` header counts with any HTTP status or content type,
-/// because load balancers may add it to any response.
+/// Whether `response` is a gRPC response. A `grpc-status` header is sufficient whatever the HTTP status or
+/// content type, because load balancers may add that header to any response.
 fn is_grpc(response: &Response<Incoming>) -> bool {
     let kind = response.headers().get(CONTENT_TYPE);
     let has_messages = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
@@ -327,7 +329,7 @@ fn is_unprocessed(error: &hyper::Error) -> bool {
     false
 }
 
-/// Connects to an endpoint, and again whenever the connection is lost.
+/// Connects to `endpoint`, and reconnects whenever the connection is lost.
 async fn keep_connected(endpoint: Endpoint, state: watch::Sender<State>, dialer: Arc<Dialer>) {
     let mut failures = 0;
     loop {
@@ -361,14 +363,15 @@ async fn offer(endpoint: &Endpoint, connection: Connection, state: &watch::Sende
             info!(%endpoint, %cause, "connection lost");
             state.send_replace(State::Down(Some(Cause::Io(cause))));
         }
-        // This can't fail, because `state` is borrowed here and is the sender.
+        // Waiting can't fail, because the sender `state` outlives it.
         _ = states.wait_for(|state| {
             !matches!(state, State::Up(current) if Arc::ptr_eq(current, &sender))
         }) => {}
     }
 }
 
-/// The wait after this number of consecutive failures. It varies randomly by up to a fifth.
+/// Returns the wait before reconnecting after `failures` consecutive failures, with a random jitter of up to
+/// 20%.
 fn pause(failures: u32, chance: &mut Rng) -> Duration {
     if failures == 0 {
         return Duration::ZERO;
@@ -377,8 +380,8 @@ fn pause(failures: u32, chance: &mut Rng) -> Duration {
     PAUSE.mul_f64(growth).min(PAUSE_MAX).mul_f64(0.8 + 0.4 * chance.f64())
 }
 
-/// The body of a response. It keeps its subchannel alive while it is read. A body that ends without a gRPC
-/// status counts as a lost connection; load balancers end idle streams that way.
+/// The body of a response, which keeps its subchannel alive. A body that ends without a gRPC status counts as
+/// a lost connection, because load balancers end idle streams that way.
 pub(crate) struct ResponseBody {
     body: Incoming,
     subchannel: Arc<Subchannel>,

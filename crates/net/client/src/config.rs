@@ -19,19 +19,20 @@ pub struct Config {
     /// (`unix:`, `unixs:`).
     pub endpoints: Vec<String>,
     /// The settings for TLS. If they are set, endpoints without a scheme use TLS too. `https://` endpoints
-    /// always use it.
+    /// always use TLS.
     pub tls: Option<tls::Settings>,
     /// The name that the members' certificates must have. By default it is the host of each endpoint.
     pub server_name: Option<String>,
     /// The user to authenticate as, if the cluster requires authentication.
     pub user: Option<User>,
-    /// The timeout of the login, and the time after which an endpoint is reported as unreachable. The attempt
-    /// to connect still continues in the background, until it has lasted 20 seconds. Zero means no limit.
+    /// How long to wait for the login, and for a connection before its endpoint is reported as unreachable.
+    /// Zero means no limit. After the report, the attempt to connect continues in the background until it has
+    /// lasted 20 seconds.
     pub dial_timeout: Duration,
-    /// The timeout of a call, including its retries. There is none by default. It does not apply to streams.
-    /// If it leaves no time for another attempt, the call fails with the error of the last one.
+    /// The timeout of a call, including its retries. There is none by default, and streams have none. If no
+    /// time is left for another attempt, the call fails with the last attempt's error.
     pub call_timeout: Option<Duration>,
-    /// How long a connection may be silent before the client sends a ping. It sends none by default. The
+    /// How long a connection may be silent before the client sends a ping. By default, no pings are sent. The
     /// minimum is ten seconds, because servers treat frequent pings as an attack.
     pub keep_alive_interval: Option<Duration>,
     /// How long the response to a ping may take before the connection counts as lost. Zero means the default.
@@ -46,8 +47,8 @@ pub struct Config {
     /// A prefix that is added to all keys in requests and removed from those in responses. It is empty by
     /// default.
     pub namespace: Bytes,
-    /// How often the endpoints are replaced by those of the cluster's current members. By default they never
-    /// are.
+    /// How often the endpoints are replaced with the client URLs of the cluster's current members. The
+    /// default is never.
     pub auto_sync_interval: Option<Duration>,
     /// The maximum number of attempts for a call that may be repeated.
     pub max_attempts: u32,
@@ -100,7 +101,7 @@ pub enum User {
     Token(String),
 }
 
-/// Leaves out passwords and tokens.
+/// Omits passwords and tokens.
 impl fmt::Debug for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,4 +1,4 @@
-//! Opens a connection: name lookup, socket, TLS and HTTP/2. If this fails, the [`Cause`] says what the user
+//! Opens a connection: name lookup, socket, TLS and HTTP/2. If a step fails, the [`Cause`] says what the user
 //! can do about it.
 
 use std::io::{self, ErrorKind};
@@ -29,20 +29,21 @@ pub(crate) type SendRequest = http2::SendRequest<Body>;
 /// The settings for opening connections to members.
 #[derive(Clone)]
 pub(crate) struct Dialer {
-    /// `None` stands for the default TLS settings. They are loaded only when needed, because reading the
-    /// system's CA certificates takes longer than a whole command without TLS.
+    /// The TLS client, or `None` for the default settings. The defaults are loaded only when needed, because
+    /// reading the system's CA certificates takes longer than a whole command without TLS.
     pub tls: Option<tls::Client>,
     /// The name that server certificates must have. `None` means the host of the endpoint.
     pub server_name: Option<String>,
     /// Whether the client has a certificate.
     pub has_identity: bool,
     pub http_proxy: HttpProxy,
-    /// The time after which a connection is reported as failed. Zero means no limit.
+    /// The time after which an attempt to connect is reported as failed. Zero means no limit.
     pub timeout: Duration,
     pub keep_alive_interval: Option<Duration>,
     pub keep_alive_timeout: Duration,
     pub keep_alive_while_idle: bool,
-    /// Whether connections carry the [`OPERATOR_MARK`].
+    /// Whether connections carry the [`OPERATOR_MARK`], so that a member accepts them even while it is out of
+    /// service.
     pub is_operator: bool,
 }
 
@@ -62,8 +63,8 @@ const CONNECTION_WINDOW: u32 = 8 << 20;
 /// seconds as attackers, and close the connection.
 const KEEP_ALIVE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
-/// An attempt to connect may run at least this long, even after its timeout has been reported. Otherwise,
-/// with a short timeout, no attempt would ever succeed over a slow link. This is gRPC's minimum.
+/// The minimum time that an attempt to connect may run, even after its timeout has been reported. Otherwise,
+/// with a short timeout, no attempt would ever succeed over a slow link. gRPC has the same minimum.
 const ATTEMPT_MIN: Duration = Duration::from_secs(20);
 
 /// The timeout of a diagnostic connection, which is opened only to find out why the first connection failed.
@@ -146,7 +147,7 @@ impl Dialer {
             .handshake(TokioIo::new(socket))
             .await
             .map_err(|error| Cause::NotGrpc(last_source(&error)))?;
-        // Nothing is received unless the connection is polled.
+        // Poll `connection` too, because nothing is received otherwise.
         let first = tokio::select! {
             first = &mut first_byte_read => first,
             _ = &mut connection => first_byte_read.await,
@@ -166,7 +167,7 @@ impl Dialer {
             let end = connection.await.err().map(|error| last_source(&error));
             let last_error = last_error.lock().take().or(end);
             let cause = last_error.unwrap_or_else(|| "the server closed the connection".to_owned());
-            // The receiver may be gone.
+            // Ignore the error: the receiver may have been dropped.
             let _ = ends.send(cause);
         });
         Ok(Connection { sender, ended })
@@ -200,7 +201,8 @@ impl Dialer {
     fn alert_cause(&self, alert: AlertDescription, text: String) -> Cause {
         match alert {
             AlertDescription::CertificateRequired => Cause::CertificateRequired(text),
-            // TLS 1.2 has no alert for a missing certificate.
+            // Without a client certificate, these alerts mean that one is required, because TLS 1.2 has no
+            // specific alert for that.
             AlertDescription::BadCertificate | AlertDescription::HandshakeFailure if !self.has_identity => {
                 Cause::CertificateRequired(text)
             }
@@ -216,8 +218,8 @@ impl Dialer {
     }
 
     /// Finds out whether the server closed the connection after the handshake because it rejects the client's
-    /// certificate. The alert that says so is lost if the client writes at the same time, so this opens a
-    /// second connection and only reads.
+    /// certificate. The server's TLS alert is lost if the client writes at the same time, so this function
+    /// opens a second connection and only reads.
     async fn certificate_refusal(&self, endpoint: &Endpoint) -> Option<Cause> {
         let diagnosis = async {
             let socket = self.open_socket(&endpoint.address).await.ok()?;
@@ -230,8 +232,8 @@ impl Dialer {
         timeout(DIAGNOSIS_TIMEOUT, diagnosis).await.ok().flatten()
     }
 
-    /// Whether a server that does not understand HTTP/2 understands TLS. Its certificate does not have to be
-    /// trusted.
+    /// Whether the server accepts TLS, even with an untrusted certificate. Used after plain HTTP/2 has
+    /// failed.
     async fn speaks_tls(&self, endpoint: &Endpoint) -> bool {
         let diagnosis = async {
             let socket = self.open_socket(&endpoint.address).await.ok()?;
@@ -243,7 +245,7 @@ impl Dialer {
         timeout(DIAGNOSIS_TIMEOUT, diagnosis).await.ok().flatten().unwrap_or(false)
     }
 
-    /// Whether a server that does not understand TLS understands plain HTTP/2, or responds in HTTP/1.
+    /// Whether the server responds to plain HTTP/2, in either HTTP/2 or HTTP/1. Used after TLS has failed.
     async fn speaks_plain_http(&self, endpoint: &Endpoint) -> bool {
         let diagnosis = async {
             let mut socket = self.open_socket(&endpoint.address).await.ok()?;
@@ -324,8 +326,8 @@ struct ObservedSocket {
 }
 
 impl ObservedSocket {
-    /// Sends the first byte or the first error to the task that waits in `start_http2`. That task takes the
-    /// error, so the HTTP/2 connection gets a generic one instead, which is ignored.
+    /// Sends the first byte or the first error to the task that waits in `start_http2`. An `io::Error` can't
+    /// be cloned, so the HTTP/2 connection gets a generic error instead, which is ignored.
     fn report(&mut self, read: io::Result<Option<u8>>) -> io::Result<()> {
         if let Err(error) = &read {
             *self.last_error.lock() = Some(tls::describe(error));
@@ -338,7 +340,7 @@ impl ObservedSocket {
             Ok(_) => Ok(()),
             Err(_) => Err(ErrorKind::ConnectionAborted.into()),
         };
-        // The receiver may be gone.
+        // Ignore the error: the receiver may have been dropped.
         let _ = first_byte.send(first);
         rest
     }
@@ -386,7 +388,7 @@ impl AsyncWrite for ObservedSocket {
     }
 }
 
-/// Formats the difference between two times in seconds, rounded down to minutes, hours or days.
+/// Formats `later - earlier`, two times in seconds, as whole minutes, hours or days.
 fn time_between(later: u64, earlier: u64) -> String {
     match later.saturating_sub(earlier) / 60 {
         minutes if minutes < 120 => format!("{minutes} minutes"),

@@ -1,7 +1,7 @@
 //! Elections: the session with the oldest key in a queue is the leader, and proclaims a value that others can
 //! read.
 //!
-//! The queue works like that of a lock. The value of the leader's key is what the leader proclaims.
+//! The queue works like a lock's queue. The proclaimed value is the value of the leader's key.
 
 use std::collections::VecDeque;
 
@@ -28,8 +28,8 @@ pub struct Office {
 }
 
 impl Session {
-    /// Waits to become the leader, and proclaims `value`. A session that is the leader already only proclaims
-    /// the value.
+    /// Waits to become the leader, and proclaims `value`. If the session is already the leader, only
+    /// proclaims `value`.
     pub async fn campaign(&self, name: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<Office, Error> {
         let (position, grant) = self.enter_queue(name.as_ref(), value.into(), IfLocked::Wait).await?;
         position.keep();
@@ -121,7 +121,7 @@ enum Watched {
 }
 
 impl Followed {
-    /// Waits for the next leader, or for the next value of the current one, and returns its key and value.
+    /// Waits until the leader or its proclaimed value changes, and returns the leader's key and value.
     /// Returns `None` after an error.
     pub async fn next(&mut self) -> Option<Result<RangeResponse, Error>> {
         if self.is_over {

@@ -2,8 +2,8 @@
 //!
 //! Every spelling that etcd's tools accept is accepted here, including unusual ones: surrounding spaces and
 //! quotes, as left by templates and environment files; an upper-case scheme; a missing host, which means this
-//! machine; a missing port; a path. A user and a password before the host are ignored. They are removed, so
-//! that they never appear in output.
+//! machine; a missing port; a path. A user and a password before the host are removed, so that they never
+//! appear in output.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -55,7 +55,7 @@ pub fn written_endpoints(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Ve
 
 impl Endpoint {
     /// Parses an endpoint that [`written_endpoints`] has cleaned. `default_tls` says whether to use TLS if
-    /// the scheme does not decide it.
+    /// the scheme is missing or `unix`.
     pub(crate) fn parse(text: &str, default_tls: bool) -> Option<Self> {
         let (scheme, address) = match split_unix(text) {
             Some((scheme, path)) => (scheme, unix(path)?),

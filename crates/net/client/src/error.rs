@@ -50,7 +50,7 @@ pub enum Error {
         /// The ID of the lease.
         lease: i64,
     },
-    /// No renewal of the lease was confirmed during its time to live, so it counts as expired.
+    /// No renewal was confirmed during the lease's time to live, so the lease counts as expired.
     #[error("the server did not respond to any keep-alive of lease {lease:016x} within its TTL")]
     LeaseSilent {
         /// The ID of the lease.
@@ -59,7 +59,7 @@ pub enum Error {
     /// Another session holds the lock.
     #[error("mutex: Locked by another session")]
     Locked,
-    /// The session has ended, and with it the lock or the leadership that it held or waited for.
+    /// The session has ended, so any lock or leadership that it held or waited for is lost.
     #[error("mutex: session is expired")]
     SessionExpired,
     /// The session is no longer the leader, so it can't proclaim a value.
@@ -90,7 +90,7 @@ pub enum Error {
 pub struct Unreachable {
     /// The endpoint as it was configured.
     pub endpoint: String,
-    /// Why it could not be reached.
+    /// Why the endpoint could not be reached.
     pub cause: Cause,
 }
 
@@ -154,7 +154,7 @@ pub(crate) const PROXY_FAILURE: &str = "no connection through the proxy ";
 pub(crate) const INVALID_ENDPOINT: &str = "invalid endpoint ";
 
 impl Cause {
-    /// Whether the HTTP proxy was not reached, or has not connected to the server.
+    /// Whether the HTTP proxy could not be reached, or could not connect to the server.
     pub fn is_proxy_failure(&self) -> bool {
         matches!(self, Cause::Io(why) if why.starts_with(PROXY_FAILURE))
     }
@@ -271,8 +271,8 @@ impl Error {
         }
     }
 
-    /// Whether the call may succeed later or at another member: none was reached, or the cluster has no
-    /// leader at the moment. A write that failed like this may have taken effect.
+    /// Whether the call may succeed later or at another member, because no member was reached or the cluster
+    /// has no leader at the moment. A write that failed with a transient error may still have taken effect.
     pub fn is_transient(&self) -> bool {
         match self {
             Error::Server { code, .. } => matches!(code, Code::Unavailable | Code::Internal),

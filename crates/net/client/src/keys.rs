@@ -7,8 +7,8 @@ use proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp};
 
 pub(crate) use lock_queue::is_created_at;
 
-/// The `range_end` for all keys that begin with `prefix`: the first key after them. If no key comes after
-/// them, it is `\0`, which stands for the end of all keys.
+/// Returns the `range_end` that selects all keys with `prefix`: the first key after them. If there is no such
+/// key, returns `\0`, which stands for the end of all keys.
 ///
 /// ```
 /// assert_eq!(client::prefix_end(b"app/"), "app0");

@@ -2,9 +2,11 @@
 //!
 //! All leases of a client share one stream. Each lease is renewed after a third of its time to live (TTL).
 //! The client counts the TTL from the moment it sent the renewal. The server starts counting later, so a
-//! lease that the client considers alive is alive on the server too. If no renewal is confirmed for a whole
-//! TTL, for whatever reason, the lease counts as expired and its [`KeepAlive`] reports that, because the
-//! holder of a lock must know when it may have lost the lock.
+//! lease that the client considers alive is alive on the server too.
+//!
+//! If no renewal is confirmed for a whole TTL, for whatever reason, the lease counts as expired. Its
+//! [`KeepAlive`] then returns an error, because the holder of a lock must know when it may have lost the
+//! lock.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::pin::pin;
@@ -26,7 +28,8 @@ use crate::{Client, Error, next_or_close};
 /// The maximum number of unread confirmations for one `KeepAlive`. Further ones are dropped, since later
 /// confirmations carry the same information.
 const UNREAD_MAX: usize = 16;
-/// The capacity of the queue that passes new leases to the keeper task. Callers wait while it is full.
+/// The capacity of the queue that passes new leases to the task that renews them. Callers wait while the
+/// queue is full.
 const COMMANDS_MAX: usize = 64;
 /// The capacity of the queue of renewals that wait to be sent on the stream.
 const REQUESTS_MAX: usize = 64;
@@ -61,7 +64,7 @@ impl KeepAlive {
 
     /// Waits for the next confirmation that the lease is alive. Fails with [`Error::LeaseGone`] or
     /// [`Error::LeaseSilent`] when the lease has ended, and returns `None` after an error. The lease is kept
-    /// alive whether or not this is called.
+    /// alive even if `next` is never called.
     pub async fn next(&mut self) -> Option<Result<LeaseKeepAliveResponse, Error>> {
         if self.is_over {
             return None;
@@ -85,7 +88,7 @@ impl Client {
         let (sender, confirmations) = mpsc::channel(UNREAD_MAX + 1);
         let mut command = (lease, sender);
         while let Err(mpsc::error::SendError(unsent)) = self.keeper().send(command).await {
-            // The keeper task has just ended. The next iteration starts a new one.
+            // The task that renews leases has just ended. The next iteration starts a new one.
             command = unsent;
         }
         Ok(KeepAlive { lease, confirmations, until: None, is_over: false })
@@ -134,11 +137,10 @@ struct Keeper {
     agenda: BTreeSet<(Instant, i64)>,
     /// Leases that have to be renewed now.
     due: VecDeque<i64>,
-    /// Futures that return the ID of a lease when one of its readers is dropped.
+    /// Futures that each yield the ID of a lease when one of its `KeepAlive` handles is dropped.
     dropped: FuturesUnordered<BoxFuture<'static, i64>>,
-    /// Whether to wait for each confirmation before the next renewal is sent. When the server refuses a
-    /// renewal, it ends the stream for all leases. Renewing one lease at a time reveals which lease was
-    /// refused.
+    /// Whether to wait for each confirmation before sending the next renewal. A refused renewal ends the
+    /// stream for all leases, so only renewing one lease at a time reveals which lease was refused.
     one_at_a_time: bool,
     reopen: Reopen,
 }
@@ -238,7 +240,7 @@ impl Keeper {
         Some(lease)
     }
 
-    /// Moves a lease to `time` in the agenda.
+    /// Sets the time of a lease's next renewal or expiry in `agenda`.
     fn schedule(&mut self, id: i64, time: Instant) {
         if let Some(lease) = self.leases.get_mut(&id) {
             self.agenda.remove(&(lease.agenda_time, id));
@@ -305,7 +307,8 @@ impl Keeper {
         }
     }
 
-    /// Prepares the next stream, after the last one broke or could not be opened.
+    /// Handles the failure of a stream: sets up the reconnection, and ends the lease whose renewal was
+    /// refused, if that lease is known.
     fn recover(&mut self, error: &Error) {
         info!(%error, leases = self.leases.len(), "keep-alive stream lost");
         self.reopen.wait = PAUSE;

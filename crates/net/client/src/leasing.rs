@@ -1,23 +1,23 @@
-//! A cache for reads that stays linearizable, because other clients have to revoke a key before they change
+//! A read cache that stays linearizable, because other clients must revoke a cached key before they change
 //! it.
 //!
 //! Clients that share a prefix grant each other the right to cache keys. A client that reads a key also
 //! creates the *owner key* `prefix` + key, attached to the lease of its session, unless another client has
-//! done so. From then on it owns the key, and may serve reads of it from memory. A write is conditional on no
-//! other client owning the key. If there is an owner, the writer sets the owner key to `REVOKE` and waits.
-//! The owner discards its cached response and then deletes the owner key. Reads therefore stay linearizable,
-//! as long as **every write to these keys goes through a client with the same prefix**.
+//! done so. From then on that client owns the key, and may serve reads of the key from memory. A write is
+//! conditional on no other client owning the key. If there is an owner, the writer sets the owner key to
+//! `REVOKE` and waits. The owner discards its cached response and then deletes the owner key. Reads therefore
+//! stay linearizable, as long as **every write to these keys goes through a client with the same prefix**.
 //!
-//! This is the protocol of etcd's `client/v3/leasing`, so its proxies and these clients can share a prefix.
-//! Invariants:
+//! This is the protocol of etcd's `client/v3/leasing`, so etcd's proxies and these clients can share a
+//! prefix. Invariants:
 //!
 //! * A response is only cached while its key is owned, and only used while the session has certainly not
 //!   expired, by the clock of this client.
 //! * While a write of this client is in progress, reads of its keys go to the cluster. If the outcome of a
 //!   write is unknown, its owner keys are deleted first, so that the write can't take effect after the keys
 //!   are owned again.
-//! * A key that is attached to a lease is not cached, because it is deleted with the lease, without a
-//!   revocation.
+//! * A key that is attached to a lease is not cached, because the end of the lease deletes the key without
+//!   notifying its owner.
 //!
 //! Only reads as the client's own user are cached; those on behalf of another user's token go to the cluster.
 //! Writers need permission for the owner keys too.
@@ -54,16 +54,18 @@ use crate::{Client, Error, Session, prefix_end};
 
 /// The time to live of the session's lease, as in etcd.
 const TTL_SECS: i64 = 60;
-/// Time for which a key is not acquired again after another client has revoked it.
+/// How long this client refrains from acquiring a key after another client has revoked its ownership.
 const REACQUIRE_DELAY: Duration = Duration::from_secs(2);
-/// The maximum number of owned keys. Beyond it, the one that was read least recently is released.
+/// The maximum number of keys that this client owns, and so may cache. Beyond the limit, the least recently
+/// read key is released.
 const KEYS_MAX: usize = 16 << 10;
 /// The largest response that is cached. This limits the whole cache to 4 GiB.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// The wait before a new session is started, and before a failed request is repeated.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
 
-/// The value that another client writes to an owner key to request that the owner delete it.
+/// The value that another client writes to an owner key (a key's ownership record) to request that the owner
+/// delete that record.
 const REVOKE: &[u8] = b"REVOKE";
 
 /// A client that serves a read from memory when the cluster would certainly return the same result. Cheap to
@@ -83,7 +85,7 @@ struct Shared {
     state: Mutex<State>,
 }
 
-/// The task that keeps the session and watches the prefix. Dropping this ends it.
+/// The task that keeps the session alive and watches the prefix. Dropping the handle aborts the task.
 struct Task(JoinHandle<()>);
 
 impl Drop for Task {
@@ -100,12 +102,13 @@ struct State {
     owned: HashMap<Bytes, Owned>,
     /// Keys that are being acquired, with the last revision at which their owner key was revoked or deleted.
     acquiring: HashMap<Bytes, i64>,
-    /// Keys that were revoked, and when. They are not acquired again for some time.
+    /// The keys whose ownership another client has revoked, and when. They are not acquired again for
+    /// `REACQUIRE_DELAY`.
     revoked: HashMap<Bytes, Instant>,
     /// The keys of the writes in progress, by the sequence number that `counter` gave each write.
     writes: HashMap<u64, Target>,
-    /// Whether an owner key was deleted by something other than this client. This happens when the lease
-    /// ends, so the lease has to be checked.
+    /// Whether an owner key was deleted by something other than this client. The session's lease may then
+    /// have ended, and must be checked.
     must_check_lease: bool,
     /// A sequence number that each read and write increments. It identifies writes, and orders keys by last
     /// use.
@@ -131,7 +134,7 @@ impl Owned {
     }
 }
 
-/// The decision whether a read is served from the cache or from the cluster.
+/// How to serve a read.
 enum Read {
     Cached(RangeResponse),
     /// Read from the cluster.
@@ -169,9 +172,9 @@ impl State {
         Read::Acquire(session)
     }
 
-    /// Records an acquired key as owned, unless it was revoked in the meantime or the session has changed. If
-    /// too many keys are now owned, evicts the least recently used one, and returns it with the revision of
-    /// its owner key so that the caller releases it.
+    /// Records an acquired key as owned, unless the key was revoked in the meantime or the session has
+    /// changed. If too many keys are now owned, evicts the least recently used key. Returns the evicted key
+    /// and the revision of its owner key, which the caller must release.
     fn acquired(
         &mut self,
         session: &Arc<Session>,
@@ -270,8 +273,8 @@ fn revision(response: &RangeResponse) -> i64 {
     response.header.unwrap_or_default().revision
 }
 
-/// Marks writes as in progress until it is dropped. If their outcome is unknown by then, their keys are
-/// released.
+/// Marks writes as in progress until the guard is dropped. If their outcome is unknown by then, the client
+/// gives up ownership of their keys.
 struct WriteGuard<'a> {
     shared: &'a Shared,
     targets: &'a [Target],
@@ -296,7 +299,7 @@ impl Drop for WriteGuard<'_> {
     }
 }
 
-/// Removes a key from `State::acquiring` when it is dropped.
+/// Removes a key from `State::acquiring` when the guard is dropped.
 struct AcquireGuard<'a> {
     shared: &'a Shared,
     key: &'a Bytes,
@@ -349,7 +352,7 @@ impl Target {
 }
 
 impl Shared {
-    /// The owner key of a key.
+    /// Returns the key that records which client owns `key`.
     fn owner_key(&self, key: &[u8]) -> Bytes {
         [&self.prefix[..], key].concat().into()
     }
@@ -368,7 +371,7 @@ impl Shared {
         (self.owner_key(&target.key), end)
     }
 
-    /// Whether a range contains owner keys.
+    /// Whether the range of `target` overlaps the prefix under which ownership is recorded.
     fn contains_owner_keys(&self, target: &Target) -> bool {
         let is_before = |key: &[u8], end: &[u8]| end == b"\0" || key < end;
         is_before(&target.key, &prefix_end(&self.prefix)) && is_before(&self.prefix, &target.end)
@@ -388,7 +391,8 @@ impl Shared {
         }
     }
 
-    /// Releases a key whose owner key was created at `revision`.
+    /// Gives up the ownership of `key` in the background, by deleting its owner key if that was created at or
+    /// before `revision`.
     fn release(&self, key: &[u8], revision: i64) {
         if let Ok(runtime) = Handle::try_current() {
             let inside = self.owner_key(key);
@@ -396,7 +400,8 @@ impl Shared {
         }
     }
 
-    /// Processes the events of owner keys. Returns the owner keys that have to be deleted for other clients.
+    /// Processes watch events on owner keys. Returns this client's owner keys that other clients have
+    /// revoked, which the caller must delete.
     fn process<'a>(&self, events: &'a [Event]) -> Vec<KeyValue> {
         let mut state = self.state.lock();
         let named = |event: &'a Event| {
@@ -436,7 +441,7 @@ impl Leasing {
         Leasing { client: client.clone(), ..self.clone() }
     }
 
-    /// Reads keys. A single key is read from memory if it is owned.
+    /// Reads keys. A single key is served from memory if this client has cached it.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         if !reads_one_key(&request) || self.client.token().is_some() {
             return self.client.range(request).await;
@@ -514,7 +519,7 @@ impl Leasing {
         let owner = found.next().and_then(|range| range.kvs.into_iter().next());
         let read = RangeResponse { header, ..read };
         let excess = match owner {
-            // The owner key belongs to this session, but the key is no longer in `owned`. Release the stale
+            // The owner key belongs to this session, but `key` is no longer in `owned`. Release the stale
             // owner key.
             Some(owner) if owner.lease == session.lease() => Some((key.clone(), revision(&read))),
             _ if is_new => self.shared.state.lock().acquired(session, key, &read),
@@ -526,7 +531,8 @@ impl Leasing {
         Ok(read)
     }
 
-    /// Carries out a request that writes, on the condition that no other client owns one of its keys.
+    /// Carries out a write, on the condition that no other client owns any of its keys. Otherwise revokes the
+    /// owners and retries.
     async fn write(
         &self,
         mut targets: Vec<Target>,

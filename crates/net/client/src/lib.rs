@@ -145,8 +145,8 @@ impl Client {
             return Ok(());
         }
         let work = async {
-            // If no member is reachable, try an operator's connection. A halted member still accepts logins
-            // there, so that its operator can call `keep`.
+            // If no member is reachable, retry on a connection that is marked as an operator's. A halted
+            // member still accepts logins on such connections, so that the operator can call `keep`.
             let client = match self.reached().await {
                 Ok(()) => self.clone(),
                 Err(_) => self.with_channel(self.core.channel.for_operator()),
@@ -158,8 +158,7 @@ impl Client {
             .unwrap_or_else(|| Err(Error::Deadline(self.core.channel.last_failure())))
     }
 
-    /// The same client, restricted to one endpoint: for calls to a certain member, such as
-    /// [`Client::status`].
+    /// Returns a clone that uses only `endpoint`, for calls to a specific member such as [`Client::status`].
     pub fn at(&self, endpoint: &str) -> Result<Self, Error> {
         let endpoints = endpoints([endpoint], self.core.config.tls.is_some())?;
         Ok(self.with_channel(self.core.channel.only(endpoints)))
@@ -178,7 +177,7 @@ impl Client {
         Client { core: Arc::new(core), ..self.clone() }
     }
 
-    /// The same client, with a timeout for each call.
+    /// Returns a clone whose calls each fail after `timeout`.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Client { timeout: Some(timeout), ..self.clone() }
     }
@@ -188,7 +187,7 @@ impl Client {
         self.timeout
     }
 
-    /// The same client, whose calls fail at members that know no leader. This includes reads and watches.
+    /// Returns a clone whose calls, including reads and watches, fail at members that know no leader.
     pub fn requiring_leader(&self) -> Self {
         Client { requires_leader: true, ..self.clone() }
     }
@@ -200,8 +199,8 @@ impl Client {
         self.core.channel.reached().await
     }
 
-    /// The same client, which sends this token instead of its own: for calls on behalf of another user. With
-    /// `None`, it calls as its own user again.
+    /// Returns a clone that sends `token` instead of its own, for calls on behalf of another user. With
+    /// `None`, the clone calls as its own user again.
     pub fn on_behalf_of(&self, token: Option<MetadataValue<Ascii>>) -> Self {
         Client { token, ..self.clone() }
     }
@@ -211,7 +210,8 @@ impl Client {
         self.token.as_ref()
     }
 
-    /// The token that calls are sent with, for requests to a member's HTTP routes. `None` if none is needed.
+    /// Returns the token that calls currently carry, for use in HTTP requests to a member. `None` if no token
+    /// is needed.
     pub fn current_token(&self) -> Option<String> {
         let token = self.token.clone().or_else(|| self.core.login.token())?;
         token.to_str().ok().map(str::to_owned)
@@ -229,7 +229,7 @@ impl Client {
         self.core.channel.endpoints()
     }
 
-    /// Replaces the endpoints. Connections to those that stay are kept.
+    /// Replaces the endpoints. Connections to endpoints that remain in the list are kept.
     pub fn set_endpoints(&self, texts: &[impl AsRef<str>]) -> Result<(), Error> {
         let endpoints = endpoints(texts, self.core.config.tls.is_some())?;
         self.core.channel.set_endpoints(endpoints);
@@ -278,9 +278,9 @@ impl<Command> Workers<Command> {
     }
 }
 
-/// Returns the next command for an idle worker. If none is waiting, this closes the queue and returns `None`,
-/// so that the worker can end. No command is lost: a later sender finds the queue closed and starts a new
-/// worker.
+/// Returns the next command for an idle worker. If no command is waiting, closes the queue and returns
+/// `None`, so that the worker can end. No command is lost: a later sender finds the queue closed and starts a
+/// new worker.
 async fn next_or_close<Command>(commands: &mut mpsc::Receiver<Command>) -> Option<Command> {
     if commands.is_empty() {
         commands.close();
@@ -311,8 +311,8 @@ fn dialer(http_proxy: HttpProxy, config: &Config, endpoints: &[Endpoint]) -> Res
     })
 }
 
-/// Parses a list of endpoints. One without a scheme uses TLS if the first endpoint does, as in
-/// `https://a:2379,b:2379`. If the first one has no scheme either, `default_tls` decides.
+/// Parses a list of endpoints. An endpoint without a scheme uses TLS if the first endpoint does, as in
+/// `https://a:2379,b:2379`. If the first has no scheme either, `default_tls` decides.
 fn endpoints(
     texts: impl IntoIterator<Item = impl AsRef<str>>,
     default_tls: bool,

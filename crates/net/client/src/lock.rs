@@ -1,9 +1,8 @@
 //! Locks: the session with the oldest key in a queue holds the lock.
 //!
-//! A session that wants a lock creates the key `name/lease` and waits until all keys of that name which were
-//! created earlier are deleted. The key is attached to the session's lease. If the holder crashes, the lock
-//! is therefore released when the lease expires. etcd's own clients do the same, so that they can share locks
-//! with this client.
+//! A session that wants a lock creates the key `name/lease`, and waits until all older keys under `name/` are
+//! deleted. The key is attached to the session's lease, so the lock of a crashed holder is released when the
+//! lease expires. etcd's own clients do the same, so they can share locks with this client.
 
 use bytes::Bytes;
 use lock_queue::{Grant, is_created_at};
@@ -21,12 +20,12 @@ pub struct Lock {
 }
 
 impl Session {
-    /// Waits for the lock with this name. If the future is dropped, the session leaves the queue.
+    /// Waits for the lock `name`. If the future is dropped, the session leaves the queue.
     pub async fn lock(&self, name: impl AsRef<[u8]>) -> Result<Lock, Error> {
         self.acquire(name.as_ref(), IfLocked::Wait).await
     }
 
-    /// Acquires the lock with this name, or returns [`Error::Locked`] if another session holds it.
+    /// Acquires the lock `name`, or returns [`Error::Locked`] if another session holds it.
     pub async fn try_lock(&self, name: impl AsRef<[u8]>) -> Result<Lock, Error> {
         self.acquire(name.as_ref(), IfLocked::Fail).await
     }

@@ -34,8 +34,8 @@ impl Namespace {
         [&self.0[..], key].concat().into()
     }
 
-    /// Adds the prefix to a key. An empty key is refused here, because after prefixing the server would
-    /// accept it.
+    /// Adds the prefix to `key`. An empty key is refused here, because the server would accept it once
+    /// prefixed.
     fn key(&self, key: &mut Bytes) -> Result<(), Error> {
         if key.is_empty() {
             return Err(Error::Server {

@@ -32,8 +32,8 @@ pub(crate) enum IfLocked {
 }
 
 impl Session {
-    /// Waits until the session is first in a queue. This runs as a separate task, so that the session can
-    /// still leave the queue when the caller stops waiting.
+    /// Waits until the session is first in the queue `name`. The wait runs in a separate task, so that the
+    /// session can still leave the queue if the caller's future is dropped.
     pub(crate) async fn enter_queue(
         &self,
         name: &[u8],
@@ -51,7 +51,8 @@ impl Session {
                 // the deletion fails, the key is deleted when the lease expires.
                 let _ = position.leave().await;
             }
-            // If the caller has stopped waiting, this drops the position, which leaves the queue.
+            // If the caller has stopped waiting, the send fails and drops the position, which leaves the
+            // queue.
             drop(response.send(granted.map(|grant| (position, grant))));
         });
         self.during(async { outcome.await.unwrap_or(Err(Error::Closed)) }).await
@@ -59,8 +60,9 @@ impl Session {
 }
 
 impl QueuePosition {
-    /// Carries out the contender's steps until it is first or the caller has stopped waiting. A transaction
-    /// is never interrupted, because it could create the key after `leave` has looked for it.
+    /// Carries out the contender's steps until the session is first in the queue or the caller has stopped
+    /// waiting. A transaction is never interrupted, because it could then create the key after `leave` has
+    /// looked for that key.
     async fn contend<T>(
         &mut self,
         response: &mut oneshot::Sender<T>,
@@ -128,7 +130,7 @@ impl Drop for QueuePosition {
         let client = self.client.clone();
         tasks::spawn_on(&runtime, async move {
             let mut position = QueuePosition { client, state };
-            // If this fails, the key is deleted when the lease expires.
+            // If leaving fails, the key is deleted when the lease expires.
             if let Err(error) = position.leave().await {
                 warn!(%error, "cannot leave the lock queue");
                 position.keep();

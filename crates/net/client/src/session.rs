@@ -16,8 +16,8 @@ use tokio::time::Instant;
 use crate::{Client, Error, KeepAlive};
 
 /// A lease that is kept alive, and to which the client's locks and leaderships are attached. They are
-/// released when the session ends: when it is closed, or when the client has crashed or was disconnected for
-/// too long.
+/// released when the session ends: when the session is closed, or when the client has crashed or was
+/// disconnected for too long.
 ///
 /// ```no_run
 /// # async fn example(client: client::Client) -> Result<(), client::Error> {
@@ -85,8 +85,8 @@ impl Session {
         }
     }
 
-    /// Revokes the session's lease, which immediately releases its locks and leaderships. If a session is
-    /// only dropped, they are released when the lease expires.
+    /// Revokes the session's lease, which immediately releases its locks and leaderships. Merely dropping a
+    /// session releases them only when the lease expires.
     pub async fn close(self) -> Result<(), Error> {
         let revoke = LeaseRevokeRequest { id: self.lease };
         self.client.lease_revoke(revoke).await.map(drop)

@@ -5,9 +5,9 @@
 //! _etcd-client._tcp.example.com.      SRV  0 0 2379 m2.example.com.     http://m2.example.com:2379
 //! ```
 //!
-//! Both services are looked up, and their members are combined; one of the services may be missing. With a
-//! name `x` the services are `etcd-client-ssl-x` and `etcd-client-x`. A domain without a dot at its end is
-//! also looked up with the search list of this machine. DNS responses can be forged, so the caller has to
+//! Both services are looked up, and their members are combined; one of the services may be missing. With the
+//! suffix `x`, the services are `etcd-client-ssl-x` and `etcd-client-x`. A domain without a trailing dot is
+//! also looked up with this machine's DNS search list. DNS responses can be forged, so the caller has to
 //! decide whether to trust the members.
 //!
 //! Source: etcd's `client/pkg/srv`. Members find each other by other records, which crate `discovery` looks
@@ -23,7 +23,7 @@ use crate::endpoint::{Address, Endpoint, written_endpoints};
 /// A member that an SRV record names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// A host name without the dot at its end, or an address.
+    /// A host name without a trailing dot, or an IP address.
     pub host: String,
     /// The port for clients.
     pub port: u16,
@@ -60,7 +60,7 @@ impl Target {
     }
 }
 
-/// The error if neither service was found.
+/// The lookups of both SRV services, with and without TLS, have failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("dns lookup errors: {secure} and {plain}")]
 pub struct SrvError {

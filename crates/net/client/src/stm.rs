@@ -2,7 +2,7 @@
 //! same time.
 //!
 //! The code reads from the cluster, and its writes are buffered. At the end they are committed in one
-//! transaction, on the condition that what was read is still valid. Otherwise the code runs again. The
+//! transaction, on the condition that the values read are still valid. Otherwise the code runs again. The
 //! isolation level defines what "still valid" means.
 
 use std::collections::BTreeMap;
@@ -41,11 +41,12 @@ pub struct Stm {
     isolation: Isolation,
     /// The keys that were read, with the revision of each read.
     reads: BTreeMap<Bytes, (Option<KeyValue>, i64)>,
-    /// Values that were read ahead, or returned by the failed commit of the previous attempt, and that this
-    /// attempt has not read yet.
+    /// Values that this attempt has not read yet but already has: they were read ahead, or returned by the
+    /// previous attempt's failed commit.
     prefetched: BTreeMap<Bytes, (Option<KeyValue>, i64)>,
     writes: BTreeMap<Bytes, Write>,
-    /// The revision of all reads, or 0 before the first one.
+    /// At the serializable levels, the revision at which all keys are read. 0 before the first read, and at
+    /// other levels.
     read_revision: i64,
 }
 
@@ -200,8 +201,8 @@ impl Stm {
         }
     }
 
-    /// Commits the writes and returns `None`, if the isolation level permits it. After a conflict, returns
-    /// the `Stm` for the next attempt, preloaded with the current values of the keys that were read.
+    /// Tries to commit the writes, and returns `None` on success. After a conflict, returns the `Stm` for the
+    /// next attempt, preloaded with the current values of the keys that were read.
     async fn commit(self) -> Result<Option<Stm>, Error> {
         let keys: Vec<Bytes> = self.reads.keys().cloned().collect();
         let txn = TxnRequest {

@@ -13,8 +13,8 @@ use crate::{Client, Core, Error};
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Client {
-    /// Replaces the endpoints by those of the cluster's current members, without learners and members that
-    /// have not started yet.
+    /// Replaces the endpoints with the client URLs of the cluster's current members. Learners and members
+    /// that have not started yet are skipped.
     pub async fn sync(&self) -> Result<(), Error> {
         let request = MemberListRequest { linearizable: true };
         let members = self

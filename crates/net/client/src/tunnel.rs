@@ -18,7 +18,7 @@ use types::print::without_user;
 
 use crate::dial::last_source;
 
-/// The port of a proxy that is configured without one. It is gRPC's default for all names.
+/// The port of a proxy whose URL has none. gRPC uses the same default for all addresses.
 const PORT: u16 = 443;
 
 /// An HTTP proxy, and the hosts that are reached without it. The default is no proxy.
@@ -29,8 +29,8 @@ pub struct HttpProxy {
 }
 
 impl HttpProxy {
-    /// The proxy that the environment variables configure, in upper or lower case. `variable` reads a
-    /// variable.
+    /// Reads the proxy from `HTTPS_PROXY` and `NO_PROXY`, or their lower-case forms. `variable` looks up an
+    /// environment variable.
     pub fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Self {
         let look = |name: &str| variable(name).or_else(|| variable(&name.to_lowercase()));
         HttpProxy {
@@ -53,8 +53,8 @@ impl HttpProxy {
         Some(Tunnel { proxy, to })
     }
 
-    /// The exceptions that apply to a port, in the syntax of `Matcher`, which knows neither ports nor
-    /// `*.domain`.
+    /// Returns the `NO_PROXY` entries that apply to `port`, rewritten for `Matcher`, which supports neither
+    /// ports nor `*.domain`.
     fn exceptions_at(&self, port: u16) -> String {
         let exceptions = self.exceptions.split(',').map(str::trim).filter_map(|exception| {
             let host = match dialer::split_host_port(exception) {

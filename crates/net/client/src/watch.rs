@@ -35,10 +35,11 @@ use crate::call::{Reopen, jittered, next_message};
 use crate::namespace::{AddPrefix, RemovePrefix};
 use crate::{Client, Error, next_or_close};
 
-/// The maximum number of unread responses for one watcher. Beyond it, the watcher is canceled on the server
-/// until half of them are read.
+/// The maximum number of unread responses for one watcher. At the limit, the watcher is canceled on the
+/// server, and recreated once half of the responses are read.
 const UNREAD_MAX: usize = 128;
-/// The capacity of the hub's command queue. Callers wait while it is full.
+/// The capacity of the command queue of the task that manages the watch stream. Callers wait while the queue
+/// is full.
 const COMMANDS_MAX: usize = 64;
 /// The capacity of the queue of requests that wait to be sent on the stream.
 const REQUESTS_MAX: usize = 16;
@@ -46,10 +47,11 @@ const REQUESTS_MAX: usize = 16;
 /// `PAUSE_MAX`.
 const PAUSE: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// After this many consecutive stream failures, the hub no longer retries with a renewed token.
+/// The number of consecutive stream failures after which the client stops retrying with a renewed token.
 const RENEWALS_MAX: u32 = 3;
 /// The maximum number of consecutive retries after `HistoryUnreadable`, which means that the member's stored
-/// history is damaged. They take about six seconds, in which the member may be repaired or another one used.
+/// history is damaged. The retries take about six seconds, during which the member may be repaired or the
+/// client may reach another member.
 const UNREADABLE_MAX: u32 = 12;
 /// The count of `HistoryUnreadable` errors is reset after this long without one.
 const UNREADABLE_FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
@@ -58,7 +60,7 @@ const PATH: &str = "/etcdserverpb.Watch/Watch";
 
 type Event = Result<WatchResponse, Error>;
 
-/// The events of some keys, from one revision on. Dropping the watcher cancels it.
+/// A stream of the events on a key or range, starting at some revision. Dropping the watcher cancels it.
 #[derive(Debug)]
 pub struct Watcher {
     created: WatchResponse,
@@ -69,8 +71,8 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// The response to the creation. Without a `start_revision`, the watcher receives all events after the
-    /// revision in its header.
+    /// The server's response to the watcher's creation. Without a `start_revision`, the watcher receives all
+    /// events after the revision in this response's header.
     pub fn created(&self) -> &WatchResponse {
         &self.created
     }
@@ -99,7 +101,7 @@ impl Watcher {
 }
 
 impl Client {
-    /// Watches keys. This returns when the cluster has created the watcher, so that no later event is missed.
+    /// Watches keys. Returns once the cluster has created the watcher, so that no later event is missed.
     pub async fn watch(&self, mut request: WatchCreateRequest) -> Result<Watcher, Error> {
         // The last slot is reserved for the final error.
         let (events, receiver) = mpsc::channel(UNREAD_MAX + 1);
@@ -113,7 +115,7 @@ impl Client {
             let hub = self.hub();
             match hub.send(command).await {
                 Ok(()) => break hub,
-                // The hub task has just ended. The next iteration starts a new one.
+                // The task that manages the watch stream has just ended. The next iteration starts a new one.
                 Err(mpsc::error::SendError(unsent)) => command = unsent,
             }
         };
@@ -127,7 +129,7 @@ impl Client {
     }
 }
 
-/// A request to the hub.
+/// A request to the hub, the task that manages the watch stream.
 pub(crate) enum Command {
     Watch(u64, Box<WatcherState>),
     Progress(u64),
@@ -139,8 +141,8 @@ pub(crate) struct WatcherState {
     /// received.
     request: WatchCreateRequest,
     events: mpsc::Sender<Event>,
-    /// A reserved slot in `events` for the final error. It is held as a permit, because [`half_read`] would
-    /// take a slot that is merely left free.
+    /// A slot in `events` that is reserved for the final error. The slot is held as a permit, because
+    /// [`half_read`] would take a slot that is merely left free.
     last_slot: Option<mpsc::OwnedPermit<Event>>,
     /// Reports the creation to the caller of [`Client::watch`].
     ready: Option<oneshot::Sender<Event>>,
@@ -193,9 +195,9 @@ struct Hub {
     /// Requests to send: at most one creation, one cancellation for each watcher, and a few requests for
     /// progress.
     unsent: VecDeque<WatchRequest>,
-    /// Futures that return the ID of a watcher when its reader is dropped.
+    /// Futures that each yield the ID of a watcher when its `Watcher` handle is dropped.
     dropped: FuturesUnordered<BoxFuture<'static, u64>>,
-    /// Futures that return the ID of a watcher when its queue was full and has room again.
+    /// Futures that each yield the ID of a watcher when its full queue has room again.
     drained: FuturesUnordered<BoxFuture<'static, u64>>,
     /// The number of consecutive streams that have failed.
     failures: u32,
@@ -225,8 +227,8 @@ impl Hub {
     }
 
     async fn run(mut self) {
-        // The caller that started this hub is about to send a command. Wait for it, or the hub would end as
-        // idle.
+        // The caller that started this task is about to send a command. Wait for that command, or the task
+        // would end as idle.
         if let Some(command) = self.commands.recv().await {
             self.accept(command);
         }
@@ -275,7 +277,7 @@ impl Hub {
         }
     }
 
-    /// Schedules all watchers for their creation on a new stream, except those whose queue is full.
+    /// Queues all watchers for creation on a new stream, except those whose event queue is full.
     fn schedule_watchers(&mut self) {
         self.by_watch_id.clear();
         self.unsent.clear();
@@ -375,7 +377,7 @@ impl Hub {
             entry.request.start_revision = revision(&response) + 1;
         }
         if let Some(ready) = entry.ready.take() {
-            // The caller may be gone.
+            // Ignore the error: the caller may have stopped waiting.
             let _ = ready.send(Ok(response));
         }
         Ok(())
@@ -414,7 +416,8 @@ impl Hub {
             };
             let next = &mut entry.request.start_revision;
             *next = (*next).max(revision(response) + 1);
-            // Skip the notification if the watcher's queue is full: it has enough events to read.
+            // Skip the notification if the watcher's queue is full, because the watcher has enough events to
+            // read.
             if mem::take(&mut entry.wants_progress) && entry.has_room() {
                 // Sending fails only if the reader is gone, which `self.dropped` handles.
                 let _ = entry.events.try_send(Ok(response.clone()));
@@ -450,7 +453,8 @@ impl Hub {
         }
     }
 
-    /// Prepares the next stream, or ends all watchers, after a stream could not be opened or broke.
+    /// Handles a stream that broke or could not be opened: sets up the reconnection, or ends all watchers if
+    /// `error` is permanent.
     fn recover(&mut self, error: Error) {
         info!(%error, watchers = self.watchers.len(), "watch stream lost");
         match &error {
@@ -514,7 +518,7 @@ impl WatcherState {
 /// Waits until half of a full queue has been read.
 fn half_read(id: u64, events: mpsc::Sender<Event>) -> BoxFuture<'static, u64> {
     Box::pin(async move {
-        // This fails only if the reader is gone, which `Hub::dropped` handles.
+        // Reserving fails only if the reader is gone, which `Hub::dropped` handles.
         let _ = events.reserve_many(UNREAD_MAX / 2).await;
         id
     })

@@ -1,4 +1,4 @@
-//! Accepts connections, and does their TLS handshakes.
+//! Accepts connections, and performs their TLS handshakes.
 
 use std::future::{Future, pending};
 use std::io;
@@ -25,7 +25,7 @@ use crate::serve::serve_connection;
 use crate::service::Service;
 use crate::socket::{BACKLOG, BoundSocket, Listener, Security, TlsAcceptor};
 
-/// Pause after the system has failed to accept a connection.
+/// The pause before the next attempt after `accept` has failed.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The kind of listener that received a request.
@@ -49,13 +49,13 @@ pub struct Acceptors {
 }
 
 impl Acceptors {
-    /// Connections will run on `runtimes`. If `client_loads` is given, connections to [`Port::Client`] record
-    /// their load in it.
+    /// Connections will run on `runtimes`. If `client_loads` is given, connections to [`Port::Client`] count
+    /// their requests and bytes in it.
     pub fn new(runtimes: Arc<ConnectionRuntimes>, limits: Limits, client_loads: Option<ClientLoads>) -> Self {
         Acceptors { runtimes, limits: Arc::new(limits), stopping: watch::channel(false).0, client_loads }
     }
 
-    /// Starts the accept loop of a listener. `url` names it in the log.
+    /// Starts the accept loop of `listener`. `url` is used only in log messages.
     pub fn accept(
         &self,
         port: Port,
@@ -103,10 +103,10 @@ struct Acceptor {
     client_loads: Option<ClientLoads>,
 }
 
-/// Limits the connections of a port.
+/// Limits the number of connections to a port, in total and per client address.
 #[derive(Clone)]
 pub struct ConnectionLimit {
-    /// Each connection holds a permit. A new connection is accepted only when one is free.
+    /// Each connection holds a permit. A new connection is accepted only when a permit is free.
     permits: Arc<Semaphore>,
     address_limit: AddressLimit,
 }
@@ -131,8 +131,8 @@ impl Acceptor {
         let accepting = async {
             match &*socket {
                 BoundSocket::Tcp(socket) => {
-                    // Call `listen` again, because `BoundSocket::refuse` may have shut the socket down while
-                    // the server was waiting.
+                    // Call `listen` again, because `BoundSocket::refuse` may have shut the socket down before
+                    // this accept loop started.
                     socket2::SockRef::from(socket).listen(BACKLOG)?;
                     self.accept_tcp(socket.try_clone()?).await
                 }
@@ -264,8 +264,8 @@ impl Acceptor {
             }
         };
         match port {
-            // Peer connections are eager tasks, so that the raft thread can write short messages to their
-            // streams directly instead of waking the runtime.
+            // Wrap peer connections in `tasks::eager`, which lets another thread poll them. The raft thread
+            // can then write short messages to their streams directly instead of waking the runtime.
             Port::Peer => self.runtimes.spawn(tasks::eager(Box::pin(connection))),
             _ => self.runtimes.spawn_connection(connection),
         }
@@ -278,7 +278,7 @@ enum HttpSocket<S> {
     Tls(Box<TlsStream<S>>, ClientCertificate),
 }
 
-/// Does the TLS handshake. Skips it if `allows_plain` is set and the client starts in plaintext.
+/// Performs the TLS handshake, unless `allows_plain` is set and the client starts in plaintext.
 async fn negotiate<S: Peek>(
     tls: &TlsAcceptor,
     allows_plain: bool,
@@ -306,7 +306,7 @@ trait Peek: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static {
     /// Returns the first byte, or `None` if the client has closed the connection.
     fn peek_byte(&self) -> impl Future<Output = io::Result<Option<u8>>> + Send;
 
-    /// The address of the server's side. `None` for Unix sockets.
+    /// The local address of the connection. `None` for Unix sockets.
     fn local_address(&self) -> Option<SocketAddr>;
 }
 
@@ -334,7 +334,7 @@ impl Peek for UnixStream {
     }
 }
 
-/// Logs a failed handshake with etcd's message, because scripts search for it. If the client has just
+/// Logs a failed handshake with etcd's message, because scripts search for that text. If the client merely
 /// disconnected, as port scanners and load balancers do, the log level is debug.
 fn log_rejection(port: Port, from: Option<SocketAddr>, error: &io::Error) {
     let from = from.map_or_else(|| "@".to_owned(), |from| from.to_string());

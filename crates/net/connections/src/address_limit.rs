@@ -36,7 +36,8 @@ impl AddressLimit {
         }
     }
 
-    /// Returns a permit for another connection from this address, or `None` if it has too many.
+    /// Returns a permit for another connection from `address`, or `None` if that address has reached its
+    /// limit.
     pub(crate) fn acquire(&self, address: IpAddr) -> Option<AddressPermit> {
         let address = network(address);
         let mut connections = self.connections.lock();
@@ -50,7 +51,7 @@ impl AddressLimit {
     }
 }
 
-/// Counts as a connection until it is dropped.
+/// Counts as one connection from `address` until it is dropped.
 pub(crate) struct AddressPermit {
     limit: AddressLimit,
     address: IpAddr,

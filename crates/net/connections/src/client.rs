@@ -11,7 +11,6 @@ use crate::client_load::ClientLoad;
 /// freely.
 const IPV6_NETWORK_BITS: u32 = 64;
 
-/// The client of a connection.
 #[derive(Default)]
 pub struct Client {
     pub address: Option<ClientAddress>,
@@ -19,13 +18,13 @@ pub struct Client {
     pub load: Option<Arc<ClientLoad>>,
 
     pub tls: Option<TlsClient>,
-    /// Whether the connection may stay idle as long before its first request as between requests. This is
-    /// granted to clients with a valid certificate.
+    /// Whether the connection is exempt from `Limits::first_request_timeout`. True for clients with a valid
+    /// certificate.
     pub may_stay_unused: bool,
 }
 
 impl Client {
-    /// Adds what is known about the client to the extensions of a request.
+    /// Adds the client's address, TLS details and load counters to the extensions of a request.
     pub(crate) fn add_to(&self, extensions: &mut Extensions) {
         if let Some(address) = self.address {
             extensions.insert(address);
@@ -52,8 +51,8 @@ pub struct TlsClient {
     pub selected_http2: bool,
 }
 
-/// The key by which all per-address limits count: an IPv4 address as it is, or the /64 network of an IPv6
-/// address, since a client can choose the remaining bits.
+/// Returns the key under which per-address limits count `address`: an IPv4 address unchanged, or the /64
+/// network of an IPv6 address, since a client can choose the remaining bits.
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {

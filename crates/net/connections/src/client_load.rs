@@ -20,7 +20,7 @@ pub struct ClientLoad {
     pub address: Option<IpAddr>,
     /// The common name of the client's certificate.
     pub certificate: Option<Arc<str>>,
-    /// The user of the last request that had one. Most clients have a single user.
+    /// The user name of the latest authenticated request. Most clients have a single user.
     user: Mutex<Bytes>,
     requests: AtomicU64,
     bytes: AtomicU64,
@@ -60,7 +60,7 @@ impl ClientLoad {
 pub struct ClientLoads(Arc<Mutex<Vec<Arc<ClientLoad>>>>);
 
 impl ClientLoads {
-    /// Adds a connection.
+    /// Creates and registers the counters for a new connection.
     pub fn open(&self, address: Option<ClientAddress>, tls: Option<&TlsClient>) -> Arc<ClientLoad> {
         let load = Arc::new(ClientLoad {
             address: address.map(|address| address.0),

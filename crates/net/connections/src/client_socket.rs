@@ -24,7 +24,7 @@ pub(crate) struct ClientSocket {
     load: Option<Arc<ClientLoad>>,
     /// Writes fail once the socket has accepted no data for this long.
     write_timeout: Duration,
-    /// Runs while a write is blocked; `None` otherwise.
+    /// The timer for `write_timeout`. `Some` only while a write is blocked.
     timer: Option<Pin<Box<Sleep>>>,
     /// Bytes that were read to detect the protocol or a half-close. The next reads return them.
     ahead: Vec<u8>,

@@ -21,8 +21,8 @@ pub(crate) async fn detect_http2(socket: &mut (impl AsyncRead + Unpin)) -> io::R
     }
 }
 
-/// Reads the SETTINGS frame that follows the preface, and returns whether it contains the [`OPERATOR_MARK`].
-/// The bytes are appended to `read`.
+/// Reads the SETTINGS frame that follows the preface, and appends its bytes to `read`. Returns whether the
+/// frame contains the [`OPERATOR_MARK`], by which an operator's tool identifies itself.
 pub(crate) async fn detect_operator(
     socket: &mut (impl AsyncRead + Unpin),
     read: &mut Vec<u8>,

@@ -18,10 +18,8 @@ use crate::request_body::RequestBody;
 /// The length of a gRPC message's prefix: the compression flag and the size.
 pub const PREFIX_BYTES: usize = 5;
 
-/// A call's metadata and extensions, without the message.
 pub type CallHead = Request<()>;
 
-/// The handlers of direct calls.
 pub trait DirectCalls {
     /// Maximum size of a request's message.
     fn message_bytes_max(&self) -> usize;
@@ -35,7 +33,7 @@ pub trait DirectCalls {
         client: &Client,
     ) -> Box<dyn CallProgress>;
 
-    /// Starts the handler of a unary call.
+    /// Starts the handler of a unary call. `client` holds the connection's load counters.
     fn call(
         &self,
         method: DirectMethod,
@@ -48,7 +46,8 @@ pub trait DirectCalls {
     fn call_stream(&self, method: DirectMethod, head: CallHead, body: RequestBody) -> DirectCall;
 }
 
-/// Receives the events of a direct call. If it is dropped before the call has ended, the call was canceled.
+/// Observes the progress of a direct call. If the observer is dropped before `succeeded` or `failed` is
+/// called, the call was canceled.
 pub trait CallProgress: Send {
     /// Reports that the request message of a unary call has arrived.
     fn received(&self, bytes: usize);
@@ -98,8 +97,8 @@ impl DirectMethod {
         found.map_or("", |(_, path)| path)
     }
 
-    /// Whether the method belongs to the KV service. KV handlers get the `ClientLoad` as an argument, which
-    /// is cheaper than a request extension.
+    /// Whether the method belongs to the KV service. KV handlers receive the connection's `ClientLoad` as an
+    /// argument, which is cheaper than a request extension.
     #[inline]
     pub(crate) fn is_for_keys(self) -> bool {
         matches!(
@@ -118,7 +117,7 @@ impl DirectMethod {
 /// An encoded response message, including its gRPC prefix.
 pub enum Message {
     Whole(Vec<u8>),
-    /// Bytes that are sent without a copy, because their owner, such as a memory reservation, must live until
+    /// Bytes that are sent without a copy. This keeps their owner, such as a memory reservation, alive until
     /// they are sent.
     Held(Bytes),
     /// Parts that are encoded while they are sent, and their total length.
@@ -137,7 +136,8 @@ pub enum DirectCall {
 
 /// The responses of a streaming call.
 pub trait MessageStream: Send {
-    /// Waits for the next message, and sends it. Returns its length without the prefix.
+    /// Waits for the next message and sends it on `stream`. Returns the message's length without the gRPC
+    /// prefix, or `None` after the last message.
     fn poll_send(
         &mut self,
         context: &mut Context<'_>,

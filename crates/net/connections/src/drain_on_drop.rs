@@ -3,7 +3,7 @@
 //! When a request is rejected early, for example because its path does not exist, the client is often still
 //! sending the body. If the server stopped reading, HTTP/2 would reset the stream and HTTP/1 would close the
 //! connection. Many clients then report a broken connection instead of the response, which contains the
-//! reason. So the server continues to read the body, up to a size limit and while the client sends.
+//! reason. So the server keeps reading the body until it reaches a size limit or the client stalls.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -16,8 +16,8 @@ use tokio::runtime::Handle;
 use crate::network_body::NetworkBody;
 use crate::request_body::RequestBody;
 
-/// Maximum size of the data that is discarded. With the default settings, this is enough for the largest
-/// request, also as JSON.
+/// The maximum number of bytes that are discarded per request. With the default settings, this is enough for
+/// the largest request, even in JSON.
 pub(super) const DRAIN_BYTES_MAX: usize = 8 << 20;
 
 /// A request body. If it is dropped before its end, the rest is read and discarded.

@@ -8,9 +8,9 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use crate::address_limit::AddressPermit;
 
-/// Held by everything that uses a connection, including a websocket after the upgrade. The guard holds the
-/// connection's permits, makes a stopping server wait for the connection, and reports when the client's
-/// certificate is revoked.
+/// Keeps a connection counted as open. Everything that uses the connection holds a clone, including a
+/// websocket after the upgrade. The guard holds the permits of the connection limits, makes a stopping server
+/// wait for the connection, and reports when the client's certificate is revoked.
 ///
 /// The default guard never requests a close. It is for connections that [`Acceptors`](crate::Acceptors) did
 /// not accept.
@@ -45,7 +45,6 @@ pub(crate) struct ConnectionPermits {
     pub _permit: OwnedSemaphorePermit,
 }
 
-/// Why a connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseReason {
     ServerStops,

@@ -1,9 +1,10 @@
 //! Detects that an HTTP/1 client has closed its side of the connection while it waits for a response.
 //!
-//! A half-close has two possible meanings: the client has no more requests but still reads, as `nc -N` does,
-//! or it is gone. In the first case it wants its response, so a half-close alone does not end a request. Only
-//! operations that make no sense without a client, such as a stream or waiting for a lock, end when
-//! [`HalfClose::happened`] returns. HTTP/2 does not need this, because clients reset their streams.
+//! A half-close is ambiguous: either the client has no more requests but still reads, as `nc -N` does, or the
+//! client is gone. A client that still reads wants its response, so a half-close alone does not end a
+//! request. Only operations that make no sense without a client, such as a stream or waiting for a lock, end
+//! when [`HalfClose::happened`] returns. HTTP/2 needs no such detection, because its clients reset their
+//! streams.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use tokio::sync::Notify;
 
-/// Returns when the client has closed its side. Never returns if that can't be detected.
+/// Returns when the client has closed its side. Never returns if `client` is `None`.
 pub async fn half_closed(client: Option<&HalfClose>) {
     match client {
         Some(client) => client.happened().await,

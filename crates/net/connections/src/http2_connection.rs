@@ -42,8 +42,8 @@ const SLICES: usize = 128;
 /// arriving.
 const ROUNDS_MAX: usize = 4;
 
-/// How long a connection keeps the memory for its calls after the last request. With a shorter delay, a
-/// connection with a few requests per second would wake its thread after each one just to free memory.
+/// How long an idle connection keeps the memory that its calls used. With a shorter delay, a connection with
+/// a few requests per second would wake its thread after each request just to free memory.
 const SHRINK_DELAY: Duration = Duration::from_secs(2);
 
 /// A delay that stands for "never": longer than any connection lives.
@@ -53,7 +53,7 @@ thread_local! {
     static READ_BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Why a connection has ended without a shutdown.
+/// Why a connection has ended other than by a graceful shutdown.
 enum Closed {
     /// The socket is closed or broken, or the client has stopped reading or has not acknowledged a ping.
     Disconnected,
@@ -82,7 +82,7 @@ pub(crate) struct Http2Connection {
     last_read: Instant,
     keepalive: Keepalive,
     last_ping: Option<Instant>,
-    /// Set by the first request.
+    /// Becomes true when the first request arrives.
     has_request: Arc<AtomicBool>,
     stall_check_interval: Duration,
     /// When to check for stalled responses next. Set only while responses are waiting for the client.
@@ -167,8 +167,8 @@ impl Http2Connection {
         .await;
     }
 
-    /// Requests a thread for large responses once the unsent output exceeds `INLINE_BYTES_MAX`. The
-    /// connection stays on that thread until all output is sent.
+    /// Requests a move to a thread that is reserved for large responses, once the unsent output exceeds
+    /// `INLINE_BYTES_MAX`. The connection stays on that thread until all output is sent.
     fn choose_thread(&mut self) {
         let unsent = self.calls.http2.unsent_bytes();
         self.has_large_output = unsent as u64 > INLINE_BYTES_MAX || self.has_large_output && unsent > 0;
@@ -198,8 +198,8 @@ impl Http2Connection {
             if self.calls.http2.is_finished() {
                 return written.map(Ok);
             }
-            // Wait, unless the write has just emptied a full output. In that case loop again, since there is
-            // now room for more requests and responses.
+            // If the write has just emptied a full output, loop again, since there is now room for more
+            // requests and responses. Otherwise wait.
             if written.is_pending() || !is_full {
                 self.calls.wake_later(context.waker());
                 return Poll::Pending;
@@ -287,7 +287,8 @@ impl Http2Connection {
         Ok(true)
     }
 
-    /// Sends a ping if the client has been silent. Returns when to check again.
+    /// Sends a ping if the client has been silent for `interval`, and fails if the last ping has timed out.
+    /// Returns when to check again.
     fn keep_alive(&mut self, now: Instant, interval: Duration) -> Result<Instant, Closed> {
         let timeout = self.keepalive.timeout.unwrap_or(FAR_FUTURE);
         let unanswered = self.last_ping.filter(|ping| *ping > self.last_read);

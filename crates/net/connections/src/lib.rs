@@ -6,10 +6,10 @@
 //!                             request: passed to the service
 //! ```
 //!
-//! [`Acceptors`] runs all of these stages, both for a member and for the gRPC proxy.
+//! [`Acceptors`] runs the stages shown above, both for a member and for the gRPC proxy.
 //!
-//! A connection stays on its runtime. For small calls, this takes half the CPU time of a runtime that moves
-//! tasks between cores.
+//! A connection stays on its runtime, except while it sends a large response. For small calls, this takes
+//! half the CPU time of a runtime that moves tasks between cores.
 //!
 //! Every resource that a client can occupy is limited: the number of connections, in total and per address;
 //! the time until the first request, and for the head of a request; the time that a request or a response may

@@ -11,7 +11,6 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::request_memory::{UNCOUNTED_BYTES_MAX, WAITING_BYTES_MAX};
 use crate::service::Service;
 
-/// Limits for connections.
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// A connection without a client certificate is closed if its first request doesn't arrive within this
@@ -19,7 +18,6 @@ pub struct Limits {
     pub first_request_timeout: Duration,
     /// Whether all clients are exempt from `first_request_timeout`, as clients with a certificate are.
     pub allows_unused_connections: bool,
-    /// Timeout for a TLS handshake.
     pub handshake_timeout: Duration,
     /// Timeout for the head of a request. On HTTP/1 connections, it includes the time between requests.
     pub request_head_timeout: Duration,
@@ -27,13 +25,13 @@ pub struct Limits {
     pub shutdown_timeout: Duration,
     /// Interval for checking whether the certificates of connected clients have been revoked.
     pub revocation_check_interval: Duration,
-    /// The time that a request or a response may wait for its client without progress.
+    /// The longest time that a request may wait for the client to send more, or a response for the client to
+    /// read more.
     pub stall_timeout: Duration,
     /// Maximum number of concurrent HTTP/2 streams per connection.
     pub streams_max: u32,
-    /// Limits for HTTP/2 frames without content.
+    /// Rate limits for HTTP/2 frames that carry no request content, such as pings and resets.
     pub frame_limits: FrameLimits,
-    /// Settings for the pings that the server sends on HTTP/2 connections.
     pub keepalive: Keepalive,
 }
 
@@ -56,8 +54,8 @@ const HEADERS_BYTES_MAX: u32 = 64 << 10;
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 
-/// hyper's default size for the buffer of an HTTP/1 connection. It limits the headers, and an idle connection
-/// keeps it.
+/// hyper's default for the maximum buffer size of an HTTP/1 connection. The buffer bounds the size of
+/// headers, and stays allocated while the connection is idle.
 const HTTP1_BUFFER_BYTES_MAX: u64 = 408 << 10;
 
 /// If request memory is bounded, an HTTP/1 connection's buffer is limited to the budget for waiting requests
@@ -68,7 +66,7 @@ pub(super) static CONNECTIONS: Limit = Limit::new(
     "connections",
     "new ones wait; close unused ones, or raise the limit of open files (LimitNOFILE)",
 );
-/// The time limit of a TLS handshake.
+/// Reached when a TLS handshake times out.
 pub(super) static HANDSHAKE: Limit =
     Limit::new("TLS handshake", "check the network, and the load of client and server");
 pub(super) static STREAMS: Limit = Limit::new(
@@ -148,8 +146,8 @@ impl Limits {
             .timer(TokioTimer::new())
             // A client may close its side after its last request and still read the response.
             .half_close(true)
-            // Names of headers are written as Go writes them. Scripts search for `Content-Type` in the output
-            // of curl.
+            // Write header names in title case, as Go does, because scripts search for `Content-Type` in
+            // curl's output.
             .title_case_headers(true)
             .header_read_timeout(self.request_head_timeout);
         if let Some(memory) = service.request_memory() {
@@ -161,7 +159,7 @@ impl Limits {
     }
 }
 
-/// Raises the limit of open files as far as the system allows, and returns it.
+/// Raises the limit of open files as far as the system allows, and returns the resulting limit.
 pub fn raise_file_limit() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });

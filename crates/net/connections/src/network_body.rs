@@ -13,7 +13,6 @@ use tonic::Status;
 
 use crate::request_memory::UNCOUNTED_BYTES_MAX;
 
-/// The body of a request.
 pub enum NetworkBody {
     /// From an HTTP/1 connection.
     Hyper(Incoming),
@@ -26,8 +25,8 @@ pub struct Http2Body(Arc<Mutex<Received>>);
 
 #[derive(Default)]
 struct Received {
-    /// Data that the handler has not read. It is a single buffer, because a client may send it in frames of
-    /// one byte, and each buffer needs much more memory than that.
+    /// Data that the handler has not read yet. It is collected in one buffer, because a client may send
+    /// one-byte frames, and a buffer per frame would multiply the memory use.
     data: BytesMut,
     is_end: bool,
     /// Whether the call has ended before the request was complete.
@@ -39,12 +38,13 @@ struct Received {
     used: usize,
     /// The task that waits for data.
     reader: Option<Waker>,
-    /// Wakes the call, so that it returns used bytes to the client's window. `None` after the call has ended.
+    /// Wakes the call, which then returns the `used` bytes to the client's flow-control window. `None` after
+    /// the call has ended.
     call: Option<Waker>,
 }
 
-/// The call is woken to update the window once the handler has read this many bytes, which is half of the
-/// smallest window. Smaller amounts can wait until the call is polled for another reason.
+/// Once the handler has read half of the smallest flow-control window, the call is woken to send a window
+/// update. Smaller amounts can wait until the call is polled for another reason.
 const USED_BYTES_MIN: usize = UNCOUNTED_BYTES_MAX / 2;
 
 impl Received {
@@ -64,17 +64,17 @@ impl Received {
     }
 }
 
-/// The connection's end of a body.
+/// The sending half of an `Http2Body`, held by the connection.
 pub struct BodySender(Arc<Mutex<Received>>);
 
 impl BodySender {
-    /// Creates a body for a call with this waker.
+    /// Creates both halves of a body. The waker `call` is woken when a window update is due.
     pub fn new(call: Waker) -> (Self, Http2Body) {
         let received = Arc::new(Mutex::new(Received { call: Some(call), ..Received::default() }));
         (BodySender(Arc::clone(&received)), Http2Body(received))
     }
 
-    /// Adds data. Returns false if the handler has dropped the body, and the data is discarded.
+    /// Appends `data` to the body. If the handler has dropped the body, discards `data` and returns false.
     pub fn send(&mut self, data: &[u8], is_end: bool) -> bool {
         let mut received = self.0.lock();
         if received.is_dropped {
@@ -86,7 +86,7 @@ impl BodySender {
         true
     }
 
-    /// Returns the number of bytes that the handler has read since the last call.
+    /// Returns the number of bytes that the handler has read since the previous `take_used`.
     pub(crate) fn take_used(&mut self) -> usize {
         std::mem::take(&mut self.0.lock().used)
     }

@@ -60,7 +60,7 @@ pub(crate) fn stalled(client: Option<IpAddr>) -> Status {
     Status::deadline_exceeded("the rest of the request did not arrive in time")
 }
 
-/// The body of a request. It ends with the error `stalled` if the client stops sending it.
+/// A request body that fails with the error from `stalled` if the client stops sending.
 pub struct RequestBody {
     pub body: NetworkBody,
     /// Whether the client may pause indefinitely, which disables the stall timeout.

@@ -1,14 +1,15 @@
 //! Bounds the memory of large requests, from their first bytes to their response.
 //!
-//! While a request is arriving, only the bytes received so far count, against a separate budget. A slow or
-//! silent client therefore delays no other client. When the request is complete, or that budget is exhausted,
-//! the request reserves its whole size at once, and waits in FIFO order if that much is not free. After that
-//! it never waits for more memory, so partly read requests can't block each other.
+//! While a request is arriving, only the bytes received so far count, against a budget for arriving requests.
+//! A slow or silent client therefore delays no other client. When the request is complete, or that budget is
+//! exhausted, the request reserves its whole size from the main budget, and waits in FIFO order if that much
+//! is not free. A request never waits again after this reservation, so partly read requests can't block each
+//! other.
 //!
-//! Flow control stops the client of a waiting request: either TCP's, or the window of its HTTP/2 stream,
-//! which is only [`UNCOUNTED_BYTES_MAX`] on ports with this bound. The bytes that arrive before the client
-//! stops count against a third budget, for waiting requests. A request is refused if it exceeds that budget,
-//! or waits too long.
+//! While a request waits, flow control stops its client: either TCP's window, or the HTTP/2 stream's window,
+//! which is only [`UNCOUNTED_BYTES_MAX`] on ports that bound request memory. The bytes that arrive before the
+//! client stops count against a third budget, for waiting requests. A request is refused if it exceeds that
+//! budget, or waits too long.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -25,12 +26,12 @@ use crate::limits::REQUEST_MEMORY;
 /// Requests up to this size are not counted, and never wait for memory.
 pub const UNCOUNTED_BYTES_MAX: usize = 64 << 10;
 
-/// The cap on the total bytes that waiting requests hold, regardless of the configured budget. A connection's
-/// flow-control window is enlarged by this amount.
+/// The cap on the total bytes held by requests that wait for memory, regardless of the configured budget. A
+/// connection's flow-control window is enlarged by this amount, so that waiting requests can't use it up.
 pub(crate) const WAITING_BYTES_MAX: u32 = 32 << 20;
 
-/// How long a request may wait for memory. A request whose client has stopped sending releases its memory
-/// sooner than this.
+/// How long a request may wait for memory. Longer than the stall timeout, after which a stalled request
+/// releases its memory.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The number of bytes per semaphore permit.
@@ -107,8 +108,8 @@ impl Decoder {
         }
     }
 
-    /// The memory that a waiting request holds. With tonic or JSON it is two stream windows: the handler has
-    /// read one, and the client has sent the next.
+    /// The bytes that a request holds while it waits for memory. With tonic or JSON, these are two stream
+    /// windows: one that the handler has read, and the next one that the client has sent.
     fn waiting_bytes(self) -> usize {
         match self {
             Decoder::Direct => UNCOUNTED_BYTES_MAX,
@@ -137,7 +138,7 @@ impl Share {
     }
 
     /// Waits until more of a request may be read. `size` is the request's maximum size, and `arrived` is the
-    /// number of its bytes that take memory so far.
+    /// number of its bytes that already occupy memory.
     pub fn poll_reserve(
         &self,
         context: &mut Context<'_>,
@@ -171,7 +172,7 @@ impl Share {
         }
     }
 
-    /// Waits for the memory of a request that has arrived whole.
+    /// Reserves memory for a completely received request of `size` bytes, waiting if necessary.
     pub async fn reserve_whole(&self, size: usize) -> Result<(), Status> {
         poll_fn(|context| self.poll_reserve(context, size, size)).await
     }

@@ -27,7 +27,7 @@ pub fn not_found() -> HttpResponse {
     text(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 
-/// The response of a path that serves only GET.
+/// The 405 response for a path that allows only GET.
 pub fn method_not_allowed() -> HttpResponse {
     let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));

@@ -14,11 +14,11 @@ use std::thread::JoinHandle;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-/// Responses up to this size are read, encoded and sent on the connection's thread, if they are in memory.
-/// That takes a fraction of a millisecond, in which the other connections of the thread wait.
+/// The largest response that is read, encoded and sent on the connection's own thread, provided that its data
+/// is in memory. The thread's other connections wait meanwhile, but only for a fraction of a millisecond.
 pub const INLINE_BYTES_MAX: u64 = 512 << 10;
 
-/// Threads of a runtime for calls that may block, such as disk access. Further calls are queued.
+/// The maximum number of threads per runtime for blocking work, such as disk access. Further work is queued.
 const BLOCKING_THREADS_MAX: usize = 16;
 
 thread_local! {
@@ -26,13 +26,14 @@ thread_local! {
     static HAS_LARGE_OUTPUT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Called by a connection while it is polled. A connection with a large response moves to another thread, so
-/// that the other connections on its thread don't wait while the response is copied to the socket.
+/// Reports whether the connection that is being polled has a large response to send. Such a connection moves
+/// to another thread, so that the other connections on its thread don't wait while the response is copied to
+/// the socket.
 pub(crate) fn set_large_output(has_large_output: bool) {
     HAS_LARGE_OUTPUT.set(has_large_output);
 }
 
-/// The runtimes that serve connections. They end when this is dropped.
+/// The runtimes that serve connections. Dropping this value stops them.
 pub struct ConnectionRuntimes {
     runtimes: Vec<ConnectionRuntime>,
     /// The number of runtimes, at the start of `runtimes`, over which connections are distributed. The rest
@@ -49,8 +50,8 @@ struct ConnectionRuntime {
 }
 
 impl ConnectionRuntimes {
-    /// Starts `ordinary` runtimes, but at least one, and further ones for large responses. A thread calls
-    /// `on_idle` before it waits for its sockets.
+    /// Starts `ordinary` runtimes (at least one) for connections, and `for_large_responses` more for sending
+    /// large responses. Each thread calls `on_idle` before it waits for its sockets.
     pub fn start(ordinary: usize, for_large_responses: usize, on_idle: fn()) -> io::Result<Self> {
         let ordinary = ordinary.max(1);
         let runtimes = (0..ordinary + for_large_responses)
@@ -74,12 +75,10 @@ impl ConnectionRuntimes {
         self.runtimes.len()
     }
 
-    /// The handle of the runtime with index `number`.
     pub fn handle(&self, number: usize) -> Handle {
         self.runtimes[number].handle.clone()
     }
 
-    /// Runs a task on the runtime with index `number`.
     pub fn spawn_on(&self, number: usize, task: impl Future<Output = ()> + Send + 'static) {
         let handle = self.handle(number);
         handle.spawn(Task::new(task, &handle, &handle));
@@ -91,8 +90,8 @@ impl ConnectionRuntimes {
         self.spawn_on(turn % self.ordinary, task);
     }
 
-    /// Serves a connection on the next runtime in turn, and on another one while it has a large response to
-    /// send.
+    /// Serves a connection on the next ordinary runtime in turn. While the connection sends a large response,
+    /// it moves to a runtime for large responses.
     pub(crate) fn spawn_connection(&self, connection: impl Future<Output = ()> + Send + 'static) {
         let turn = self.next.fetch_add(1, Relaxed);
         let ordinary = self.handle(turn % self.ordinary);
@@ -173,8 +172,8 @@ impl ConnectionRuntime {
 impl Drop for ConnectionRuntime {
     fn drop(&mut self) {
         drop(self.stop.take());
-        // If startup fails, an accept loop can be the last owner, and then this runs on the runtime's own
-        // thread. A thread can't join itself.
+        // Don't join the current thread. If startup fails, an accept loop can be the last owner of the
+        // runtimes, so `drop` can run on the runtime's own thread.
         let is_other = |thread: &JoinHandle<()>| thread.thread().id() != std::thread::current().id();
         if let Some(thread) = self.thread.take().filter(is_other) {
             // If the thread has panicked, the panic has already been logged.

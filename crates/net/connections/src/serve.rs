@@ -74,8 +74,8 @@ async fn serve(
         Err(_) => return log_unused(client.address),
     };
     if is_http2 {
-        // Clients that may stay unused get no deadline at all, because gRPC clients connect before they have
-        // a call, and may keep spare connections.
+        // If `may_stay_unused` is set, the first request has no deadline, because gRPC clients connect before
+        // they have a call, and may keep spare connections.
         let deadline = Some(deadline).filter(|_| !may_stay_unused);
         let (address, has_request) = (client.address, Arc::default());
         let mut connection =
@@ -150,8 +150,8 @@ async fn serve_http1(socket: ClientSocket, service: ConnectionService, limits: &
     let _ = timeout(remaining_time, connection).await;
 }
 
-/// Logs at level debug only, because healthy clients open spare connections, and connect again when they have
-/// a request.
+/// Logs that a connection was closed without a request. The level is debug, because healthy clients open
+/// spare connections, and reconnect when they have a request.
 fn log_unused(address: Option<ClientAddress>) {
     let address = address.map(|address| address.0.to_string());
     tracing::debug!("remote-addr" = address, "closed a connection that had no request in time");
@@ -168,8 +168,9 @@ async fn no_request(has_request: &AtomicBool, address: Option<ClientAddress>, de
     pending().await
 }
 
-/// Logs that a connection was closed because its certificate is revoked. It is closed at once rather than
-/// gracefully, because responses in progress may contain data that the client may no longer read.
+/// Logs that a connection was closed because the client's certificate is revoked. Such a connection is closed
+/// at once rather than gracefully, because responses in progress may contain data that the client may no
+/// longer read.
 fn log_revoked(address: Option<ClientAddress>) {
     let from = address.map_or_else(|| "@".to_owned(), |address| address.0.to_string());
     tracing::info!("remote-addr" = from, "closed a connection: its certificate is revoked");
@@ -177,8 +178,8 @@ fn log_revoked(address: Option<ClientAddress>) {
 
 type HyperResult = Result<Response<ResponseBody>, Infallible>;
 
-/// Handles the requests of one connection. Records that there was one, and adds what is known about the
-/// client to each.
+/// Adapts a `Service` to hyper for one HTTP/1 connection. Sets `has_request`, and adds the client's details
+/// to each request.
 struct ConnectionService {
     service: Box<dyn Service>,
     uploads: Uploads,

@@ -54,8 +54,8 @@ pub type ResponseFuture = Pin<Box<dyn Future<Output = Response<ResponseBody>> + 
 
 pub struct ResponseBody {
     body: UnsyncBoxBody<Bytes, Status>,
-    /// Whether this is a gRPC response. Those have no `date` or `content-length` header, and their clients
-    /// stop sending when they receive one.
+    /// Whether this is a gRPC response. A gRPC response has no `date` or `content-length` header, and its
+    /// client stops sending the request on receiving it.
     pub(crate) is_grpc: bool,
 }
 

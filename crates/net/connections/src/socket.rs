@@ -11,15 +11,16 @@ use std::time::Duration;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Connections that may wait in the kernel until they are accepted. The kernel has another limit of its own.
+/// The maximum number of connections that wait in the kernel to be accepted. The kernel may apply a lower
+/// limit.
 pub(crate) const BACKLOG: i32 = 4096;
 
 /// Time without data on a TCP connection after which the kernel probes whether the other side still exists.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// The limit for unsent data in the kernel's socket buffer (`TCP_NOTSENT_LOWAT`). With the default of several
-/// megabytes and a slow link or client, the server would see no progress for minutes, and short responses
-/// would be delayed as long.
+/// The limit for unsent data in the kernel's socket buffer (`TCP_NOTSENT_LOWAT`). By default the buffer holds
+/// several megabytes, which a slow link or client needs minutes to drain. Meanwhile the server would see no
+/// progress, and short responses would wait.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 512 << 10;
 
@@ -43,8 +44,8 @@ pub struct Listener {
 #[derive(Clone, Default)]
 pub struct Security {
     pub plain: bool,
-    /// `None` disables TLS. If `plain` is set too, a connection's first byte decides which of the two it
-    /// uses.
+    /// `None` disables TLS. If `plain` is set too, a connection's first byte decides between TLS and
+    /// plaintext.
     pub tls: Option<TlsAcceptor>,
 }
 
@@ -67,7 +68,7 @@ pub enum BoundSocket {
     Unix(UnixSocket),
 }
 
-/// A Unix socket. Its file is removed when this is dropped.
+/// A listening Unix socket, whose file is removed on drop.
 pub struct UnixSocket {
     pub(crate) listener: UnixListener,
     path: PathBuf,
@@ -129,7 +130,7 @@ impl BoundSocket {
         }
     }
 
-    /// The IP address with the port, or the path.
+    /// The bound address as text: `IP:port`, or the path of a Unix socket.
     pub fn address(&self) -> io::Result<String> {
         match self {
             BoundSocket::Tcp(listener) => Ok(listener.local_addr()?.to_string()),

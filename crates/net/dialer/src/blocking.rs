@@ -15,7 +15,8 @@ pub fn addresses(host: &str, port: u16) -> Result<Vec<SocketAddr>, NameError> {
         .map_err(|error| NameError { name: host.to_owned(), problem: Problem::System(error.to_string()) })?
 }
 
-/// Runs a future on a thread of its own, because a thread of a runtime can't block on another runtime.
+/// Runs a future to completion on a new thread. The caller may be on a tokio thread, which can't block on
+/// another runtime.
 fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> io::Result<T> {
     let work = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -15,7 +15,7 @@ use crate::addresses;
 /// The delay before the next address is tried in parallel with the previous one, as in Go.
 const HEAD_START: Duration = Duration::from_millis(300);
 
-/// Connects to a host. If there is no response, this ends only with the timeout of the operating system.
+/// Connects to a host. If the host doesn't respond, only the operating system's timeout ends the attempt.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     connect_from(None, host, port).await
 }
@@ -25,7 +25,8 @@ pub async fn connect_from(from: Option<IpAddr>, host: &str, port: u16) -> io::Re
     connect_any(from, &addresses(host, port).await?).await
 }
 
-/// Connects to the first of these addresses that can be reached. `from` is the local address to use, if any.
+/// Connects to whichever of `addresses` responds first, with staggered attempts. `from` is the local address
+/// to use, if any.
 pub fn connect_any(from: Option<IpAddr>, addresses: &[SocketAddr]) -> BoxFuture<'_, io::Result<TcpStream>> {
     Box::pin(async move {
         let usable = addresses
@@ -66,9 +67,9 @@ fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     mixed
 }
 
-/// Runs attempts with staggered starts. The next attempt starts when one fails, or after `head_start`, in
-/// which case both keep running. Returns the first success, else the first error, or `None` if there are no
-/// attempts.
+/// Runs `attempts` with staggered starts. The next attempt starts when a running one fails or `head_start`
+/// has passed; earlier attempts keep running. Returns the first success, else the first error, or `None` if
+/// there are no attempts.
 pub(crate) async fn race<T, E, A>(
     attempts: impl IntoIterator<Item = A>,
     head_start: Duration,

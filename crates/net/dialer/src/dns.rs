@@ -35,7 +35,8 @@ pub struct Dns {
     /// Whether the A query is sent only after the AAAA query has finished. Some firewalls drop one of two
     /// parallel queries.
     is_sequential: bool,
-    /// The search domains. A name with at least `ndots` dots is first tried without them.
+    /// The search domains. A name with at least `ndots` dots is tried as it is before a search domain is
+    /// appended.
     search: Vec<String>,
     ndots: usize,
 }
@@ -87,7 +88,8 @@ impl Dns {
         or_else(records.map(|records| records.into_iter().filter_map(name).collect()), names)
     }
 
-    /// Looks up the servers of a service such as `_etcd-client._tcp.example.com`. Their order has no meaning.
+    /// Looks up the SRV records of a service such as `_etcd-client._tcp.example.com`. The result is not
+    /// sorted.
     pub async fn services(&self, name: &str) -> Result<Vec<Service>, NameError> {
         let records = self.look_up(name, &[RecordType::Srv]).await?;
         Ok(records
@@ -128,8 +130,8 @@ impl Dns {
             .collect())
     }
 
-    /// Queries the records of a name. The search list may expand it to several full names; the first that has
-    /// records wins. An `Ok` result is never empty.
+    /// Queries the records of `name`. The search domains may expand `name` to several fully qualified names;
+    /// the first that has records wins. An `Ok` result is never empty.
     fn look_up<'a>(
         &'a self,
         name: &'a str,
@@ -153,7 +155,7 @@ impl Dns {
         Err(NameError { name: name.to_owned(), problem })
     }
 
-    /// The full names that a name may stand for, in the order in which to try them.
+    /// Expands `name` with the search domains into fully qualified names, in the order in which to try them.
     fn full_names(&self, name: &str) -> impl Iterator<Item = String> {
         let (is_full, dots) = (name.ends_with('.'), name.matches('.').count());
         let itself = if is_full { name.to_owned() } else { format!("{name}.") };

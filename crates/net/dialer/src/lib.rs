@@ -1,11 +1,12 @@
 //! Name lookups and TCP connections, for all code that connects to or listens on a host name.
 //!
-//! The C library is not used. It would load the modules that the machine's `nsswitch.conf` names, which a
-//! static binary can't do. etcd does not use it either: its binaries are built without cgo, and contain Go's
-//! own resolver. This crate works like that resolver: [`Dns`] reads `/etc/hosts` and `/etc/resolv.conf`, and
-//! queries the name servers that are listed there. `/etc/nsswitch.conf` says which comes first. The files are
-//! read for every name, which takes some microseconds. Changes therefore apply to the next connection, and
-//! there is no cache to invalidate.
+//! The C library's resolver is not used, because it loads the modules listed in `nsswitch.conf`, which a
+//! static binary can't do. etcd is built without cgo and uses Go's own resolver, and this crate works the
+//! same way: [`Dns`] reads `/etc/hosts` and `/etc/resolv.conf`, and queries the name servers that are listed
+//! there. `/etc/nsswitch.conf` decides whether the hosts file or the DNS comes first.
+//!
+//! The files are read for every lookup, which takes some microseconds. Changes therefore apply to the next
+//! connection, and there is no cache to invalidate.
 //!
 //! The addresses of a host are sorted as in RFC 6724 (module `order`), with unroutable ones last. Connections
 //! are attempted in this order, but alternate between IPv4 and IPv6, and each attempt has a head start on the
@@ -29,7 +30,6 @@ use thiserror::Error;
 pub use dial::{connect, connect_any, connect_from};
 pub use dns::{Dns, Service};
 
-/// The error of a lookup.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("lookup {name}: {problem}")]
 pub struct NameError {
@@ -43,7 +43,6 @@ pub enum Problem {
     /// Neither `/etc/hosts` nor the DNS has the name.
     #[error("no such host")]
     NoSuchHost,
-    /// No name server has responded.
     #[error("no name server responded in time")]
     NoResponse,
     /// The first error that a name server returned.
@@ -98,8 +97,8 @@ fn parse_address(host: &str, port: u16) -> Option<SocketAddr> {
     }
 }
 
-/// Returns the index of the network interface that an IPv6 zone gives by number or name. Link-local addresses
-/// need it.
+/// Converts an IPv6 zone (the interface number or name after `%`) to an interface index, which link-local
+/// addresses need.
 fn interface_index(zone: &str) -> Option<u32> {
     let number = zone.parse().ok();
     // rustix can look up an interface by name only on Linux.
@@ -111,7 +110,8 @@ fn interface_index(zone: &str) -> Option<u32> {
     number
 }
 
-/// The source address of packets to an address, or `None` if there is no route. Nothing is sent.
+/// The local address from which packets to `to` would be sent, or `None` if there is no route. Nothing is
+/// sent.
 fn source_address(to: IpAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((any_address(to), 0)).ok()?;
     // Any port will do: connecting a UDP socket only selects a route.

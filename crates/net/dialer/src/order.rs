@@ -2,15 +2,15 @@
 //!
 //! Addresses that this machine has no route to come last. The others are compared by whether the source and
 //! the destination have the same scope and the same kind of network, and then by the precedence of each kind:
-//! IPv6 before IPv4, but IPv4 before private IPv6 networks. Addresses of equal rank keep the order of the
-//! response, because name servers use that order to spread load. Go also sorts IPv6 addresses by their
-//! longest common prefix (rule 9), which is missing here.
+//! IPv6 before IPv4, but IPv4 before private IPv6 networks. Addresses of equal rank keep the order of the DNS
+//! response, because name servers use that order to spread load. Unlike Go, this module omits rule 9, which
+//! sorts IPv6 addresses by their longest common prefix.
 
 use std::cmp::Reverse;
 use std::net::IpAddr;
 
-/// Sorts addresses, the best first. `source` returns the source address of packets to an address, or `None`
-/// if there is no route.
+/// Sorts `addresses`, the best first. `source` returns the local address from which a destination is reached,
+/// or `None` if there is no route.
 pub(crate) fn sort(addresses: &mut [IpAddr], source: impl Fn(IpAddr) -> Option<IpAddr>) {
     if addresses.len() > 1 {
         addresses.sort_by_cached_key(|&to| {

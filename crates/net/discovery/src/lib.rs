@@ -4,8 +4,9 @@
 //!
 //! * [`srv`]: the SRV records of a domain (`--discovery-srv`). The operator has listed the addresses of the
 //!   members there. No member has to be running yet.
-//! * [`service`]: a registry in any other etcd cluster (`--discovery-endpoints`). The operator has written
-//!   the size of the new cluster there, under a token. Each member registers and waits for the others.
+//! * [`service`]: a registry in any other etcd cluster (`--discovery-endpoints`). The operator stores the
+//!   size of the new cluster in the registry, under a token. Each member registers there and waits for the
+//!   others.
 //!
 //! Member and cluster IDs are computed only from the peer URLs and the token, so members that receive the
 //! same URLs form the same cluster. A member that has data no longer uses discovery.

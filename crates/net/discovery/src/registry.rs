@@ -20,7 +20,7 @@ pub(crate) struct Entry {
     pub created: i64,
 }
 
-/// Why an entry is ignored.
+/// Why an entry of the registry is ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Rejected {
     #[error("invalid peer info returned from discovery service")]
@@ -41,7 +41,7 @@ pub(crate) fn member_key(token: &str, id: MemberId) -> String {
     path(token, &format!("members/{id}"))
 }
 
-/// Joins the parts as Go's `path.Join` does, so that Go members find the same keys whatever the token
+/// Builds a registry key as Go's `path.Join` does, so that etcd members use the same keys whatever `token`
 /// contains: empty parts and `.` are removed, and `..` removes the part before it.
 fn path(token: &str, rest: &str) -> String {
     let whole = format!("{PREFIX}/{token}/{rest}");
@@ -70,7 +70,6 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    /// Creates an empty registry for a cluster of `size` members.
     pub(crate) fn new(size: usize) -> Self {
         Self { size, entries: Vec::new() }
     }
@@ -97,17 +96,18 @@ impl Registry {
         Ok(())
     }
 
-    /// The members of the cluster, without those that registered too late.
+    /// The first `size` registered members, which form the cluster. Later ones are left out.
     fn cluster_members(&self) -> &[Entry] {
         &self.entries[..self.size.min(self.entries.len())]
     }
 
-    /// Whether the cluster has its full size.
+    /// Whether at least `size` members have registered.
     pub(crate) fn is_complete(&self) -> bool {
         self.cluster_members().len() == self.size
     }
 
-    /// Whether other members have already filled the cluster, so that the member with this key can't join.
+    /// Whether other members have already filled the cluster, so that the member with the registry key `key`
+    /// can't join.
     pub(crate) fn is_full_without(&self, key: &str) -> bool {
         self.is_complete() && self.cluster_members().iter().all(|entry| entry.key != key)
     }

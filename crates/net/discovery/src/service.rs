@@ -2,10 +2,10 @@
 //!
 //! A member reads the size of the new cluster, registers, and watches the registry until that many members
 //! have registered. If the service is unavailable, the member keeps trying, because the service may be a
-//! cluster that is still being started. It gives up if the cluster already has its full size, or if the
-//! registry has no size for it.
+//! cluster that is still being started. The member gives up if other members have already filled the cluster,
+//! or if the registry contains no cluster size.
 //!
-//! Go members do the same with the same keys, so both kinds can form one cluster with one token.
+//! etcd members follow the same protocol, so etcd and Keelson members can form one cluster with one token.
 
 use std::fmt;
 use std::time::Duration;
@@ -28,7 +28,8 @@ use crate::registry::{Entry, Registry, member_key, members_prefix, parse_size, s
 /// Interval at which a member that waits for its peers checks that it is still connected to the discovery
 /// service.
 const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The retry wait doubles with each consecutive failure, at most this many times: up to 256 s.
+/// The maximum number of times that the retry delay doubles after consecutive failures, which caps the delay
+/// at 256 s.
 const DOUBLINGS_MAX: u32 = 8;
 
 /// The endpoints of the discovery service and the settings for connections to it.
@@ -52,10 +53,9 @@ pub struct Settings {
     pub credentials: Option<Credentials>,
 }
 
-/// The TLS settings of connections to the service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tls {
-    /// The certificate of this member, if it has one.
+    /// The client certificate that this member presents to the discovery service, if any.
     pub identity: Option<Identity>,
     pub trust: Trust,
 }
@@ -165,8 +165,8 @@ impl<'a> Service<'a> {
         }
     }
 
-    /// Returns the registered members and the revision at which they were read. Fails if the cluster is full
-    /// without the member that has `key`.
+    /// Returns the registered members and the revision at which they were read. Fails if other members have
+    /// already filled the cluster. `key` is this member's registry key.
     async fn read_registry(&mut self, key: &str) -> Result<(Registry, i64), JoinError> {
         let token = &self.settings.token;
         let (size_key, prefix) = (size_key(token), members_prefix(token));
@@ -273,7 +273,7 @@ impl<'a> Service<'a> {
         }
     }
 
-    /// Makes a call at the current endpoint.
+    /// Connects to the current endpoint and runs `call` once, with a timeout.
     async fn attempt<T>(&self, call: impl AsyncFn(Client) -> Result<T, Error>) -> Result<T, Failed> {
         let time = self.settings.dial_timeout.saturating_add(self.settings.request_timeout);
         let work = async { call(self.connect().await?).await.map_err(Failed::Temporary) };
@@ -323,19 +323,18 @@ impl<'a> Service<'a> {
     }
 }
 
-/// The wait after this number of consecutive failures.
+/// The retry delay after `failures` consecutive failures.
 fn pause(failures: u32) -> Duration {
     Duration::from_secs(1 << failures.min(DOUBLINGS_MAX))
 }
 
-/// Why an attempt failed.
 enum Failed {
     /// The call may succeed at another endpoint, or later.
     Temporary(Error),
     Permanent(JoinError),
 }
 
-/// Parses an endpoint. The result has a scheme, which decides whether the connection uses TLS.
+/// Parses an endpoint. If `text` has no scheme, `https` is assumed if `tls` is set, and `http` otherwise.
 fn endpoint(text: &str, tls: bool) -> Result<Uri, JoinError> {
     let whole = match (text.contains("://"), tls) {
         (true, _) => text.to_owned(),

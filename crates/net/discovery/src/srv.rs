@@ -5,13 +5,13 @@
 //! _etcd-server._tcp.example.com.      SRV  0 0 2380 m2.example.com.     http://m2.example.com:2380
 //! ```
 //!
-//! Both services are looked up, and their members are combined; one of the services may be missing. With
+//! Both services are looked up and their members are combined, so one of the two may be missing. With
 //! `--discovery-srv-name=x` the services are `etcd-server-ssl-x` and `etcd-server-x`.
 //!
-//! SRV records do not contain the names of members. Until the members publish their names, they are known as
-//! `0`, `1`, ... to each other (each service counts from 0). A member recognizes its own record by the
-//! address: one of the addresses that it advertises must be an address of the record's host. The URL keeps
-//! the host name of the record, because member IDs are computed from the text of the URL.
+//! SRV records do not contain member names. Until the members publish their names, they know each other as
+//! `0`, `1`, ... (each service counts from 0). A record is this member's own if the record's host resolves to
+//! an address that this member advertises. URLs keep the record's host name instead of the address, because
+//! member IDs are computed from the text of the URL.
 
 #[cfg(test)]
 mod tests;
@@ -29,7 +29,7 @@ use tracing::{info, warn};
 pub struct Query {
     /// The domain that has the records.
     pub domain: String,
-    /// The suffix of the service names, or empty.
+    /// The suffix of the SRV service names (`--discovery-srv-name`); empty for none.
     pub service_name: String,
     /// The name of the member that makes the query.
     pub name: String,
@@ -37,7 +37,6 @@ pub struct Query {
     pub advertised: Vec<PeerUrl>,
 }
 
-/// The parts of a peer URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerUrl {
     pub scheme: Scheme,
@@ -52,7 +51,6 @@ pub enum Scheme {
     Http,
 }
 
-/// Why the lookup failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SrvError {
     /// The member's own address can't be resolved.
@@ -114,7 +112,8 @@ impl Scheme {
     }
 }
 
-/// The names and URLs of the members of one service, and the errors of those that were left out.
+/// The members found for one SRV service, as pairs of name and URL, and the errors for the records that were
+/// left out.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Listed {
     members: Vec<(String, String)>,
@@ -151,9 +150,9 @@ async fn list(
     name_members(scheme, service, &query.name, own, resolved)
 }
 
-/// Assigns member names to the targets of a service: `own_name` to this member, and numbers to the others. A
-/// target is left out if it can't be resolved, or if it is this member's address with a different scheme than
-/// advertised.
+/// Assigns member names to the targets of an SRV service: `own_name` to this member, and numbers to the
+/// others. A target is left out if it can't be resolved, or if it is this member but `scheme` differs from
+/// the advertised scheme.
 fn name_members(
     scheme: Scheme,
     service: &str,

@@ -17,7 +17,8 @@ use tonic::codegen::{Body, BoxFuture, StdError, http};
 use tonic::server::{Grpc, UnaryService};
 use tonic::{Request, Response, Status};
 
-/// A response of any type. It is encoded when its body is read, which may happen on another thread.
+/// A response message of any type. It is encoded only when the HTTP body is polled, which may happen on
+/// another thread.
 pub type AnyResponse = Box<dyn Encode>;
 
 pub trait Encode: Send + Sync {
@@ -38,8 +39,8 @@ pub struct Precheck(pub Arc<dyn Fn(&[u8]) -> Check + Send + Sync>);
 
 type Check = Result<(), Status>;
 
-/// Decodes a request. Only transactions can exceed the decoder's recursion limit. etcd counts nested
-/// operations, so that failure is reported with etcd's "too many operations" error.
+/// Decodes a request. Exceeding the decoder's recursion limit is reported as etcd's "too many operations"
+/// error: only nested transactions can be that deep, and etcd counts nested operations toward its limit.
 pub fn decode_request<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     M::decode(message).map_err(|error| match error.to_string() {
         cause if cause.ends_with("recursion limit reached") => {
@@ -83,7 +84,8 @@ impl UnaryService<Bytes> for AnyMethod {
     }
 }
 
-/// Serves a call, with the settings of the service that the method belongs to.
+/// Serves a unary call. The last four arguments are the compression settings and size limits of the method's
+/// service.
 pub fn serve<B>(
     method: AnyMethod,
     request: http::Request<B>,

@@ -4,7 +4,7 @@
 /// length, and that many bytes. HTTP/2 frames may split a message anywhere.
 #[derive(Default)]
 pub struct MessageCounter {
-    /// Number of bytes of the prefix that have arrived.
+    /// The number of bytes of the current message's prefix that have arrived.
     prefix: u8,
     length: u32,
     /// Number of bytes of the message that are still to come.
@@ -14,8 +14,8 @@ pub struct MessageCounter {
 impl MessageCounter {
     const PREFIX: u8 = 5;
 
-    /// Reads a chunk. Returns the number of messages that end in the chunk, and the number of its bytes that
-    /// are message payload.
+    /// Consumes the next chunk of the body. Returns the number of messages that end in `data`, and the number
+    /// of payload bytes in `data`.
     #[inline]
     pub fn feed(&mut self, mut data: &[u8]) -> (u64, u64) {
         let (mut messages, mut bytes) = (0, 0);

@@ -1,4 +1,4 @@
-//! The deadline of a call.
+//! Parses and enforces the `grpc-timeout` header.
 
 use std::io;
 use std::pin::Pin;
@@ -42,14 +42,14 @@ impl Deadline {
         self.at <= Instant::now()
     }
 
-    /// Whether the deadline has passed. If not, the task is woken when it does.
+    /// Whether the deadline has passed. If not, the task will be woken at the deadline.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> bool {
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(self.at)));
         matches!(timer.as_mut().poll(context), Poll::Ready(()))
     }
 }
 
-/// The timeout in a `grpc-timeout` header; none if it is malformed.
+/// Parses the value of a `grpc-timeout` header. Returns `None` if it is malformed.
 pub fn parse_timeout(value: &[u8]) -> Option<Duration> {
     parse(std::str::from_utf8(value).ok()?).ok()
 }

@@ -15,7 +15,6 @@ pub(crate) fn compress(message: &[u8]) -> io::Result<Vec<u8>> {
     encoder.finish()
 }
 
-/// Why a message can't be decompressed.
 #[derive(Debug)]
 pub(crate) enum Problem {
     /// The decompressed message exceeds the limit. Decompression stops at the limit.
@@ -24,7 +23,7 @@ pub(crate) enum Problem {
     Damaged(io::Error),
 }
 
-/// Decompresses a message of at most `bytes_max` bytes.
+/// Decompresses a message. Fails if the result would exceed `bytes_max` bytes.
 pub(crate) fn decompress(message: &[u8], bytes_max: usize) -> Result<Vec<u8>, Problem> {
     let mut decompressed = Vec::new();
     let limit = (bytes_max as u64).saturating_add(1);

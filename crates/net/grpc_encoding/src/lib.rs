@@ -1,8 +1,8 @@
 //! Deadlines and compression of gRPC calls, and [a codec](EncodedCodec) that leaves messages encoded.
 //!
 //! Clients request deadlines and compression in the headers `grpc-timeout` and `grpc-encoding`. Tonic leaves
-//! deadlines to the server, and configures compression only for a whole service. This crate applies both to
-//! each call as grpc-go's servers do, with the same error messages:
+//! deadlines to the server, and configures compression only for a whole service. This crate applies deadlines
+//! and compression per call, as grpc-go's servers do, with the same error messages:
 //!
 //! * When the deadline passes, the handler is dropped, its streams end, and the response is
 //!   `DeadlineExceeded`. Most clients enforce the deadline themselves, so this matters for clients that
@@ -35,9 +35,9 @@ use response_body::ResponseBody;
 pub use deadline::{exceeded as deadline_exceeded, parse_timeout};
 pub use request_body::{RequestBody, Reserve};
 
-/// Marks a connection as an operator's, so that a member accepts it even while out of service. The client
-/// sends this value as HTTP/2's `SETTINGS_MAX_CONCURRENT_STREAMS`. From a client, that setting limits only
-/// server push, so other servers ignore it.
+/// Marks a connection as coming from an operator's tool, so that a member accepts it even while out of
+/// service. The client sends this value as HTTP/2's `SETTINGS_MAX_CONCURRENT_STREAMS`. Other servers are
+/// unaffected, because a client's value for that setting limits only server push.
 pub const OPERATOR_MARK: u32 = u32::from_be_bytes(*b"KEEP");
 
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -94,8 +94,8 @@ fn refused<F>(refusal: Response<Body>) -> Serving<F> {
     Serving(State::Refused(Some(refusal)))
 }
 
-/// Whether the messages of a request may be compressed. Removes the header, which no longer applies once they
-/// are decompressed.
+/// Returns whether the request's `grpc-encoding` is gzip, and fails for an unsupported encoding. Removes the
+/// header, because the handler receives decompressed messages.
 fn take_encoding(headers: &mut HeaderMap) -> Result<bool, Status> {
     match headers.remove(ENCODING) {
         None => Ok(false),

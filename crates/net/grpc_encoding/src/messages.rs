@@ -27,13 +27,13 @@ enum Direction {
 /// Compresses or decompresses ("converts") the messages of one body.
 pub(crate) struct Messages {
     direction: Direction,
-    /// Received bytes that have not been converted.
+    /// Received bytes that have not been compressed or decompressed yet.
     waiting: BytesMut,
-    /// The remaining bytes of the current message, if it is passed through unchanged.
+    /// The number of bytes of the current message that remain to be passed through unchanged.
     unchanged_bytes: usize,
     /// Reserves the memory for decompressing a large message.
     pub reserve: Option<Reserve>,
-    /// A large message whose conversion has not begun.
+    /// A large message that waits to be compressed or decompressed on another thread.
     large: Option<Bytes>,
     /// A message that is being converted on another thread.
     job: Option<JoinHandle<Result<Vec<u8>, Status>>>,
@@ -65,7 +65,8 @@ impl Messages {
         self.waiting.extend_from_slice(piece);
     }
 
-    /// Returns the next piece of the converted body, or `None` if it needs more of the original one.
+    /// Returns the next piece of the compressed or decompressed body, or `None` if `feed` must supply more
+    /// input first.
     pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         loop {
             if let Some(message) = self.large.clone() {
@@ -116,8 +117,8 @@ impl Messages {
         }
     }
 
-    /// Whether a message stays as it is. An empty message is never compressed, and an invalid flag is
-    /// rejected later by the code that reads the message.
+    /// Whether to pass a message through unchanged. An empty message is never compressed. A message with an
+    /// invalid flag is passed on, and the code that reads it rejects it.
     fn stays_unchanged(&self, flag: u8, length: usize) -> bool {
         match self.direction {
             Direction::Compress => length == 0,
@@ -125,7 +126,8 @@ impl Messages {
         }
     }
 
-    /// Converts a message on this thread. Returns `None` if it is too large for that.
+    /// Compresses or decompresses a message on the current thread. Returns `None` if the uncompressed size
+    /// exceeds `INLINE_BYTES_MAX`.
     fn convert_inline(&self, message: &[u8]) -> Option<Result<Vec<u8>, Status>> {
         match self.direction {
             Direction::Compress => {

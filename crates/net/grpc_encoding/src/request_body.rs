@@ -1,4 +1,4 @@
-//! The body of a request.
+//! Applies the deadline, decompression and memory reservations to the body of a request.
 
 use std::error::Error;
 use std::pin::Pin;
@@ -16,8 +16,8 @@ use crate::messages::{INLINE_BYTES_MAX, Messages, PREFIX_BYTES};
 /// received so far and the message's size.
 pub type Reserve = Arc<dyn Fn(&mut Context<'_>, usize, usize) -> Poll<Result<(), Status>> + Send + Sync>;
 
-/// A request body with its messages decompressed. When the deadline passes, it ends with an error, so that a
-/// handler that reads a stream of requests stops waiting for more.
+/// A request body with its messages decompressed. When the deadline passes, the body ends with an error, so
+/// that a handler that reads a stream of requests stops waiting for more.
 pub struct RequestBody<B> {
     body: B,
     deadline: Option<Deadline>,
@@ -30,7 +30,7 @@ struct Memory {
     reserve: Reserve,
     message_bytes_max: usize,
     received_bytes: usize,
-    /// The size to reserve before more is read.
+    /// The number of bytes to reserve before reading on. `None` while the message appears small.
     needed: Option<usize>,
 }
 
@@ -99,7 +99,8 @@ where
             if let (Some(memory), Some(data)) = (&mut this.memory, data) {
                 memory.count(data);
             }
-            // Trailers need not wait, because the body is polled only after all whole messages are passed on.
+            // Trailers can be returned at once without overtaking a message: the inner body is polled only
+            // after all complete messages have been returned.
             match (&mut this.decompression, data) {
                 (Some(messages), Some(data)) => messages.feed(data),
                 _ => return Poll::Ready(frame.map(Ok)),

@@ -1,4 +1,4 @@
-//! The body of a response.
+//! Applies the deadline and compression to the body of a response.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -12,7 +12,7 @@ use tonic::body::Body;
 use crate::deadline::{Deadline, exceeded};
 use crate::messages::Messages;
 
-/// A response body with its messages compressed. It ends when the deadline passes.
+/// A response body that compresses its messages if requested, and ends when the deadline passes.
 pub(crate) struct ResponseBody {
     /// `None` once the response has ended. Dropping the original body ends the handler's stream.
     body: Option<Body>,
@@ -25,7 +25,7 @@ impl ResponseBody {
         ResponseBody { body: Some(body), deadline, compression }
     }
 
-    /// Ends the body with this error.
+    /// Ends the body, and returns the trailers that carry `error`.
     fn end(&mut self, error: &Status) -> Frame<Bytes> {
         (self.body, self.compression) = (None, None);
         let mut trailers = HeaderMap::new();
@@ -45,7 +45,8 @@ impl ResponseBody {
                 return Poll::Ready(Ok(None));
             };
             let frame = ready!(Pin::new(body).poll_frame(context)).transpose()?;
-            // Trailers need not wait, because the body is polled only after all whole messages are passed on.
+            // Trailers can be returned at once without overtaking a message: the inner body is polled only
+            // after all complete messages have been returned.
             match (&mut self.compression, frame.as_ref().and_then(Frame::data_ref)) {
                 (Some(messages), Some(data)) => messages.feed(data),
                 _ => return Poll::Ready(Ok(frame)),

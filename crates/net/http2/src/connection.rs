@@ -21,7 +21,6 @@ use crate::{PREFACE, StreamId};
 use responses::Pending;
 pub use responses::{BodyParts, Trailers};
 
-/// The limits of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// Maximum number of open streams.
@@ -41,7 +40,8 @@ const WINDOW_MAX: i64 = i32::MAX as i64;
 const CONTINUATIONS_MAX: u32 = 8;
 
 /// Headers above the size limit get an error response. Headers above this multiple of the limit close the
-/// connection, because they indicate an attack: a small block that refers to a large field many times.
+/// connection, because they indicate a decompression attack: a small HPACK block that refers to a large field
+/// many times.
 const ABUSIVE_HEADERS_FACTOR: usize = 4;
 
 /// The number of streams that are remembered after the server has reset them. The client may still send
@@ -52,21 +52,23 @@ const REMEMBERED_RESETS: usize = 1024;
 /// interrupt a frame.
 const SENT_PAYLOAD_MAX: usize = 64 << 10;
 
-/// Changing the initial window updates every stream, so that frame costs one more unit of the `Budget` for
-/// each group of this many streams.
+/// A SETTINGS frame that changes the initial window size updates every stream. It is therefore charged as one
+/// extra frame to the `Budget` per `STREAMS_PER_IDLE_FRAME` open streams.
 const STREAMS_PER_IDLE_FRAME: usize = 64;
 
-/// Payload of the ping that follows the announcement of a shutdown.
+/// Payload of the ping that follows the first GOAWAY of a shutdown. Its acknowledgment triggers the final
+/// GOAWAY.
 const SHUTDOWN_PING: [u8; 8] = *b"shutdown";
 const KEEPALIVE_PING: [u8; 8] = [0; 8];
 
 /// Input from the client.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event<'a> {
-    /// A request begins. The driver gives the stream a tag with [`Connection::set_tag`].
+    /// A request begins. The driver (the code that does the I/O) identifies the stream in later events by the
+    /// tag that it sets with [`Connection::set_tag`].
     Request { stream: StreamId, head: Arc<RequestHead>, is_end: bool },
-    /// A part of a request, maybe an empty one at its end. The driver calls [`Connection::release`] when it
-    /// has used the data.
+    /// A part of a request body; the last part may be empty. The caller must call [`Connection::release`]
+    /// when it has consumed the data.
     Data { stream: StreamId, tag: usize, data: &'a [u8], is_end: bool },
     /// The client has canceled the request, or has violated the protocol on its stream.
     Reset { tag: usize },
@@ -78,15 +80,16 @@ struct Stream {
     tag: Option<usize>,
     /// Whether the client may still send.
     is_receiving: bool,
-    /// Whether the response has not ended.
+    /// Whether the server may still send, that is, the response has not ended.
     is_sending: bool,
     /// Whether the rest of the request is discarded.
     is_discarding: bool,
     send_window: i64,
     receive_window: i64,
-    /// Bytes that the driver has consumed, but that no WINDOW_UPDATE has returned to the client yet.
+    /// Bytes that were passed to `release`, but that no WINDOW_UPDATE has returned to the client yet.
     unreleased: u32,
-    /// Bytes of the request that are still to come, by its content-length.
+    /// The bytes of the request body that are still to come according to `content-length`. `None` without
+    /// that header.
     expected: Option<u64>,
     pending: VecDeque<Pending>,
     /// Whether to report the stream in `take_drained` once `pending` is empty.
@@ -114,7 +117,6 @@ struct Block {
     continuations: u32,
 }
 
-/// The server side of a connection.
 pub struct Connection {
     settings: Settings,
     has_preface: bool,
@@ -124,9 +126,9 @@ pub struct Connection {
     budget: Budget,
     output: Output,
     streams: BTreeMap<StreamId, Stream>,
-    /// The latest stream that the client has opened.
+    /// The highest stream ID that the client has opened.
     last_stream: StreamId,
-    /// The latest streams that this side has reset.
+    /// The streams that the server has reset most recently; at most `REMEMBERED_RESETS`.
     recent_resets: VecDeque<StreamId>,
     /// The time of the latest input.
     now: Duration,
@@ -136,7 +138,8 @@ pub struct Connection {
     unreleased: u32,
     /// The initial send window of each stream, from the client's SETTINGS.
     client_window: i64,
-    /// The maximum payload that this side sends.
+    /// The maximum frame payload that the server sends: the client's MAX_FRAME_SIZE, capped at
+    /// `SENT_PAYLOAD_MAX`.
     client_payload_max: usize,
     /// Streams that have data to send, but wait for the connection's window or for room in the output.
     blocked: BTreeSet<StreamId>,
@@ -146,7 +149,7 @@ pub struct Connection {
     pending_bytes: usize,
     /// The bytes of response data sent since the last check for stalled streams.
     sent_bytes: usize,
-    /// Tags of watched streams whose pending data has been sent.
+    /// Tags of the streams passed to `notify_when_drained` whose pending data has now been sent.
     drained: Vec<usize>,
     shutdown: Shutdown,
     /// Whether the client has sent GOAWAY, so that the connection ends after the open streams.
@@ -408,7 +411,7 @@ impl Connection {
         self.received(id, data, is_end)
     }
 
-    /// Passes the next part of a request to the driver, or discards it if the driver does not need it.
+    /// Returns the next part of a request body as an event, or discards it if the stream has no tag any more.
     fn received<'a>(
         &mut self,
         id: StreamId,
@@ -421,7 +424,8 @@ impl Connection {
         let tag = stream.tag;
         if is_end {
             stream.is_receiving = false;
-            // Trailers may end a request before its content is complete.
+            // Reject a body that is shorter than its `content-length`, which happens if trailers end the
+            // request early.
             if stream.expected.is_some_and(|left| left > 0) {
                 return self.reject(id, ErrorCode::Protocol);
             }
@@ -574,9 +578,10 @@ impl Connection {
 /// The stream ID to pass to `release` to refill only the connection's window.
 const CONNECTION: StreamId = 0;
 
-/// Methods with which the driver controls incoming requests.
+/// Methods that control incoming requests.
 impl Connection {
-    /// Sets the number that the events of a stream carry.
+    /// Sets the `tag` that identifies the stream in its later events. It is any number that the caller
+    /// chooses.
     pub fn set_tag(&mut self, id: StreamId, tag: usize) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.tag = Some(tag);
@@ -597,7 +602,8 @@ impl Connection {
         }
     }
 
-    /// Reports that this many bytes of a request have been used, so that the client may send as many more.
+    /// Reports that the caller has consumed `bytes` of a request body, so that the client may send that much
+    /// more. A WINDOW_UPDATE is sent once half of a window has been released.
     pub fn release(&mut self, id: StreamId, bytes: usize) {
         let bytes = bytes as u32;
         if bytes == 0 {
@@ -641,7 +647,7 @@ impl Connection {
         }
     }
 
-    /// Resets a stream because of an error of the client.
+    /// Resets a stream because of a client error, and charges the reset to the frame budget.
     fn reject<'a>(&mut self, id: StreamId, code: ErrorCode) -> Result<Option<Event<'a>>, ConnectionError> {
         self.budget.spend(self.now)?;
         let tag = self.reset(id, code);
@@ -669,7 +675,7 @@ impl Connection {
         Some(stream)
     }
 
-    /// Closes a stream whose response has ended, unless the driver still reads the request.
+    /// Closes a stream whose response has ended, unless its request is still arriving and being read.
     fn close_if_done(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get(&id).filter(|stream| !stream.is_sending) else {
             return;
@@ -688,7 +694,7 @@ impl Connection {
 
 /// Pings, and the end of the connection.
 impl Connection {
-    /// Whether the client has opened a stream.
+    /// Whether the client has ever opened a stream.
     pub fn is_used(&self) -> bool {
         self.last_stream > 0
     }
@@ -762,7 +768,7 @@ fn check_stream(is_right: bool) -> Result<(), ConnectionError> {
     if is_right { Ok(()) } else { Err(ConnectionError::protocol("a frame on the wrong stream")) }
 }
 
-/// Priorities are ignored, but a stream must not depend on itself.
+/// Rejects a stream that depends on itself. Priorities are otherwise ignored.
 fn check_dependency(stream: StreamId, payload: &[u8]) -> Result<(), ConnectionError> {
     let dependency = payload.first_chunk().map(|bytes| u32::from_be_bytes(*bytes) & !(1 << 31));
     if dependency == Some(stream) {

@@ -1,12 +1,11 @@
 //! Frames. Each has a head of nine bytes and a payload.
 
-/// Bytes of a frame's head.
 pub const HEAD_BYTES: usize = 9;
 
 /// The largest payload that both sides accept by default. The settings of this server do not raise it.
 pub const PAYLOAD_MAX: usize = 16_384;
 
-/// The flow-control windows that both sides start with.
+/// The initial size of all flow-control windows, as the protocol defines it.
 pub(crate) const INITIAL_WINDOW: i64 = 65_535;
 
 pub mod kind {
@@ -30,7 +29,7 @@ pub mod flag {
     pub(crate) const PRIORITY: u8 = 32;
 }
 
-/// Why a stream or a connection ends.
+/// The error codes of RST_STREAM and GOAWAY frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum ErrorCode {
@@ -65,7 +64,6 @@ impl ConnectionError {
     }
 }
 
-/// The head of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHead {
     pub length: usize,
@@ -102,7 +100,7 @@ pub(crate) fn window_increment(payload: [u8; 4]) -> u32 {
     u32::from_be_bytes(payload) & !(1 << 31)
 }
 
-/// A whole GOAWAY frame. `last` is the last stream that is served.
+/// Encodes a GOAWAY frame. `last` is the ID of the last stream that is still served.
 pub(crate) fn goaway(last: u32, code: ErrorCode, reason: &str) -> Vec<u8> {
     let head = FrameHead::bytes(8 + reason.len(), kind::GOAWAY, 0, 0);
     let (last, code) = (last.to_be_bytes(), (code as u32).to_be_bytes());

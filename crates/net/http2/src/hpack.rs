@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use crate::huffman;
 
-/// A header field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Field {
     pub name: Bytes,
@@ -113,13 +112,13 @@ pub struct Decoder {
     /// The dynamic table, newest field first.
     table: VecDeque<Field>,
     size: usize,
-    /// Maximum size that the client has selected. `None` stands for [`TABLE_BYTES`].
+    /// The maximum table size that the client has selected. `None` stands for [`TABLE_BYTES`].
     max: Option<usize>,
 }
 
 impl Decoder {
-    /// Decodes a whole block. `each` is called for every field in it. Returns whether the table may have
-    /// changed.
+    /// Decodes a whole header block, and calls `each` for every field. Returns whether the dynamic table may
+    /// have changed.
     pub fn decode(&mut self, mut block: &[u8], mut each: impl FnMut(Field)) -> Result<bool, Malformed> {
         let (mut is_first, mut has_changed) = (true, false);
         while let Some(byte) = block.first() {
@@ -176,7 +175,7 @@ impl Decoder {
         }
     }
 
-    /// Removes the oldest fields until there is room for `size` more.
+    /// Removes the oldest fields until the dynamic table has room for `size` more bytes.
     fn evict(&mut self, size: usize) {
         while self.size + size > self.max.unwrap_or(TABLE_BYTES)
             && let Some(oldest) = self.table.pop_back()
@@ -228,7 +227,7 @@ pub struct Encoder {
     size: usize,
     /// The client's limit for the size of its dynamic table. `None` until the client sets one.
     max: Option<usize>,
-    /// Whether the next block has to empty the client's table.
+    /// Whether the next header block must empty the client's dynamic table.
     is_reset: bool,
 }
 
@@ -250,7 +249,7 @@ impl Encoder {
     }
 }
 
-/// The fields of a response's head or trailers, as they are written.
+/// A writer for the fields of a response's head or trailers.
 pub struct HeaderBlock<'a> {
     encoder: &'a mut Encoder,
     out: &'a mut Vec<u8>,

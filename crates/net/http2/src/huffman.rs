@@ -22,7 +22,7 @@ const LENGTHS: [u8; 257] = [
 const LENGTH_MAX: usize = 30;
 const END: u16 = 256;
 
-/// Codes up to this length, which include those of all common characters, are found in a table.
+/// Codes of at most this length are decoded by table lookup. They cover all common characters.
 const SHORT_BITS: u32 = 8;
 
 struct Decoder {
@@ -95,7 +95,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 impl Decoder {
-    /// The symbol at the beginning of these bits, and the length of its code.
+    /// Decodes a code longer than `SHORT_BITS` from the top of `bits`. Returns its symbol and its length.
     fn long(&self, bits: u64) -> Option<(u16, u32)> {
         (SHORT_BITS as usize + 1..=LENGTH_MAX).find_map(|length| {
             let code = (bits >> (64 - length)) as u32;

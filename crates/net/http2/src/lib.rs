@@ -5,9 +5,9 @@
 //!   response ──► Connection::{send_head, send_data, send_message, finish} ──► Output ──► the socket
 //! ```
 //!
-//! The driver, which is the code that does the I/O, reads from a socket and passes the bytes in. After it has
-//! handled all events, it writes what [`Connection::output`] contains, so everything that is ready on any
-//! stream goes out in one write. The current time is passed in as an argument.
+//! The driver, which is the code that does the I/O, reads from a socket and passes the bytes in, together
+//! with the current time. After handling all events, the driver writes the contents of
+//! [`Connection::output`], so everything that is ready on any stream goes out in one write.
 //!
 //! Large responses wait in their streams, and take turns when the driver calls [`Connection::refill_output`].
 //! Short responses go to the output at once, so they wait only behind the bytes that are already in it.
@@ -15,8 +15,8 @@
 //! # Invariants
 //! * The data of a stream is sent in order, and never beyond the client's flow-control windows. Data that
 //!   does not fit waits in the stream, and is sent when a window opens.
-//! * Memory is bounded: header blocks, lists of headers, streams, windows and idle frames ([`FrameLimits`])
-//!   have limits. A driver stops reading while [`Output`] is full.
+//! * Memory is bounded: header blocks, header lists, streams, windows and frames without request content
+//!   ([`FrameLimits`]) have limits. The driver stops reading while [`Output`] is full.
 //! * If a client stops reading a response, only that stream is reset ([`Connection::reset_stalled`]).
 //! * Every sequence of bytes leads to events, to the reset of a stream or to a [`ConnectionError`], never to
 //!   a panic.

@@ -14,8 +14,8 @@ use crate::frame::{ConnectionError, ErrorCode};
 /// The rate limit for idle frames: those without request content, such as pings and resets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameLimits {
-    /// Size of the budget. A client that cancels all of its calls sends one frame for each, and there may be
-    /// thousands.
+    /// The capacity of the budget, in frames. It must be large, because a client that cancels thousands of
+    /// calls sends one frame for each.
     pub burst: u32,
     /// Frames that are added to the budget every second.
     pub per_sec: u32,
@@ -24,8 +24,8 @@ pub struct FrameLimits {
 }
 
 impl FrameLimits {
-    /// Limits that normal clients do not reach. Like etcd, the server limits pings only if a minimum time
-    /// between them is configured.
+    /// Default limits, which normal clients do not reach. As in etcd, the time between pings is checked only
+    /// if `ping_interval_min` is set.
     pub fn usual(ping_interval_min: Option<Duration>) -> Self {
         FrameLimits { burst: 20_000, per_sec: 1_000, ping_interval_min }
     }
@@ -34,8 +34,8 @@ impl FrameLimits {
 /// The number of pings that may violate `ping_interval_min` since the last response frame, as in etcd.
 const EARLY_PINGS_MAX: u32 = 2;
 
-/// The budget that each response frame earns. The client may react to the frame with two window updates and a
-/// ping.
+/// The number of frames that each response frame adds to the budget. The client may react to a response frame
+/// with two window updates and a ping.
 const FRAMES_PER_RESPONSE: u32 = 3;
 
 /// Each response byte is charged to two flow-control windows: its stream's and the connection's.
@@ -107,15 +107,15 @@ impl Budget {
         self.last_ping = Some(now);
         self.early_pings += u32::from(is_early);
         if self.early_pings > EARLY_PINGS_MAX {
-            // grpc-go's clients know this text, and then ping less often.
+            // grpc-go clients recognize this text, and then ping less often.
             Err(ConnectionError::new(ErrorCode::EnhanceYourCalm, "too_many_pings"))
         } else {
             Ok(())
         }
     }
 
-    /// Records that a response frame with `data_bytes` of data was sent. This resets the ping limit, because
-    /// clients may ping after each frame to measure the round trip.
+    /// Records that a response frame with `data_bytes` of data was sent. Also resets the count of early
+    /// pings, because clients may ping after each frame to measure the round trip.
     pub fn responded(&mut self, data_bytes: usize) {
         self.unreturned += WINDOWS * data_bytes as u64;
         self.earn(FRAMES_PER_RESPONSE);

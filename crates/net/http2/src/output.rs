@@ -8,7 +8,8 @@ use bytes::{Buf, Bytes};
 /// Data up to this size is copied into the buffer. Larger data is passed to the socket without a copy.
 const COPIED_BYTES_MAX: usize = 1024;
 
-/// Capacity that an empty buffer keeps, because an idle connection should need little memory.
+/// The largest capacity that an empty buffer keeps. A larger buffer is freed, so that idle connections need
+/// little memory.
 const KEPT_BYTES: usize = 4096;
 
 /// The bytes that a connection has to write, in order.
@@ -24,7 +25,7 @@ pub struct Output {
     length: usize,
 }
 
-/// Data that is not copied.
+/// Large data that is written to the socket without being copied into the buffer.
 struct Chunk {
     /// Number of unwritten bytes in the buffer between the previous chunk and this one.
     before: usize,
@@ -32,7 +33,6 @@ struct Chunk {
 }
 
 impl Output {
-    /// Number of bytes to write.
     pub fn len(&self) -> usize {
         self.length
     }
@@ -59,7 +59,7 @@ impl Output {
         count
     }
 
-    /// Removes bytes that have been written.
+    /// Removes the first `count` bytes, after they have been written to the socket.
     pub fn advance(&mut self, mut count: usize) {
         self.length -= count;
         while let Some(chunk) = self.chunks.front_mut().filter(|_| count > 0) {
@@ -85,7 +85,7 @@ impl Output {
         }
     }
 
-    /// Appends to the buffer.
+    /// Lets `write` append bytes to the buffer.
     pub fn append<T>(&mut self, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         let before = self.buffer.len();
         let result = write(&mut self.buffer);

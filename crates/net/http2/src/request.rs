@@ -6,18 +6,17 @@ use bytes::Bytes;
 
 use crate::hpack::{Decoder, Field, Malformed};
 
-/// The head of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestHead {
     pub method: Bytes,
     pub scheme: Bytes,
     pub authority: Bytes,
     pub path: Bytes,
-    /// All other fields, in order.
+    /// All fields except the pseudo-headers, in order.
     pub fields: Vec<Field>,
-    /// The length of the request's data, if the client has sent it.
+    /// The value of the `content-length` header, if present.
     pub content_length: Option<u64>,
-    /// Whether the fields were larger than allowed; those beyond the limit are missing.
+    /// Whether the fields exceeded the size limit. The fields beyond the limit are missing from `fields`.
     pub is_too_large: bool,
 }
 
@@ -29,7 +28,7 @@ const OF_CONNECTIONS: [&[u8]; 5] =
 /// is short, since it consists mostly of table indexes.
 const KEPT_BLOCK_BYTES_MAX: usize = 64;
 
-/// The content of a header block.
+/// A decoded and checked header block.
 #[derive(Clone)]
 pub(crate) struct Headers {
     /// Size of all fields, including those beyond the limit.

@@ -1,17 +1,17 @@
 //! Distinguishes a client that reads a response slowly from one that has stopped reading.
 //!
 //! A response holds memory until it is sent, so a client must not leave it unread forever. But the total
-//! duration is no criterion: a response may be large, or share a slow link with many others. So only time
-//! without progress counts.
+//! duration can't be limited, because a response may be large, or share a slow link with many others. So only
+//! time without progress counts.
 
 /// The minimum number of bytes that counts as progress. Otherwise a client could keep a response in memory by
 /// reading a byte now and then.
 pub const PROGRESS_BYTES: usize = 16 << 10;
 
-/// The number of times that the driver checks for stalled responses per stall timeout.
+/// How many times per stall timeout `Connection::reset_stalled` must be called.
 pub const STALL_CHECKS: u32 = 6;
 
-/// The state of a blocked response since its last progress.
+/// Counts the stall checks and the bytes sent since a blocked response last made progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stall {
     checks: u32,
@@ -19,8 +19,8 @@ pub(crate) struct Stall {
 }
 
 impl Stall {
-    /// Records that the client has accepted bytes of this response, or of other responses that were ahead of
-    /// it.
+    /// Records that the client has accepted `bytes` of this response, or of other responses that were queued
+    /// before it.
     pub(crate) fn advance(&mut self, bytes: usize) {
         self.bytes += bytes;
         if self.bytes >= PROGRESS_BYTES {
@@ -28,8 +28,8 @@ impl Stall {
         }
     }
 
-    /// Counts a check that finds the response waiting. Returns whether it has made no progress for a whole
-    /// timeout.
+    /// Records a stall check at which the response was still waiting. Returns whether the response has made
+    /// no progress for a whole stall timeout.
     pub(crate) fn check(&mut self) -> bool {
         self.checks += 1;
         self.checks > STALL_CHECKS

@@ -17,7 +17,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// The limit for a response body; a longer one is an error. A member's metrics take a few hundred kilobytes.
+/// The size limit for a response body; a longer body is an error. For comparison, a member's metrics take a
+/// few hundred kilobytes.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug, Error)]
@@ -79,8 +80,8 @@ impl Server {
         })
     }
 
-    /// Connects, and returns the server's chain of certificates. It is empty without TLS, and if the
-    /// handshake fails.
+    /// Connects, and returns the server's certificate chain. The chain is empty if TLS is not configured or
+    /// the handshake fails. A handshake timeout is an error.
     pub fn certificates(&self) -> BoxFuture<'_, Result<Vec<tls::Certificate>, Error>> {
         Box::pin(async move {
             let socket = self.connect().await?;

@@ -1,5 +1,5 @@
-//! Sends a lagging member the changes that it lacks, instead of a whole database. Crate `state_transfer`
-//! defines the content of the requests.
+//! Sends a lagging member the store changes that it lacks, instead of a snapshot with the whole database.
+//! Crate `state_transfer` defines the content of the requests.
 //!
 //! As with database transfers, these requests and their responses have no timeout.
 
@@ -19,19 +19,19 @@ use crate::{SnapshotOutcome, Transport};
 
 pub(crate) const CHANGES_PATH: &str = "/keelson/changes";
 
-/// The limit for a response, which is a few numbers or one line.
+/// The size limit for a response body, which is only a few numbers or one line of text.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
-/// The result of a request with changes.
+/// The result of handling a request that carries store changes instead of a whole database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangesReceived {
-    /// The body of the response.
+    /// The body of the response to the sender.
     pub response: Bytes,
-    /// The duration of the whole transfer, if this was the last request.
+    /// The duration of the whole transfer. `Some` only for the transfer's last request.
     pub completed_after: Option<Duration>,
 }
 
-/// Why a request with changes had no effect.
+/// Why a request that carries store changes had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangesError {
     /// The receiver needs a whole database: it does not support such requests, or can't complete its state
@@ -43,8 +43,8 @@ pub enum ChangesError {
     Failed(String),
 }
 
-/// Sends changes to one member. The metrics count the transfer as a snapshot, and as a failed one unless
-/// [`finish`](Self::finish) is called.
+/// Sends store changes to one lagging member. The metrics count the transfer as a snapshot, which is a failed
+/// one unless [`finish`](Self::finish) is called.
 pub struct ChangesSender {
     peer: Arc<Peer>,
     tracker: SendTracker,
@@ -52,7 +52,7 @@ pub struct ChangesSender {
 }
 
 impl Transport {
-    /// Returns `None` if the member is unknown.
+    /// Begins a transfer of store changes to member `to`. Returns `None` if that member is unknown.
     pub fn changes_sender(&self, to: MemberId) -> Option<ChangesSender> {
         let peer = self.find(to)?;
         Some(ChangesSender { tracker: SendTracker::new(&peer), peer, began: Instant::now() })

@@ -20,21 +20,19 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
-/// An idle connection is closed after this time. It is shorter than the 5 s after which etcd members close
-/// one, and longer than the 4 s interval of probes and version requests, so that those reuse their
-/// connections.
+/// The time after which an idle connection is closed. It must be shorter than etcd's idle timeout of 5 s, and
+/// longer than the 4 s interval of probes and version requests, so that those reuse their connections.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(4_600);
-/// The limit of idle connections to one member. With more concurrent requests than this, new connections
-/// would be opened continually.
+/// The maximum number of idle connections that are kept per member. If more requests run concurrently, the
+/// excess connections are closed and reopened continually.
 pub const IDLE_CONNECTIONS_MAX: usize = 64;
 
-/// The settings for TCP keepalive, which are Go's: the kernel probes a connection after this much silence,
-/// and then at this interval. Requests without a timeout rely on it.
+/// Both the idle time and the probe interval of TCP keepalive, as in Go. Requests without a timeout rely on
+/// keepalive to detect a dead connection.
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(15);
 
 pub(crate) type RequestBody = UnsyncBoxBody<Bytes, io::Error>;
 
-/// A body that is in memory.
 pub(crate) fn full_body(body: Bytes) -> RequestBody {
     Full::new(body).map_err(|never| match never {}).boxed_unsync()
 }
@@ -50,7 +48,6 @@ pub(crate) fn post_request<B>(path: &'static str, headers: HeaderMap, body: B) -
 /// Why a request has no response.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// The URL is invalid.
     #[error("invalid URL: {0}")]
     Url(String),
     /// The host is up, but no process listens at the port.
@@ -73,7 +70,8 @@ pub enum CallError {
 #[derive(Clone)]
 pub struct Client(Arc<SendRequest>);
 
-/// Sends a request with hyper. It is a trait object, so that hyper's client is compiled only in this crate.
+/// A function that sends a request with hyper. It is a trait object, so that hyper's client is compiled only
+/// in this crate.
 type SendRequest = dyn Fn(Request<RequestBody>) -> ResponseFuture + Send + Sync;
 
 type ResponseFuture = BoxFuture<'static, Result<Response<Incoming>, legacy::Error>>;
@@ -81,12 +79,12 @@ type ResponseFuture = BoxFuture<'static, Result<Response<Incoming>, legacy::Erro
 type HyperClient = legacy::Client<Connector, RequestBody>;
 
 impl Client {
-    /// `connect_timeout` limits the time for opening a connection. `tls` is for `https` and `unixs`.
+    /// `connect_timeout` limits the time for opening a connection. `tls` is required for `https` and `unixs`
+    /// URLs.
     pub fn new(tls: Option<tls::Client>, connect_timeout: Duration) -> Self {
         Self::with_connector(Connector::new(tls, connect_timeout))
     }
 
-    /// A client that opens its connections with `connector`.
     pub fn with_connector(connector: Connector) -> Self {
         let client = legacy::Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
@@ -96,7 +94,7 @@ impl Client {
         Self::of_hyper(client)
     }
 
-    /// A client for gRPC calls, which need HTTP/2. If `keepalive_interval` is set, it sends a ping after that
+    /// Creates an HTTP/2 client for gRPC calls. If `keepalive_interval` is set, the client pings after that
     /// long without a message, and closes the connection if the ping is not acknowledged within
     /// `keepalive_timeout`.
     pub fn for_grpc(
@@ -118,7 +116,7 @@ impl Client {
         Client(Arc::new(move |request| Box::pin(client.request(request))))
     }
 
-    /// Sends a request, whose URL is only a path, to the member at `base_url`. `timeout` covers everything
+    /// Sends `request`, whose URI is only a path, to the member at `base_url`. `timeout` covers everything
     /// from connecting to the last byte of the response. The response body is limited to `body_limit` bytes.
     pub fn call<'a>(
         &'a self,
@@ -156,7 +154,7 @@ impl Client {
     }
 }
 
-/// Sends gRPC calls, for the generated clients.
+/// Lets the generated gRPC clients use this `Client` as their transport.
 impl<B> tower_service::Service<Request<B>> for Client
 where
     B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
@@ -194,7 +192,7 @@ fn classify(error: &(dyn Error + 'static)) -> CallError {
     }
 }
 
-/// Connects to URLs, for the HTTP clients of hyper.
+/// Opens TCP or Unix connections, with or without TLS, for hyper's client.
 #[derive(Clone)]
 pub struct Connector {
     tls: Option<tls::Client>,
@@ -223,8 +221,8 @@ impl tower_service::Service<Uri> for Connector {
 }
 
 impl Connector {
-    /// `timeout` limits the time for connecting, including the TLS handshake. `tls` is for `https` and
-    /// `unixs`.
+    /// `timeout` limits the time for connecting, including the TLS handshake. `tls` is required for `https`
+    /// and `unixs` URLs.
     pub fn new(tls: Option<tls::Client>, timeout: Duration) -> Self {
         Self { tls, timeout, from: None }
     }

@@ -1,4 +1,4 @@
-//! The format of streams: one message after the other, in one of two codecs.
+//! The wire format of raft streams: a sequence of frames, in one of two codecs.
 //!
 //! | codec | frame |
 //! |---|---|
@@ -25,15 +25,15 @@ use types::MemberId;
 /// The size limit for a message, and for all entries of one append together. etcd applies the same limit to
 /// each message and each entry.
 pub const MAX_MESSAGE_BYTES: u64 = 512 << 20;
-/// The limit for the number of entries in one append. Raft's largest append (1 MiB) can't reach it, and this
-/// many empty entries can't exhaust memory.
+/// The maximum number of entries in one append. Raft's largest append (1 MiB) stays below this limit, which
+/// keeps a flood of empty entries from exhausting memory.
 pub const MAX_ENTRIES: u64 = 1 << 20;
 
 const HEARTBEAT: u8 = 0;
 const ENTRIES: u8 = 1;
 const MESSAGE: u8 = 2;
 
-/// The two kinds of streams.
+/// The two kinds of raft streams between members, each with its own wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Codec {
     /// The stream that carries messages of any type.
@@ -48,7 +48,6 @@ pub enum DecodeError {
     /// A length or a number of entries is above its limit.
     #[error("a length of {0} is above the limit")]
     TooLong(u64),
-    /// The type of a frame is unknown.
     #[error("unknown frame type {0}")]
     UnknownFrame(u8),
     /// A frame doesn't contain a valid message.
@@ -60,7 +59,8 @@ fn is_link_heartbeat(message: &Message) -> bool {
     message.r#type == MessageType::MsgHeartbeat as i32 && message.from == 0 && message.to == 0
 }
 
-/// The term and index of the last append. Both ends of a stream know them.
+/// The term and last index of the previous append on a stream. Both ends track them, so that a continuing
+/// append can omit them.
 #[derive(Clone, Copy, Debug, Default)]
 struct Position {
     term: u64,
@@ -117,7 +117,8 @@ impl Encoder {
         self.position.index += message.entries.len() as u64;
     }
 
-    /// Appends a link heartbeat to `out`.
+    /// Appends a link heartbeat to `out`: a frame that only keeps an idle stream alive, unrelated to raft's
+    /// heartbeats.
     pub fn heartbeat(&self, out: &mut BytesMut) {
         match self.codec {
             Codec::Message => {
@@ -176,7 +177,7 @@ impl ReceiveBuffer {
         }))
     }
 
-    /// The bytes after the last block.
+    /// Returns the buffered bytes that follow the last block taken.
     pub(crate) fn rest(self) -> Bytes {
         self.bytes.freeze()
     }
@@ -209,7 +210,7 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// A decoder for a new stream from one member to another.
+    /// A decoder for a new stream that carries messages from member `from` to member `to`.
     pub fn new(codec: Codec, from: MemberId, to: MemberId) -> Self {
         let mut decoder = Decoder {
             codec,
@@ -228,7 +229,8 @@ impl Decoder {
         self.buffer.push(bytes);
     }
 
-    /// The next complete message. After an error the stream can't be used any more.
+    /// Returns the next message, or `None` if more bytes are needed. After an error, the stream must be
+    /// closed.
     pub fn next_message(&mut self) -> Result<Option<Message>, DecodeError> {
         loop {
             match self.step()? {

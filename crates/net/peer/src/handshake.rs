@@ -1,4 +1,4 @@
-//! The headers of all requests between members, and the checks of them.
+//! Builds and checks the headers that all requests between members carry.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -12,28 +12,30 @@ use crate::Config;
 pub(crate) const CLUSTER_ID: &str = "x-etcd-cluster-id";
 pub(crate) const SERVER_VERSION: &str = "x-server-version";
 pub(crate) const RAFT_TO: &str = "x-raft-to";
-/// The ID of the sender.
+/// The header with the sender's member ID.
 pub const SERVER_FROM: &str = "x-server-from";
 const MIN_CLUSTER_VERSION: &str = "x-min-cluster-version";
 const PEER_URLS: &str = "x-peerurls";
-/// The header that describes the sender's lineage. etcd members ignore it.
+/// The header with the sender's lineage: the bootstrap or restore that its data descends from. etcd members
+/// ignore it.
 pub const LINEAGE_HEADER: &str = "x-keelson-history";
 
 /// The oldest version that may be in the same cluster as this member.
 const OLDEST: Version = Version(3, 0);
 const OLDEST_TEXT: &str = "3.0.0";
-/// The version of members that don't send one.
+/// The version that is assumed if a version header is missing.
 const UNVERSIONED: Version = Version(2, 0);
 
 pub(crate) const INCOMPATIBLE_VERSION: &str = "incompatible version";
 pub(crate) const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
-/// The body of the 412 response to a member whose lineage differs from this member's.
+/// The body of the 412 response to a member of another lineage, that is, whose data descends from another
+/// bootstrap or restore.
 pub const LINEAGE_MISMATCH: &str = "this member has another history";
 
 /// The maximum number of sender URLs that are read from a request's headers.
 const SENDER_URLS_MAX: usize = 16;
 
-/// The same refusal is logged at most once per this interval.
+/// The minimum time between two log lines for the same sender and refusal reason.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of distinct refusals that are logged per `REFUSAL_LOG_INTERVAL`. Refusals are keyed by
 /// text that the sender controls, so their number is otherwise unbounded.
@@ -45,7 +47,8 @@ const REFUSALS_MAX: usize = 32;
 pub(crate) struct LoggedRefusals(Mutex<HashMap<(String, &'static str), Instant>>);
 
 impl LoggedRefusals {
-    /// Whether to log that a request of this sender was refused for this reason.
+    /// Whether to log that a request from `sender` was refused for `reason`. If so, records the refusal to
+    /// suppress duplicates.
     fn is_due(&self, sender: &str, reason: &'static str, now: Instant) -> bool {
         let mut logged = self.0.lock();
         logged.retain(|_, at| now.duration_since(*at) < REFUSAL_LOG_INTERVAL);
@@ -140,7 +143,7 @@ pub(crate) fn check(
     result
 }
 
-/// Parses an ID in Go's format, which is hexadecimal.
+/// Parses a member ID in etcd's format, which is hexadecimal.
 pub(crate) fn parse_id(text: &str) -> Option<MemberId> {
     let is_hex = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     u64::from_str_radix(text, 16).ok().filter(|_| is_hex).map(MemberId)

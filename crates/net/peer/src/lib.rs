@@ -27,11 +27,12 @@
 //! doesn't fit is dropped and reported, which raft can handle. Raft's heartbeats have queues of their own, so
 //! that a busy member is not taken for a dead one.
 //!
-//! A member that has just joined the cluster may still be unknown to this member. Its stream requests are
-//! refused, but their headers contain its URLs, and from then on messages for it are sent to those URLs by
-//! POST.
+//! A member that has just joined the cluster may still be unknown to this member. Stream requests from such a
+//! member are refused, but the URLs in their headers are remembered, and messages for that member are then
+//! sent by POST.
 //!
-//! Members of Keelson also compare their lineages in each request and response: see [`Incoming::admits`].
+//! In each request and response, Keelson members also compare their lineages (the bootstrap or restore that
+//! their data descends from): see [`Incoming::admits`].
 //!
 //! A refused connection means that the peer's host is up, but no process listens there. If that happens after
 //! all of a peer's streams have ended, [`Incoming::peer_lost`] is called. A peer that is merely silent is
@@ -73,7 +74,7 @@ pub use serve::ResponseBody;
 pub use snapshot::snapshot_index;
 pub use transport::{MAX_REMOTES, Transport};
 
-/// The minimum read and write timeout of a stream. It spans several link heartbeats.
+/// The minimum read and write timeout of a stream. It spans three `LINK_HEARTBEAT` intervals.
 pub const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 /// An idle stream sends a heartbeat at this interval: three times within the shortest timeout.
 const LINK_HEARTBEAT: Duration = Duration::from_millis(5000 / 3);
@@ -82,7 +83,7 @@ const LINK_HEARTBEAT: Duration = Duration::from_millis(5000 / 3);
 #[derive(Clone)]
 pub struct Config {
     pub id: MemberId,
-    /// Requests of members of other clusters are refused.
+    /// Requests that carry another cluster ID are refused.
     pub cluster_id: ClusterId,
     /// The URLs at which other members reach this member. They are sent in the headers of its requests.
     pub peer_urls: Vec<String>,
@@ -98,11 +99,11 @@ pub struct Config {
     pub read_timeout: Duration,
     /// A stream that accepts no data for this long is closed; at least [`STREAM_TIMEOUT`].
     pub write_timeout: Duration,
-    /// The disk for received databases.
+    /// The disk to which the databases of received snapshots are written.
     pub disk: Arc<dyn Disk>,
 }
 
-/// A message or a snapshot can't be accepted now. The sender will repeat it.
+/// The error for a message or a snapshot that can't be accepted now. The sender will repeat it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not accepted")]
 pub struct Refused;
@@ -115,7 +116,8 @@ pub trait Incoming: Send + Sync + 'static {
     /// Delivers a message for this member. The transport has checked that its sender was not removed from the
     /// cluster.
     fn message(&self, message: Message) -> Result<(), Refused>;
-    /// The path for the database that comes with this MsgSnap. Its directory has to exist.
+    /// Returns the path at which to save the database that comes with the MsgSnap `message`. The directory
+    /// must exist.
     fn snapshot_path(&self, message: &Message) -> PathBuf;
     /// Inspects a received database before it is renamed to its final path. Returns the MsgSnap to deliver
     /// with it, or the reason for rejecting it. This method may wait for the disk.
@@ -124,12 +126,13 @@ pub trait Incoming: Send + Sync + 'static {
     }
     /// Reports that the database of a MsgSnap is complete and durable at its final path.
     fn snapshot_received(&self, message: Message, database: PathBuf) -> Result<(), Refused>;
-    /// Handles a request of a member that sends changes instead of a database. This method may wait for the
-    /// disk.
+    /// Handles a request with store changes, which another member sends instead of a whole database. This
+    /// method may wait for the disk.
     fn receive_changes(&self, _request: Bytes) -> Result<ChangesReceived, ChangesError> {
         Err(ChangesError::NeedsDatabase("only databases are supported".to_owned()))
     }
-    /// The value of [`LINEAGE_HEADER`] for this member's requests and responses.
+    /// The value of [`LINEAGE_HEADER`] for this member's requests and responses. It identifies the bootstrap
+    /// or restore that this member's data descends from.
     fn lineage(&self) -> Option<HeaderValue> {
         None
     }
@@ -138,10 +141,9 @@ pub trait Incoming: Send + Sync + 'static {
     fn admits(&self, _id: MemberId, _urls: Vec<String>, _lineage: Option<&HeaderValue>) -> bool {
         true
     }
-    /// A request was refused because its sender has another cluster ID. The arguments are those of
-    /// [`admits`](Self::admits).
+    /// Reports that a request was refused because its sender has another cluster ID. The arguments are the
+    /// same as for [`admits`](Self::admits).
     fn other_cluster(&self, _id: MemberId, _urls: Vec<String>, _lineage: Option<&HeaderValue>) {}
-    /// Whether member `id` was removed from the cluster.
     fn is_removed(&self, id: MemberId) -> bool;
     /// Reports that a message to member `id` was lost.
     fn unreachable(&self, id: MemberId);
@@ -164,13 +166,13 @@ pub trait Metrics: Send + Sync + 'static {
 pub trait PeerMetrics: Send + Sync + 'static {
     fn sent(&self, bytes: usize);
     fn received(&self, bytes: usize);
-    /// A message to the peer was lost.
+    /// Counts a message to the peer that was lost.
     fn send_failed(&self);
-    /// A message from the peer was lost.
+    /// Counts a message from the peer that was lost.
     fn receive_failed(&self);
-    /// The first stream from the peer was opened.
+    /// Called when the number of open streams from the peer goes from zero to one.
     fn connected(&self);
-    /// The last stream from the peer has ended.
+    /// Called when the last open stream from the peer has ended.
     fn disconnected(&self);
     /// Records the round-trip time of a request to the peer.
     fn round_trip(&self, took: Duration);
@@ -178,7 +180,7 @@ pub trait PeerMetrics: Send + Sync + 'static {
     fn snapshot_send_ended(&self, outcome: SnapshotOutcome);
     fn snapshot_receive_began(&self);
     fn snapshot_receive_ended(&self, outcome: SnapshotOutcome);
-    /// The peer's request to send a database was refused.
+    /// Counts a snapshot request from the peer that was rejected before its database was read.
     fn snapshot_request_failed(&self);
     /// Records the duration of one sync of a database that is being received from the peer.
     fn database_synced(&self, took: Duration);
@@ -194,7 +196,7 @@ pub enum SnapshotOutcome {
     Failed,
 }
 
-/// The limits of size and time for the body of a request to the peer port.
+/// Reached when the body of a request to the peer port is too large or stalls.
 pub static REQUEST_BODY: logging::Limit = logging::Limit::new(
     "body of a member's request",
     "check the network, and that only members reach the peer port; for a slow link, raise \

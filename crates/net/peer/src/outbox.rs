@@ -21,16 +21,17 @@ use crate::LINK_HEARTBEAT;
 use crate::codec::{Codec, Encoder};
 use crate::peer::Peer;
 
-/// The maximum number of messages queued for a stream, the same as in etcd. It holds one second of a busy
+/// The maximum number of messages queued for a stream, the same as in etcd. That is one second of a busy
 /// follower's responses.
 pub const QUEUE_MESSAGES: usize = 4096;
-/// The limit for the size of the waiting messages together. It is many times what raft has in flight on a
-/// working connection. A single message may be larger.
+/// The limit for the total size of a stream's queued messages. It is many times what raft has in flight on a
+/// working connection. An empty queue accepts a single larger message.
 pub const QUEUE_BYTES: usize = 256 << 20;
 /// The maximum number of queued raft heartbeats. They are small, and each one makes the earlier ones
 /// obsolete.
 pub const URGENT_MESSAGES: usize = 256;
-/// When a write has reached this size, it is sent, so that a long queue doesn't become one large buffer.
+/// No more messages are added to a write once it has reached this size, so that a long queue doesn't become
+/// one large buffer.
 const WRITE_BYTES: usize = 1 << 20;
 
 /// Whether a message is a raft heartbeat or its response, which must not wait behind other messages.
@@ -44,11 +45,11 @@ pub(crate) enum Pushed {
     Queued(Option<Waker>),
     /// The queue is full, so the message was dropped.
     Full,
-    /// No stream is open.
+    /// No stream is open, so the message is handed back.
     NoStream(Box<Message>),
 }
 
-/// The queue of one stream.
+/// The queued messages for one stream to a peer.
 pub(crate) struct Outbox(Mutex<State>);
 
 struct State {
@@ -64,7 +65,7 @@ struct State {
     write_timeout: Duration,
 }
 
-/// Messages with their sizes.
+/// A queue of messages, each with its encoded size.
 #[derive(Default)]
 struct Queue {
     messages: VecDeque<(usize, Message)>,
@@ -81,7 +82,7 @@ impl Queue {
         self.messages.push_back((len, message));
     }
 
-    /// Moves messages into a batch until that is full.
+    /// Moves messages to `batch`, and adds their sizes to `bytes`, until `bytes` reaches `WRITE_BYTES`.
     fn drain_into(&mut self, batch: &mut Vec<Message>, bytes: &mut usize) {
         while *bytes < WRITE_BYTES {
             let Some((len, message)) = self.messages.pop_front() else {
@@ -107,7 +108,7 @@ impl Outbox {
         }))
     }
 
-    /// Queues a message if there is a stream.
+    /// Queues a message if a stream is open. A stream that has exceeded its write timeout is closed instead.
     pub(crate) fn push(&self, message: Message) -> Pushed {
         let mut state = self.0.lock();
         if !state.attached {
@@ -130,7 +131,7 @@ impl Outbox {
         Pushed::Queued(state.waker.take())
     }
 
-    /// Registers a new stream and ends the one before it. Returns the number of the new one.
+    /// Registers a new stream and ends the previous stream. Returns the new stream's sequence number.
     fn attach(&self) -> u64 {
         let mut state = self.0.lock();
         state.detach();
@@ -145,15 +146,15 @@ impl Outbox {
         self.0.lock().detach()
     }
 
-    /// Ends the stream with this number, unless a newer one has replaced it. Returns whether messages were
-    /// lost.
+    /// Ends the stream with sequence number `stream`, unless a newer stream has replaced it. Returns whether
+    /// messages were lost.
     fn close_stream(&self, stream: u64) -> bool {
         let mut state = self.0.lock();
         state.stream == stream && state.detach()
     }
 
-    /// The next messages for the stream with this number, or `None` if it has ended. If there are no
-    /// messages, the stream's waker is stored.
+    /// Returns the next messages for the stream with sequence number `stream`, or `None` if that stream has
+    /// ended. If no message is queued, stores the stream's waker and returns an empty batch.
     fn poll(&self, stream: u64, context: &mut Context<'_>) -> Option<Vec<Message>> {
         let mut state = self.0.lock();
         if !state.attached || state.stream != stream {
@@ -175,7 +176,7 @@ impl State {
         !(self.urgent.messages.is_empty() && self.queue.messages.is_empty())
     }
 
-    /// Whether the network has not accepted the waiting messages for too long.
+    /// Whether messages are queued, but the stream has not polled for longer than `write_timeout`.
     fn is_stuck(&self) -> bool {
         self.is_waiting() && self.last_poll.elapsed() > self.write_timeout
     }

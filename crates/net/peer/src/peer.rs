@@ -24,8 +24,8 @@ use crate::{Config, Incoming, PeerMetrics};
 
 /// The maximum number of concurrent POST requests with messages to one peer, the same as in etcd.
 const POSTS_MAX: usize = 4;
-/// The maximum number of messages per queue that are waiting for a POST or are in one, the same as in etcd.
-/// Messages are sent by POST only during the short time in which there is no stream.
+/// The maximum number of messages per queue that wait to be sent by POST or are being sent, the same as in
+/// etcd. POST is used only during the short time in which no stream is open.
 const POST_QUEUE_MESSAGES: usize = 64;
 /// The timeout for sending a message by POST: long enough for a large message on a slow connection, and short
 /// enough that a silent host doesn't block the queue.
@@ -48,7 +48,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// The common request headers, plus this member's current lineage.
+    /// The common request headers, plus the header with this member's current lineage (see `LINEAGE_HEADER`).
     pub(crate) fn headers(&self) -> HeaderMap {
         let mut headers = self.request_headers.clone();
         self.add_lineage(&mut headers);
@@ -86,13 +86,13 @@ struct Urls {
 struct Activity {
     streams: usize,
     since: Option<Instant>,
-    /// The peer was connected, and `peer_lost` has not been called since then.
+    /// Whether a stream has been open since the last call of `Incoming::peer_lost`.
     was_connected: bool,
 }
 
 /// Limits the messages that are sent by POST because no stream is open.
 struct PostQueue {
-    /// One permit for each message, from its creation to the response.
+    /// Each message holds a permit from when it is queued until its POST has ended.
     message_permits: Arc<Semaphore>,
     /// One permit for each request in progress.
     request_permits: Arc<Semaphore>,
@@ -111,7 +111,7 @@ pub(crate) struct Peer {
     pub id: MemberId,
     pub shared: Arc<Shared>,
     pub metrics: Arc<dyn PeerMetrics>,
-    /// Wakes the readers, one for each codec, while they wait before the next attempt to connect.
+    /// One signal per codec, which ends that stream reader's delay before its next connection attempt.
     connect_requests: [Notify; 2],
     urls: Mutex<Urls>,
     message: Outbox,
@@ -159,7 +159,6 @@ impl Peer {
         });
     }
 
-    /// Waits until the peer is stopped.
     pub(crate) fn stopped(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut stopped = self.stopped.subscribe();
         async move {
@@ -196,7 +195,7 @@ impl Peer {
         self.urls.lock().all.len()
     }
 
-    /// Switches to the next URL, if `url` is still in use.
+    /// Switches to the peer's next URL after `url` has failed, unless another task has already switched.
     pub(crate) fn switch_url(&self, url: &str) {
         let mut urls = self.urls.lock();
         if urls.all.get(urls.current).is_some_and(|current| current == url) {
@@ -223,7 +222,8 @@ impl Peer {
         self.connect_requests[codec as usize].notified().await;
     }
 
-    /// Logs an error, but each one only once until the peer is reached again.
+    /// Logs why the peer can't be reached. Each distinct `reason` is logged only once until the peer is
+    /// reached again.
     pub(crate) fn log_once(&self, reason: &str) {
         let mut logged_errors = self.logged_errors.lock();
         if logged_errors.len() < LOGGED_ERRORS_MAX && logged_errors.insert(reason.to_owned()) {
@@ -287,8 +287,8 @@ impl Peer {
 
     // Messages to the peer.
 
-    /// Sends a message over a stream, or posts it if there is none. Returns whether it was accepted. The
-    /// caller has to wake the stream with the waker that is added to `wakers`.
+    /// Queues a message for a stream, or sends it by POST if no stream is open. Returns false if the message
+    /// was dropped. The caller must wake the wakers that are added to `wakers`.
     pub(crate) fn send(self: &Arc<Self>, message: Message, wakers: &mut Vec<Waker>) -> bool {
         if message.r#type() == MessageType::MsgSnap {
             self.shared.report_snapshot_failed(self.id);
@@ -325,7 +325,7 @@ impl Peer {
         );
     }
 
-    /// Logs that a stream from the peer was opened, or why it ended.
+    /// Logs that a stream from the peer was opened or, if `lost` holds a reason, that the stream ended.
     pub(crate) fn log_stream(&self, codec: Codec, lost: Option<&str>) {
         let kind = match codec {
             Codec::Message => "stream Message",
@@ -349,7 +349,7 @@ impl Peer {
         }
     }
 
-    /// Posts a message in a task. Returns false if too many messages are waiting.
+    /// Spawns a task that sends a message by POST. Returns false if too many messages are waiting.
     fn post(self: &Arc<Self>, message: Message) -> bool {
         let post_queue = if is_urgent(&message) { &self.urgent_post_queue } else { &self.post_queue };
         let Ok(message_permit) = post_queue.message_permits.clone().try_acquire_owned() else {
@@ -385,7 +385,6 @@ impl Peer {
         result
     }
 
-    /// Creates a POST request for the peer.
     pub(crate) fn request<B>(&self, path: &'static str, content_type: &'static str, body: B) -> Request<B> {
         let mut request = post_request(path, self.shared.headers(), body);
         let content_type = HeaderValue::from_static(content_type);
@@ -399,8 +398,8 @@ impl Peer {
         let text = text.trim_end();
         match response.status() {
             StatusCode::NO_CONTENT => Ok(()),
-            // Check the text, because etcd members also respond with 403 to a message that is addressed to
-            // another member.
+            // The status alone doesn't prove a removal: etcd members also respond with 403 to a message that
+            // is addressed to another member.
             StatusCode::FORBIDDEN if text.contains("removed") => {
                 self.shared.incoming.removed_from_cluster();
                 Err("this member was removed from the cluster".into())

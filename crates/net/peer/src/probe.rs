@@ -14,12 +14,11 @@ use crate::peer::Peer;
 /// The interval between probes. It is shorter than the idle timeout of etcd members, so that the connection
 /// is reused.
 const INTERVAL: Duration = Duration::from_secs(4);
-/// The size limit for a probe's response.
 const RESPONSE_BYTES_MAX: usize = 4 << 10;
 /// A warning is logged if the peer's clock differs from the local clock by more than this.
 const DRIFT: Duration = Duration::from_secs(1);
 
-/// Runs until the peer is removed.
+/// Probes `peer` periodically, until the peer is removed.
 pub(crate) async fn probe(peer: Arc<Peer>) {
     loop {
         tokio::time::sleep(INTERVAL).await;

@@ -1,7 +1,7 @@
 //! Proposes a membership change without being in the raft group.
 //!
-//! Any member forwards a proposal to the leader, regardless of the sender. A server that has lost its data
-//! relies on this: it can't take part in raft, but it can propose its own replacement.
+//! Any member forwards a proposal to the leader, regardless of who sent the proposal. A server that has lost
+//! its data can't take part in raft, but can thus propose its own replacement.
 
 use std::time::Duration;
 
@@ -14,17 +14,16 @@ use types::{ClusterId, MemberId};
 use crate::client::{Client, post_request};
 use crate::handshake;
 
-/// The limit for a response, which is one line.
+/// The size limit for a response body, which is only one line of text.
 const RESPONSE_BYTES_MAX: usize = 4 << 10;
 
-/// The sender of proposals, which is not a member of the cluster.
+/// Proposes membership changes on behalf of a server that is not a member of the cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Proposer {
     /// The sender's ID. It must be one that the cluster has never removed, because members ignore messages
     /// from removed IDs.
     pub id: MemberId,
     pub cluster_id: ClusterId,
-    /// The version of this server.
     pub version: &'static str,
 }
 

@@ -16,12 +16,12 @@ use crate::handshake::{LINEAGE_HEADER, RAFT_TO};
 use crate::peer::Peer;
 use crate::serve::{self, Rejection};
 
-/// The limit for the text of an error response, which is one line.
+/// The size limit for the body of an error response, which is only one line of text.
 const ERROR_TEXT_BYTES_MAX: usize = 64 << 10;
-/// The delays between connection attempts, indexed by the number of failures. The delay after one failure is
-/// still short, because a dead peer must be detected quickly so that another member can take over. The
-/// longest delay is short too, so that a peer that has lost its data is contacted by its cluster before it
-/// bootstraps a new one.
+/// The delays between connection attempts, indexed by the number of consecutive failures. The delay after one
+/// failure is still short, because a dead peer must be detected quickly so that another member can take over.
+/// Even the longest delay is short, so that this member contacts a peer that has lost its data before that
+/// peer bootstraps a new cluster.
 const RETRY_DELAYS: [Duration; 4] = [
     Duration::from_millis(10),
     Duration::from_millis(10),
@@ -40,7 +40,7 @@ pub(crate) async fn read(peer: Arc<Peer>, codec: Codec) {
                 peer.log_stream(codec, None);
                 let began = Instant::now();
                 let reason = read_messages(&peer, codec, body).await;
-                // A stream that ends soon after it was opened counts as a failure.
+                // Count a short-lived stream as a failure, so that the retry delay keeps growing.
                 failed = if began.elapsed() < STREAM_TIMEOUT { failed + 1 } else { 0 };
                 peer.log_stream(codec, Some(&reason));
             }
@@ -88,7 +88,8 @@ async fn open_stream(peer: &Arc<Peer>, codec: Codec, url: &str) -> Result<Incomi
         .await
         .map_err(|_| CallError::TimedOut)??;
     let (head, body) = response.into_parts();
-    // A response has the lineage header only if the peer belongs to the same cluster.
+    // Check the lineage (the bootstrap or restore that the peer's data descends from) if the header is
+    // present. A peer sends it only to members of its own cluster.
     if let lineage @ Some(_) = head.headers.get(LINEAGE_HEADER)
         && !shared.incoming.admits(peer.id, peer.urls(), lineage)
     {
@@ -111,7 +112,8 @@ async fn open_stream(peer: &Arc<Peer>, codec: Codec, url: &str) -> Result<Incomi
     }))
 }
 
-/// Reads messages until the stream ends or is silent for too long. Returns the reason.
+/// Reads and delivers messages until the stream ends or is silent for too long. Returns why reading has
+/// stopped.
 async fn read_messages(peer: &Arc<Peer>, codec: Codec, mut body: Incoming) -> String {
     let _connected = peer.connected();
     let shared = &peer.shared;

@@ -42,7 +42,6 @@ pub type ResponseBody = UnsyncBoxBody<Bytes, Infallible>;
 
 type HttpResponse = Response<ResponseBody>;
 
-/// Why a message is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rejection {
     /// The sender was removed from the cluster.
@@ -101,7 +100,7 @@ fn check(shared: &Shared, message: &Message) -> Result<(), Rejection> {
     if message.to == shared.config.id.0 { Ok(()) } else { Err(Rejection::Mismatch) }
 }
 
-/// Accepts a message that came without a database.
+/// Checks a message that came without a database, and delivers it to `Incoming::message`.
 pub(crate) fn accept_message(shared: &Shared, message: Message) -> Result<(), Rejection> {
     check(shared, &message)?;
     if message.r#type == MessageType::MsgSnap as i32 {
@@ -111,13 +110,13 @@ pub(crate) fn accept_message(shared: &Shared, message: Message) -> Result<(), Re
 }
 
 impl Transport {
-    /// Whether requests for this path have to be passed to [`serve`](Self::serve).
+    /// Whether requests for `path` must be passed to [`serve`](Self::serve).
     pub fn is_raft_path(path: &str) -> bool {
         path == "/raft" || path.starts_with("/raft/") || path == CHANGES_PATH
     }
 
-    /// Handles a request of another member. The response's body may be a stream, which ends only with the
-    /// connection, the peer or the transport.
+    /// Handles a request from another member. The response body may be a raft stream, which lasts until the
+    /// connection closes, the peer is removed or the transport stops.
     pub async fn serve<B>(&self, request: Request<B>) -> Response<ResponseBody>
     where
         B: Body<Data = Bytes>,
@@ -167,7 +166,7 @@ impl Transport {
         })
     }
 
-    /// Adds the headers with this member's version and cluster.
+    /// Adds the headers with this member's version and cluster ID.
     fn add_identity_headers(&self, response: &mut HttpResponse) {
         let config = &self.shared.config;
         let version = HeaderValue::from_static(config.version);
@@ -222,7 +221,8 @@ impl Transport {
         if handshake::text(&head.headers, RAFT_TO) != self.shared.config.id.to_string() {
             return error_response(StatusCode::PRECONDITION_FAILED, "to field mismatch");
         }
-        // The peer is running, so there is no need to wait before connecting to it.
+        // This request shows that the peer is running, so open the streams in the opposite direction without
+        // further delay.
         peer.connect_now();
         Response::new(Stream::open(peer, codec).boxed_unsync())
     }

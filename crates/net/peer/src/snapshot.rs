@@ -24,11 +24,12 @@ use crate::codec::put_block;
 use crate::peer::Peer;
 use crate::{Incoming, PeerMetrics, STREAM_TIMEOUT, SnapshotOutcome};
 
-/// The limit for a response, which is one line.
+/// The size limit for a response body, which is only one line of text.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
-/// A received database is synced each time it has grown by this much, so that the last sync is short.
+/// While a database is being received, its file is synced after every `SYNC_BYTES`, so that the final sync is
+/// short.
 const SYNC_BYTES: u64 = 64 << 20;
-/// The maximum number of received pieces that wait for the disk.
+/// The maximum number of received pieces of a database that wait to be written to disk.
 const PORTIONS: usize = 16;
 
 /// The body of a request that sends a database.
@@ -72,7 +73,7 @@ impl Body for Database {
     }
 }
 
-/// Sends a database to a peer and reports the result.
+/// Sends a MsgSnap and its database to `peer`, and reports the result through `Incoming::snapshot_sent`.
 pub(crate) async fn send(peer: Arc<Peer>, message: Message, len: u64, body: mpsc::Receiver<Bytes>) {
     let index = snapshot_index(&message);
     let began = Instant::now();
@@ -160,7 +161,7 @@ async fn post(peer: &Peer, message: &Message, len: u64, body: mpsc::Receiver<Byt
     result
 }
 
-/// The index of the snapshot in a MsgSnap.
+/// The raft index of the snapshot in a MsgSnap; 0 if the message has no snapshot metadata.
 pub fn snapshot_index(message: &Message) -> u64 {
     let snapshot = message.snapshot.as_ref();
     let metadata = snapshot.and_then(|snapshot| snapshot.metadata.as_ref());
@@ -186,9 +187,10 @@ static FILES: AtomicU64 = AtomicU64::new(0);
 
 impl Receiver {
     /// Receives the database that comes with `message`. `first` holds the bytes that have already arrived.
+    /// Returns the MsgSnap to deliver, the file's path and its length.
+    ///
     /// The file gets its final name only after it is complete, durable and accepted by [`Incoming::inspect`].
-    /// Returns the MsgSnap to deliver, the file's path and its length. Otherwise no file is left behind, even
-    /// if this future is dropped.
+    /// A failed transfer leaves no file behind, even if this future is dropped.
     pub(crate) async fn save<B>(
         self,
         message: Message,

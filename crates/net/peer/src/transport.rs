@@ -17,13 +17,12 @@ use crate::codec::Codec;
 use crate::peer::{Peer, Shared};
 use crate::{Config, Incoming, Metrics, PeerMetrics, handshake, probe, reader, snapshot};
 
-/// If the entries in a batch of messages total at most this many bytes, the sending thread writes the
-/// messages to their sockets itself, which is quicker than waking the runtime.
+/// The largest total size of entries for which the caller of `send` writes a batch of messages to the sockets
+/// itself, which is quicker than waking the runtime.
 const EAGER_BYTES_MAX: usize = 64 << 10;
 
 /// The maximum number of unknown members whose URLs are remembered. It exceeds the number of members that
-/// join at the same time. At the limit one entry is evicted, and is learned again from that member's next
-/// request.
+/// join at the same time. At the limit, one member is forgotten until its next request.
 pub const MAX_REMOTES: usize = 64;
 
 /// Sends messages to other members and receives theirs. See the documentation of the crate.
@@ -38,8 +37,8 @@ pub struct Transport {
 struct Members {
     /// The members that are known to be in the cluster.
     peers: BTreeMap<MemberId, Arc<Peer>>,
-    /// Unknown members that have sent requests and may be in the cluster. Messages are posted to them, but no
-    /// streams from them are opened.
+    /// Senders of requests that are not known as members yet, such as one that has just joined. Messages to
+    /// them are sent by POST, and no streams from them are opened.
     remotes: BTreeMap<MemberId, Arc<Peer>>,
     stopped: bool,
 }
@@ -145,7 +144,7 @@ impl Transport {
         gone.into_iter().flatten().for_each(|peer| peer.stop());
     }
 
-    /// The time since which at least one stream from that member has been open; `None` if there is none.
+    /// The time since which at least one stream from member `id` has been open; `None` if no stream is open.
     pub fn active_since(&self, id: MemberId) -> Option<Instant> {
         self.peer(id)?.active_since()
     }
@@ -161,9 +160,9 @@ impl Transport {
         self.shared.client.call(base_url, request, timeout, body_limit).await
     }
 
-    /// Notifies the member at `url`, which belongs to another cluster, that this member expects a peer there:
-    /// see [`Incoming::other_cluster`]. Only the headers matter: the request carries no message, and is
-    /// refused.
+    /// Notifies the member at `url`, which belongs to another cluster, that this member expects a peer at
+    /// that URL. The request has no message and is refused, but its headers trigger
+    /// [`Incoming::other_cluster`] on the receiver.
     pub async fn introduce(&self, url: &str, timeout: Duration) {
         let request = post_request("/raft", self.shared.headers(), Bytes::new());
         let _refused = self.call(url, request, timeout, 0).await;
@@ -178,7 +177,7 @@ impl Transport {
         peers.values().chain(remotes.values()).for_each(|peer| peer.stop());
     }
 
-    /// Remembers the URLs of an unknown member.
+    /// Remembers the URLs of a sender that is not a known member, so that messages can be sent to it by POST.
     pub(crate) fn remember_urls(&self, id: MemberId, urls: Vec<String>) {
         if urls.is_empty() || self.peer(id).is_some() || self.shared.incoming.is_removed(id) {
             return;

@@ -1,14 +1,14 @@
 //! Checks that a client connects from an address that its certificate is valid for.
 //!
-//! As in etcd, a certificate without host names and addresses is accepted from everywhere. Otherwise one of
-//! its addresses must be the client's, or one of its host names must belong to the client's address: the name
-//! resolves to the address, or the reverse lookup of the address returns the name. For `*.example.com` only
-//! the reverse lookup is possible. A stolen certificate is therefore useless on another host, as far as DNS
-//! can be trusted.
+//! As in etcd, a certificate without host names and addresses is accepted from any address. Any other
+//! certificate must list the client's address, or a host name that belongs to that address: the name resolves
+//! to the address, or the reverse lookup of the address returns the name. For `*.example.com` only the
+//! reverse lookup is possible. A stolen certificate is therefore useless on another host, as far as DNS can
+//! be trusted.
 //!
-//! The lookups run concurrently, and the first match decides. A name that resolves slowly therefore doesn't
-//! delay a member's connection. Names outside a cluster are slow if its DNS has no route to the upstream
-//! server.
+//! The lookups run concurrently and the first match decides, so a name that resolves slowly doesn't delay a
+//! member's connection. For example, external names resolve slowly if a cluster's DNS server can't reach its
+//! upstream server.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -37,7 +37,6 @@ pub enum AddressError {
     WrongAddress {
         /// The addresses in the certificate.
         valid: String,
-        /// The client's address.
         address: IpAddr,
     },
     /// The certificate has host names, and none belongs to the client's address.
@@ -45,7 +44,6 @@ pub enum AddressError {
     WrongName {
         /// The host names in the certificate.
         names: Vec<String>,
-        /// The client's address.
         address: IpAddr,
     },
     /// No host name matched the client's address, but some DNS lookups failed, so the result is uncertain.
@@ -53,15 +51,14 @@ pub enum AddressError {
     Lookup {
         /// The host names in the certificate.
         names: Vec<String>,
-        /// The client's address.
         address: IpAddr,
-        /// The first failure.
+        /// The error of the first failed lookup, or a message that the lookups timed out.
         cause: String,
     },
 }
 
-/// Checks that the client's certificate is valid for `address`, from which it connects. `dns` is called only
-/// if lookups are needed.
+/// Checks that the client's certificate is valid for `address`, the source address of the connection. `dns`
+/// is called only if lookups are needed.
 pub async fn check_address(
     presented: &ClientCertificate,
     address: IpAddr,

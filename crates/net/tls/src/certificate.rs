@@ -31,7 +31,7 @@ pub struct Certificate {
     pub serial: Vec<u8>,
     /// The owner's name, as DER.
     pub subject: Vec<u8>,
-    /// The name of the authority that signed it, as DER.
+    /// The name of the authority that signed this certificate, as DER.
     pub issuer: Vec<u8>,
     /// The last common name of the subject.
     pub common_name: Option<String>,
@@ -50,7 +50,7 @@ pub struct Certificate {
     pub is_authority: Option<bool>,
     /// The maximum number of intermediate authorities between this certificate and the leaf certificate.
     pub path_length: Option<u32>,
-    /// Whether its key may sign certificates.
+    /// Whether the keyUsage extension allows signing certificates. True if the extension is absent or empty.
     pub may_sign: bool,
     /// The permitted uses (extendedKeyUsage); `None` permits all uses.
     pub purposes: Option<Purposes>,
@@ -61,7 +61,7 @@ pub struct Certificate {
     pub key_id: Option<Vec<u8>>,
     /// The authorityKeyIdentifier, which identifies the key that signed this certificate.
     pub issuer_key_id: Option<Vec<u8>>,
-    /// Whether it has a critical extension that is not supported.
+    /// Whether the certificate has a critical extension that is not supported.
     pub has_unhandled_extension: bool,
 }
 
@@ -78,9 +78,9 @@ pub struct PublicKey {
 /// The permitted uses of a certificate, as far as TLS is concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Purposes {
-    /// A client may present it.
+    /// A client may present the certificate.
     pub client: bool,
-    /// A server may present it.
+    /// A server may present the certificate.
     pub server: bool,
 }
 
@@ -184,8 +184,8 @@ impl Certificate {
             _ if extension.critical && extension.oid == oid::OID_PKIX_AUTHORITY_INFO_ACCESS => {
                 return Err(Malformed);
             }
-            // This extension says where to download revocation lists. Keelson never downloads them, so it is
-            // accepted and ignored.
+            // This extension says where to download revocation lists. Keelson never downloads them, so the
+            // extension is accepted and ignored.
             _ if extension.oid == oid::OID_X509_EXT_CRL_DISTRIBUTION_POINTS => {}
             ParsedExtension::ParseError { .. } if is_essential(&extension.oid) => return Err(Malformed),
             _ => is_supported = false,
@@ -205,8 +205,8 @@ impl Certificate {
         DistinguishedName::in_sequence(nested_element(&self.subject, &[]).unwrap_or_default())
     }
 
-    /// The common name. If there is none, the organization, and otherwise the serial number as `openssl x509
-    /// -serial` prints it.
+    /// A name for log and error messages: the common name, else the organization, else the serial number as
+    /// `openssl x509 -serial` prints it.
     pub fn name(&self) -> String {
         let organization = || {
             let (_, subject) = X509Name::from_der(&self.subject).ok()?;
@@ -221,7 +221,7 @@ impl Certificate {
     }
 }
 
-/// Whether a certificate is rejected if this extension can't be parsed.
+/// Whether a parse error in the extension with this `oid` makes the whole certificate malformed.
 fn is_essential(oid: &Oid<'_>) -> bool {
     let essential = [
         oid::OID_X509_EXT_BASIC_CONSTRAINTS,

@@ -33,7 +33,6 @@ use crate::signature::{self, BadSignature};
 /// client that needs more is only trying to keep the server busy, and its certificate is rejected.
 const SIGNATURES_MAX: u32 = 100;
 
-/// The purpose for which a certificate is presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose<'a> {
     /// The certificate authenticates a client.
@@ -45,19 +44,19 @@ pub enum Purpose<'a> {
 /// Why a certificate is rejected. The texts are Go's, because operators search for them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateRefusal {
-    /// It has a critical extension that is not supported.
+    /// The certificate has a critical extension that is not supported.
     #[error("x509: unhandled critical extension")]
     UnhandledExtension,
-    /// It has expired, or is not valid yet.
+    /// The certificate has expired, or is not valid yet.
     #[error("x509: certificate has expired or is not yet valid: current time {} is {} \
              {}", format_time(*.now), if now < limit { "before" } else { "after" }, format_time(*.limit))]
     NotValidNow {
         /// The current time, in seconds since 1970.
         now: i64,
-        /// The first or the last second at which the certificate is valid.
+        /// The bound that `now` violates: the first or the last second at which the certificate is valid.
         limit: i64,
     },
-    /// It is not valid for the server's host name.
+    /// The certificate is not valid for the server's host name.
     #[error("x509: {}", wrong_host(.host, .names, .common_name))]
     Host {
         /// The host that the client connects to.
@@ -83,7 +82,7 @@ pub enum CertificateRefusal {
     Policy,
 }
 
-/// Formats seconds since 1970 as Go does.
+/// Formats seconds since 1970 as an RFC 3339 time in UTC, as Go does.
 pub(crate) fn format_time(seconds: i64) -> String {
     let Ok(time) = ASN1Time::from_timestamp(seconds) else {
         return seconds.to_string();
@@ -110,7 +109,8 @@ fn wrong_host(host: &str, names: &Names, common_name: &Option<String>) -> String
     }
 }
 
-/// An authority that has the issuer's name but can't have signed the certificate.
+/// An authority whose name matches a certificate's issuer, but that was rejected as the issuer because of
+/// `fault`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     pub name: String,
@@ -237,7 +237,8 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// Adds issuers to the chain until it reaches a trusted certificate. Returns whether it did.
+    /// Adds issuers to `chain` until it ends in a trusted certificate. Returns whether a valid chain was
+    /// found.
     fn extend(&mut self, chain: &mut Vec<&'a Certificate>) -> bool {
         let Some(last) = chain.last().copied() else {
             return false;
@@ -300,8 +301,9 @@ impl<'a> Search<'a> {
     }
 }
 
-/// The sort key for candidate issuers: the candidate whose key ID the signed certificate names comes first.
-/// Then only one signature has to be checked, even if many authorities in a bundle have the same name.
+/// The sort key for candidate issuers: a candidate comes first if its key ID is the issuer key ID in
+/// `signed`. Then only one signature has to be checked, even if many authorities in a bundle have the same
+/// name.
 fn key_distance(candidate: &Certificate, signed: &Certificate) -> u8 {
     match (&candidate.key_id, &signed.issuer_key_id) {
         (known, wanted) if known == wanted => 0,
@@ -310,8 +312,8 @@ fn key_distance(candidate: &Certificate, signed: &Certificate) -> u8 {
     }
 }
 
-/// Whether the chain already contains the candidate, by subject, key and names. This ends the search where
-/// authorities have signed each other.
+/// Whether `chain` already contains `candidate`, compared by subject, key and names. This check keeps the
+/// search from looping when authorities have signed each other.
 fn is_in_chain(candidate: &Certificate, chain: &[&Certificate]) -> bool {
     let is_same = |other: &&Certificate| {
         (&other.subject, &other.key, &other.names.raw)

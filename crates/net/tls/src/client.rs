@@ -44,7 +44,8 @@ impl Client {
         Reloading::new(files, Box::new(make)).map(|config| Client(Arc::new(config)))
     }
 
-    /// Does the handshake with a server. Its certificate has to be valid for `host`, a name or an address.
+    /// Performs the handshake with a server, whose certificate must be valid for `host`, a name or an
+    /// address.
     pub async fn connect<S>(&self, host: &str, socket: S) -> io::Result<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,

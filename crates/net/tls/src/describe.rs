@@ -10,8 +10,8 @@ use crate::chain::CertificateRefusal;
 use crate::signature::BadSignature;
 
 tokio::task_local! {
-    /// Why a certificate was rejected in the current handshake. rustls passes on only the kind of error, from
-    /// which it chooses the alert.
+    /// Why a certificate was rejected in the current handshake. Stored here because rustls passes on only the
+    /// kind of error, which selects the TLS alert.
     static REFUSAL: RefCell<Option<CertificateRefusal>>;
 }
 
@@ -34,7 +34,7 @@ impl std::error::Error for Refused {
     }
 }
 
-/// Stores the reason for [`with_reason`], which runs the handshake.
+/// Stores why a certificate was rejected, so that [`with_reason`] can add it to the handshake's error.
 pub(crate) fn store_reason(refusal: CertificateRefusal) {
     // This fails if the handshake runs outside `with_reason`, in which case nothing would read the reason.
     let _ = REFUSAL.try_with(|noted| noted.replace(Some(refusal)));
@@ -68,7 +68,7 @@ pub fn describe(error: &io::Error) -> String {
     match cause(error) {
         Some(Error::AlertReceived(alert)) => format!("remote error: tls: {}", alert_text(*alert)),
         Some(Error::NoCertificatesPresented) => "tls: client didn't provide a certificate".into(),
-        // Only the check for allowed names returns this variant, which carries no list of names.
+        // Only the allowlist check (`check_allowed`) returns `NotValidForName` without a list of names.
         Some(Error::InvalidCertificate(CertificateError::NotValidForName)) => {
             "client certificate authentication failed".into()
         }

@@ -17,8 +17,8 @@ use crate::keys::signing_key;
 use crate::pem::{self, PartKind, PemParts, quoted};
 use crate::{Identity, TlsError};
 
-/// A hint that is appended to permission errors. It is needed because a process that has dropped privileges
-/// can't read all files that its user can read.
+/// A hint that is appended to permission errors. A process that has dropped privileges can't read all files
+/// that its user can read, so the plain error would be confusing.
 static PERMISSION_HINT: OnceLock<&str> = OnceLock::new();
 
 /// Sets the text that is added to permission errors from now on.
@@ -51,9 +51,9 @@ impl Contents {
         }
     }
 
-    /// Fails if a part of a file is cut off or damaged, as happens while the file is being written. Damage
-    /// that is already in `used`, the contents currently in use, is tolerated so that it doesn't block the
-    /// intact parts.
+    /// Fails if a file has a cut-off or damaged part, as happens while the file is being written. Damage that
+    /// is already in `used`, the contents currently in use, is tolerated, so that a file with an old defect
+    /// can still be reloaded.
     pub(crate) fn check_complete(&self, used: &Contents) -> Result<(), TlsError> {
         for file in self.0.keys() {
             let parts = self.parts_of(file)?;
@@ -78,7 +78,8 @@ impl Contents {
         has_changed
     }
 
-    /// Reads a key and its certificate, followed by the intermediate certificates.
+    /// Loads the private key and the certificate chain of `identity`. The chain is sorted so that the key's
+    /// own certificate comes first.
     pub(crate) fn identity(
         &self,
         identity: &Identity,
@@ -190,8 +191,8 @@ fn warn_of_problems(file: &Path, certificate: &Certificate) {
     }
 }
 
-/// Puts certificates in the order that all clients understand: the one at `place`, then its issuer, then the
-/// issuer's issuer and so on, then the rest.
+/// Sorts certificates into the order that all clients understand: the leaf certificate (`rest[place]`), then
+/// its issuer, then the issuer's issuer and so on, and finally the unrelated ones.
 fn sort_chain(mut rest: Vec<CertificateDer<'static>>, place: usize) -> Vec<CertificateDer<'static>> {
     let mut chain = vec![rest.remove(place)];
     let read = |der: &CertificateDer<'_>| Certificate::read(der).ok();
@@ -218,7 +219,8 @@ pub(crate) fn system_authorities() -> Arc<Authorities> {
     SYSTEM.clone()
 }
 
-/// Two commands that show whether a key and a certificate belong together.
+/// Advice for an error message: two `openssl` commands that show whether a key and a certificate belong
+/// together.
 pub(crate) fn comparison_commands(identity: &Identity) -> String {
     format!(
         "`openssl x509 -in {} -noout -pubkey` and `openssl pkey -in {} -pubout` must print the same",

@@ -11,8 +11,8 @@ use crate::names::{Names, parse_address, require_ascii};
 use crate::strict_der::Malformed;
 
 impl Names {
-    /// Whether the certificate is valid for a host name or an address. A `*` stands for exactly one label,
-    /// the first.
+    /// Whether the certificate is valid for `host`, a name or an address. A wildcard `*` is allowed only as
+    /// the first label, and matches exactly one label.
     pub(crate) fn match_host(&self, host: &str) -> bool {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         if let Ok(address) = bare.unwrap_or(host).parse::<IpAddr>() {
@@ -64,7 +64,8 @@ struct Subtrees {
 }
 
 impl Constraints {
-    /// Parses the extension. The returned flag says whether all of its constraints are of supported kinds.
+    /// Parses the nameConstraints extension. The returned flag says whether all constraints are of supported
+    /// kinds.
     pub fn read(constraints: &NameConstraints<'_>) -> Result<(Self, bool), Malformed> {
         let (permitted, excluded) = (&constraints.permitted_subtrees, &constraints.excluded_subtrees);
         if permitted.is_none() && excluded.is_none() {
@@ -75,7 +76,7 @@ impl Constraints {
         Ok((Constraints { permitted, excluded }, knows_permitted && knows_excluded))
     }
 
-    /// Checks the names of a certificate. The error says which one is not allowed.
+    /// Checks a certificate's `names` against these constraints. The error says which name is not allowed.
     pub fn check(&self, names: &Names) -> Result<(), String> {
         for address in &names.addresses {
             let holds = |subtrees: &Subtrees| holds(&subtrees.networks, |network| contains(network, address));
@@ -163,7 +164,7 @@ impl Subtrees {
     }
 }
 
-/// Checks a constraint's domain. If it begins with a dot, only its subdomains match.
+/// Validates the domain in a name constraint. A leading dot is allowed, and means that only subdomains match.
 fn domain(subtree: &str) -> Result<String, Malformed> {
     if is_domain(subtree.strip_prefix('.').unwrap_or(subtree)) {
         Ok(subtree.to_owned())
@@ -219,7 +220,6 @@ fn covers(host: &str, domain: &str) -> bool {
     }
 }
 
-/// The host in a URI.
 fn uri_host(uri: &str) -> Option<&str> {
     let (_, rest) = uri.split_once("//")?;
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());

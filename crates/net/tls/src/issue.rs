@@ -26,10 +26,9 @@ impl From<rcgen::Error> for IssueError {
     }
 }
 
-/// The content of a new certificate.
 #[derive(Clone, Debug)]
 pub struct NewCertificate<'a> {
-    /// The kind of the only attribute of the subject, and its value.
+    /// The subject's only attribute, as its type and value.
     subject: (DnType, &'a str),
     /// Host names and addresses; addresses may be in brackets.
     hosts: &'a [String],
@@ -110,7 +109,6 @@ impl<'a> NewCertificate<'a> {
     }
 }
 
-/// A certificate with its private key.
 #[derive(Debug)]
 pub struct IssuedCertificate {
     params: CertificateParams,

@@ -10,7 +10,8 @@ use x509_parser::asn1_rs::{Any, FromDer, Oid, oid};
 use crate::pem::elements;
 use crate::small_rsa::SmallRsaKey;
 
-/// Loads a key that signs handshakes. The error says what kind of key it is, if it is a known one.
+/// Loads a key that signs handshakes. If the key is unsupported, the error names its type where that is
+/// known.
 pub(crate) fn signing_key(
     der: PrivateKeyDer<'static>,
     provider: &CryptoProvider,
@@ -56,7 +57,8 @@ fn rsa_kind(parts: &[Any<'_>]) -> Option<String> {
     Some(format!("RSA with {bits} bits"))
 }
 
-/// The kind of a key, if it is RSA or one of [`UNSUPPORTED_KINDS`].
+/// Names the type of `key` for an error message. `None` unless the type is RSA or one of
+/// [`UNSUPPORTED_KINDS`].
 fn kind(key: &PrivateKeyDer<'_>) -> Option<String> {
     let (_, whole) = Any::from_der(key.secret_der()).ok()?;
     let parts = elements(whole.data)?;

@@ -1,12 +1,12 @@
 //! TLS for clients and members: configuration, handshakes and the checks of certificates.
 //!
-//! [`Settings`] hold what the flags configure for one kind of port. From them are built a [`Server`], which
-//! accepts connections, and a [`Client`], which opens them. Both use rustls with aws-lc-rs, which supports
-//! the P-521 keys that etcd generates.
+//! [`Settings`] hold the TLS flags for one kind of port. They configure a [`Server`], which accepts
+//! connections, and a [`Client`], which opens them. Both use rustls with aws-lc-rs, which supports the P-521
+//! keys that etcd generates.
 //!
 //! **Files are read again for every handshake**, so certificates, keys, authorities and revocation lists can
-//! be replaced without a restart. If a file is incomplete, or a key doesn't have its certificate yet, a
-//! warning is logged and its last good content stays in use (module `reload`). The authorities that the
+//! be replaced without a restart. If a file is incomplete, or a key was replaced before its certificate, a
+//! warning is logged and the last good content stays in use (module `reload`). The authorities that the
 //! operating system trusts are read once per process, as in Go.
 //!
 //! **Sessions are never resumed.** Every connection presents its certificate again, so that a revocation or a
@@ -70,7 +70,7 @@ pub const NO_ALPN: Alpn = &[];
 /// The PEM files of a certificate and its private key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// The certificate and its intermediate certificates, in any order.
+    /// The file with the certificate and its intermediate certificates, in any order.
     pub cert: PathBuf,
     pub key: PathBuf,
 }
@@ -103,8 +103,8 @@ pub enum Allowed {
 /// The TLS configuration, as the flags set it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// The certificate that a server presents; servers require it. Clients present it too, unless
-    /// `client_identity` is set.
+    /// The certificate to present. Required for a server. A client presents it too, unless `client_identity`
+    /// is set.
     pub identity: Option<Identity>,
     /// The certificate that clients present instead of `identity`.
     pub client_identity: Option<Identity>,
@@ -161,7 +161,6 @@ pub enum TlsError {
         /// Describes what the file contains instead.
         cause: String,
     },
-    /// The file's content can't be used.
     #[error("cannot use {}: {cause}", file.display())]
     Unusable { file: PathBuf, cause: String },
     /// The key belongs to another certificate.
@@ -179,7 +178,6 @@ pub enum TlsError {
     /// The file is not a valid revocation list.
     #[error("no revocation list in {}: {cause}", file.display())]
     NoRevocations { file: PathBuf, cause: String },
-    /// No allowed cipher suite belongs to an allowed version.
     #[error("no allowed cipher suite belongs to an allowed TLS version: {0}")]
     NoProtocol(rustls::Error),
 }

@@ -14,7 +14,7 @@ pub struct Names {
     pub addresses: Vec<IpAddr>,
     pub emails: Vec<String>,
     pub uris: Vec<String>,
-    /// The extension as it is in the certificate; `None` if there is none.
+    /// The encoded value of the extension; `None` if the certificate doesn't have the extension.
     pub raw: Option<Vec<u8>>,
 }
 

@@ -5,9 +5,9 @@
 //! indentation, quotes, a byte-order mark, UTF-16, base64 around the whole file, DER without any text, or
 //! several files one after the other.
 //!
-//! Two rules keep this safe. A part counts only if its bytes are one complete DER element, so damaged data is
-//! never taken for something else. And if the text still has its line ends, a block has to begin on its own
-//! line, as in Go, so that a CA certificate that was commented out stays disabled.
+//! Two rules keep this leniency safe. First, a part counts only if its bytes are one complete DER element, so
+//! damaged data is never taken for something else. Second, if the text still has its line ends, a block must
+//! begin on its own line, as in Go, so that a CA certificate that was commented out stays disabled.
 //!
 //! **Errors never contain a file's content**, since it may be a key. [`PemParts::explain`] says what kind of
 //! file it is.
@@ -31,7 +31,6 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 /// The type of one part of a file, that is, of a PEM block or a DER element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartKind {
-    /// An X.509 certificate.
     Certificate,
     /// A private key without a password: PKCS#8, PKCS#1 or SEC1.
     PrivateKey,
@@ -39,7 +38,6 @@ pub enum PartKind {
     PublicKey,
     /// An RSA public key in PKCS#1 form.
     RsaPublicKey,
-    /// A list of revoked certificates.
     RevocationList,
     /// Parameters of a key, which some tools write before the key.
     Parameters,
@@ -94,7 +92,7 @@ pub struct PemParts {
 pub fn read(content: &[u8]) -> PemParts {
     let mut parts = vec![];
     let mut rest = content;
-    // Several DER files may have been joined, also with PEM files.
+    // The file may be a concatenation of several DER files, or of DER and PEM files.
     while let Some((part, after)) = split_der(rest) {
         parts.push(part);
         rest = after;
@@ -111,7 +109,7 @@ pub fn read(content: &[u8]) -> PemParts {
     {
         return read(&inner);
     }
-    // If there are other parts, binary data in the text is a damaged DER part.
+    // If the file has recognized parts, treat any remaining binary data as a damaged DER part.
     let is_binary = |letter: char| letter.is_control() && !letter.is_whitespace();
     if !parts.is_empty() && text.contains(is_binary) {
         parts.push(part(PartKind::Damaged, &[]));
@@ -145,7 +143,8 @@ impl PemParts {
         kinds.all(|kind| self.of(kind).count() <= other.of(kind).count())
     }
 
-    /// Says why nothing of the wanted kind was found: what the file contains instead, and how to convert it.
+    /// Explains why the file has no part of the `wanted` kind: what the file contains instead, and how to
+    /// convert it.
     pub fn explain(&self, wanted: PartKind, file: &Path) -> String {
         if self.is_empty {
             return "the file is empty".into();
@@ -158,7 +157,7 @@ impl PemParts {
         if fix.is_empty() { what.into() } else { format!("{what}; {}", fix.replace("FILE", &file)) }
     }
 
-    /// The kind of the part that explains best what went wrong.
+    /// Selects the kind of part that best explains why no `wanted` part was found.
     fn most_relevant_kind(&self, wanted: PartKind) -> Option<PartKind> {
         let kinds = || self.parts.iter().map(|part| part.kind);
         let is_relevant = |kind: &PartKind| *kind != PartKind::Parameters && *kind != PartKind::Unknown;
@@ -279,7 +278,7 @@ fn split_der(content: &[u8]) -> Option<(Part, &[u8])> {
     }
 }
 
-/// The content after the last five hyphens, which end the last block.
+/// Returns the bytes after the last PEM block, that is, after the last five hyphens.
 fn after_blocks(content: &[u8]) -> Option<&[u8]> {
     let last = content.windows(DASHES).rposition(|bytes| bytes == b"-----")?;
     Some(content[last + DASHES..].trim_ascii_start())
@@ -354,7 +353,8 @@ fn unescape(rest: &mut std::str::Chars<'_>, plain: &mut String) {
             plain.push(letter);
             rest.nth(3);
         }
-        // A continued line, or a character that needed no backslash.
+        // The backslash continues a line, or escapes a character that needs no escaping. Drop only the
+        // backslash.
         _ => return,
     }
     rest.next();
@@ -415,7 +415,7 @@ fn marker<'a>(text: &'a str, word: &str, from: usize) -> Option<Marker<'a>> {
     None
 }
 
-/// The parts between BEGIN and END.
+/// Finds and decodes the PEM blocks in `text`, skipping those that are commented out.
 fn blocks(text: &str) -> Vec<Part> {
     let mut parts = vec![];
     let (mut at, mut begin) = (0, marker(text, "BEGIN ", 0));
@@ -440,7 +440,7 @@ fn blocks(text: &str) -> Vec<Part> {
     parts
 }
 
-/// Whether a PEM block is in use rather than commented out, judging by the text before it. The block must
+/// Whether a PEM block is in use rather than commented out, judging by the text `before` it. The block must
 /// begin on its own line or after the name of a setting. If the block has lost its line ends, only a
 /// preceding `#` disables it.
 fn is_active_block(before: &str, inner: &str) -> bool {
@@ -472,8 +472,8 @@ fn decode(label: &str, inner: &str) -> Part {
     }
 }
 
-/// Reads a certificate written by `openssl x509 -trustout`. It can be used if the settings after it don't
-/// restrict what it is trusted for.
+/// Reads a certificate written by `openssl x509 -trustout`, which appends trust `settings`. The certificate
+/// is usable only if these settings don't restrict its use.
 fn read_trusted(certificate: &[u8], settings: &[u8]) -> Part {
     let tags = children(settings).map(|children| tags(&children));
     // These are the tags of the alias and the key ID, which restrict nothing.
@@ -487,7 +487,7 @@ fn children(der: &[u8]) -> Option<Vec<Any<'_>>> {
     (sequence.tag() == Tag::Sequence).then(|| elements(sequence.data))?
 }
 
-/// Splits DER into the elements that follow each other in it.
+/// Splits concatenated DER elements. Returns `None` if any is malformed.
 pub(crate) fn elements(mut rest: &[u8]) -> Option<Vec<Any<'_>>> {
     let mut elements = vec![];
     while !rest.is_empty() {
@@ -507,7 +507,7 @@ fn tags(elements: &[Any<'_>]) -> Vec<u8> {
     elements.iter().map(tag).collect()
 }
 
-/// Recognizes what DER contains by the tags of its first elements.
+/// Determines the kind of a DER structure from the tags of its first elements.
 fn classify(der: &[u8]) -> PartKind {
     const INTEGER: u8 = 0x02;
     const BITS: u8 = 0x03;

@@ -1,9 +1,9 @@
 //! Certificate policies (RFC 5280, section 6.1, as simplified by RFC 9618).
 //!
-//! Keelson never requires a particular policy, so only one rule matters: an authority may require that some
-//! policy applies to the whole chain (`requireExplicitPolicy`), and then a chain without one is rejected. To
-//! check that, it is enough to track the policies that apply to the most recently processed certificate. The
-//! standard's full policy graph is needed only to report which policies apply.
+//! Keelson never requires a particular policy, so only one rule matters: if an authority sets
+//! `requireExplicitPolicy`, some policy must apply to the whole chain. To check this rule, it is enough to
+//! track the policies that apply to the most recently processed certificate. The standard's full policy graph
+//! is needed only to report which policies apply.
 
 use x509_parser::extensions::ParsedExtension;
 
@@ -20,11 +20,12 @@ pub struct Policies {
     names: Vec<Oid>,
     /// Equivalent policies: the issuer's name for a policy, and the subject's name for it.
     mappings: Vec<(Oid, Oid)>,
-    /// After this many more certificates, a policy must apply to the whole chain (`requireExplicitPolicy`).
+    /// `requireExplicitPolicy`: the number of further certificates after which the chain is valid only if
+    /// some policy applies to all of it.
     explicit_after: Option<u32>,
-    /// After this many more certificates, mappings are not allowed (`inhibitPolicyMapping`).
+    /// `inhibitPolicyMapping`: the number of further certificates after which mappings are not allowed.
     no_mapping_after: Option<u32>,
-    /// After this many more certificates, `anyPolicy` has no meaning (`inhibitAnyPolicy`).
+    /// `inhibitAnyPolicy`: the number of further certificates after which `anyPolicy` is ignored.
     no_any_after: Option<u32>,
 }
 

@@ -13,12 +13,12 @@ pub enum Version {
     Tls13,
 }
 
-/// The allowed versions and cipher suites.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Protocols {
     pub min: Version,
     pub max: Version,
-    /// Cipher suites of TLS 1.2; an empty list allows all. Those of TLS 1.3 are always allowed.
+    /// The allowed cipher suites for TLS 1.2; an empty list allows all. The TLS 1.3 suites are always
+    /// allowed.
     pub suites: Vec<Suite>,
 }
 
@@ -77,8 +77,8 @@ impl Suite {
         self.0.as_str().unwrap_or_default()
     }
 
-    /// Parses a list of cipher suite names, skipping the insecure ones. Fails if that skips every name,
-    /// because an empty list would allow all suites.
+    /// Parses a list of cipher suite names, skipping the insecure ones. Fails if all are insecure, because
+    /// the resulting empty list would allow all suites.
     pub fn parse_list(names: &[String]) -> Result<Vec<Self>, SuiteError> {
         let safe = names.iter().filter(|name| !UNSAFE_NAMES.contains(&name.as_str()));
         let suites = safe.map(|name| Suite::parse(name)).collect::<Result<Vec<_>, _>>()?;

@@ -2,9 +2,10 @@
 //!
 //! The files are read before each use and compared with their previous contents, so detecting a change
 //! doesn't depend on clocks or modification times. If a file has changed, the value is rebuilt from all of
-//! them. A file may be unusable, because it is half written or because a key was replaced before its
-//! certificate. Its last good content is then used until the file changes again, so that changes to the other
-//! files still take effect.
+//! them.
+//!
+//! A file may be unusable, because it is half written or because a key was replaced before its certificate.
+//! That file's last good content then stays in use, so that changes to the other files still take effect.
 //!
 //! One kind of incomplete file can't be detected: a CA bundle that is cut off between two certificates.
 //! Replace a bundle atomically, by renaming a new file over it.
@@ -21,7 +22,6 @@ use crate::files::Contents;
 
 type Make<T> = Box<dyn Fn(&Contents) -> Result<T, TlsError> + Send + Sync>;
 
-/// A value made from files.
 pub(crate) struct Reloading<T> {
     files: BTreeSet<PathBuf>,
     make: Make<T>,

@@ -14,8 +14,8 @@ use crate::{Identity, IssueError, NewCertificate};
 
 /// A year as etcd counts it, in seconds.
 const YEAR: i64 = 365 * 24 * 3600;
-/// The validity is capped at this many years. No longer validity is needed, and certificates can't contain
-/// dates after the year 9999.
+/// The maximum validity in years. The cap keeps the end date before the year 9999, the last that a
+/// certificate can contain.
 const YEARS_MAX: u64 = 1000;
 
 /// Why a self-signed certificate can't be created.
@@ -28,7 +28,7 @@ pub enum SelfSignedError {
     Certificate(#[from] IssueError),
     #[error("cannot write {}: {cause}", file.display())]
     Write {
-        /// The file or directory.
+        /// The file or directory that could not be written.
         file: PathBuf,
         cause: io::Error,
     },

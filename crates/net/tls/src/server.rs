@@ -22,26 +22,25 @@ use crate::reload::Reloading;
 use crate::verify::{ClientVerifier, common_name, serials};
 use crate::{Alpn, Identity, Settings, TlsError, Trust};
 
-/// The most bytes that are encrypted for one socket write: a little more than half of an HTTP/2 connection's
-/// output buffer. With rustls's default of 64 KiB, each write would exceed the largest TCP packet by a few
-/// bytes and need a second packet.
+/// The limit on the bytes that are encrypted for one socket write: a little more than half of an HTTP/2
+/// connection's output buffer. With rustls's default of 64 KiB, each write would exceed the largest TCP
+/// packet by a few bytes and need a second packet.
 const WRITE_BYTES_MAX: usize = 132 << 10;
 
 /// Accepts TLS connections. Cheap to clone.
 #[derive(Clone)]
 pub struct Server {
     loaded: Arc<Reloading<LoadedFiles>>,
-    /// Whether a revocation list is configured.
     has_revocation_list: bool,
 }
 
-/// The content of the files, ready for handshakes.
+/// The rustls configuration and the revoked serial numbers, as built from the TLS files.
 struct LoadedFiles {
     config: Arc<ServerConfig>,
     revoked: Arc<BTreeSet<Vec<u8>>>,
 }
 
-/// The certificate that a client has presented in a handshake. It has passed all checks.
+/// The verified certificate that a client presented in the handshake, if any.
 #[derive(Clone, Debug, Default)]
 pub struct ClientCertificate {
     pub certificate: Option<CertificateDer<'static>>,
@@ -63,8 +62,7 @@ pub struct RevocationWatch {
 }
 
 impl RevocationWatch {
-    /// Waits until one of the certificates is on the revocation list. If that never happens, it never
-    /// returns.
+    /// Waits, possibly forever, until one of the presented certificates is on the revocation list.
     pub async fn revoked(&mut self) {
         let is_revoked = |loaded: &Arc<LoadedFiles>| !loaded.revoked.is_disjoint(&self.serials);
         if self.loaded.wait_for(is_revoked).await.is_err() {
@@ -90,7 +88,7 @@ impl Server {
         Ok(Server { loaded, has_revocation_list })
     }
 
-    /// Does the handshake with a client. The caller has to set a timeout.
+    /// Performs the handshake with a client. There is no timeout, so the caller must set one.
     pub async fn accept<S>(&self, socket: S) -> io::Result<(TlsStream<S>, ClientCertificate)>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -105,8 +103,8 @@ impl Server {
         Ok((stream, ClientCertificate { certificate }))
     }
 
-    /// Reports when a certificate that was presented on this connection is revoked. The revocation list is
-    /// read by every handshake and by [`Server::watch_revocations`].
+    /// Returns a watch that reports when a certificate presented on `stream` is revoked. The revocation list
+    /// is reread by every handshake and by [`Server::watch_revocations`].
     pub fn revocation_watch<S>(&self, stream: &TlsStream<S>) -> RevocationWatch {
         let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
         RevocationWatch { loaded: self.loaded.subscribe(), serials: Arc::new(serials(presented)) }

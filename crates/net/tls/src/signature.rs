@@ -43,7 +43,7 @@ const RSA: [(AlgorithmIdentifier, SignatureScheme); 6] = [
     (alg_id::RSA_PSS_SHA512, SignatureScheme::RSA_PSS_SHA512),
 ];
 
-/// Checks that a certificate was signed by a key.
+/// Checks that the certificate `signed` was signed with `key`.
 pub(crate) fn check(
     key: &PublicKey,
     signed: &Certificate,

@@ -1,8 +1,8 @@
 //! RSA keys of 1024 to 2047 bits.
 //!
-//! These keys are weak, and aws-lc-rs supports them only for verifying legacy signatures. They are supported
-//! here because etcd members and clients still use them, and a cluster can't replace its certificates before
-//! Keelson's members have joined it. The crate `rsa` is used for these keys only.
+//! These keys are weak, and aws-lc-rs supports them only for verifying legacy signatures. Keelson supports
+//! them because etcd members and clients still use them, and Keelson members must be able to join a cluster
+//! with its existing certificates. The crate `rsa` is used for these keys only.
 
 use std::sync::Arc;
 
@@ -14,10 +14,12 @@ use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
 use rustls::sign::{Signer, SigningKey};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
-/// The sizes of these keys. Go rejects smaller ones as well, and aws-lc-rs handles larger ones.
+/// The sizes of small RSA keys, in bits. Smaller keys are rejected, as in Go, and aws-lc-rs handles larger
+/// ones.
 const BITS: std::ops::Range<u32> = 1024..2048;
 
-/// The signature schemes, those of TLS 1.3 first. PSS with SHA-512 doesn't fit into 1024 bits.
+/// The supported signature schemes in order of preference: those of TLS 1.3 (PSS) come first. PSS with
+/// SHA-512 needs a key of more than 1024 bits.
 const SCHEMES: [SignatureScheme; 6] = [
     SignatureScheme::RSA_PSS_SHA256,
     SignatureScheme::RSA_PSS_SHA384,
@@ -36,7 +38,7 @@ impl SmallRsa {
         is_small(&key).then_some(SmallRsa(key))
     }
 
-    /// Whether a signature was made by this key.
+    /// Whether `signature` is this key's signature of `message`.
     pub(crate) fn has_signed(&self, scheme: SignatureScheme, message: &[u8], signature: &[u8]) -> bool {
         let key = &self.0;
         let verified = match scheme {

@@ -1,9 +1,9 @@
 //! Rejects the damaged certificates that x509-parser would accept.
 //!
-//! x509-parser is lenient. It ignores the class of a tag and accepts integers that are not minimally encoded.
-//! It also ends a list at the first element that it can't read, so it could drop a common name or an excluded
-//! subtree. Go rejects such certificates. This module uses the library to split the DER into elements and
-//! checks their structure. It extracts no values.
+//! x509-parser is lenient: it ignores the class of a tag and accepts integers that are not minimally encoded.
+//! It also ends a list at the first unreadable element, which could drop a common name or an excluded
+//! subtree. Go rejects such certificates. This module only checks the structure of the DER elements, and
+//! extracts no values.
 
 use x509_parser::asn1_rs::{Any, FromDer, Oid};
 use x509_parser::extensions::X509Extension;
@@ -11,7 +11,6 @@ use x509_parser::oid_registry as oid;
 
 use Form::{End, Fields, List, NonEmptyList, Optional, Value};
 
-/// The certificate can't be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("x509: malformed certificate")]
 pub struct Malformed;

@@ -45,8 +45,8 @@ pub(crate) fn serials(presented: &[CertificateDer<'_>]) -> BTreeSet<Vec<u8>> {
         .collect()
 }
 
-/// Parses the presented certificates. All of them have to be readable, as in Go: an unreadable one can't be
-/// checked for revocation either.
+/// Parses the presented certificates. As in Go, fails if any is unreadable, since an unreadable certificate
+/// can't be checked for revocation.
 fn read(
     first: &CertificateDer<'_>,
     others: &[CertificateDer<'_>],
@@ -109,7 +109,6 @@ macro_rules! verify_handshake_signatures {
     };
 }
 
-/// Verifies the certificates of clients.
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
     authorities: Arc<Authorities>,
@@ -166,13 +165,11 @@ impl ClientCertVerifier for ClientVerifier {
 pub(crate) enum ServerTrust {
     /// Accept any certificate. The server must still prove that it has the certificate's private key.
     Anyone,
-    /// Accept certificates signed by one of these authorities. The set may be empty, for example in a
-    /// container image without a CA bundle. That is not an error, so that connections without TLS still work
-    /// there.
+    /// Accept certificates signed by one of these authorities. An empty set, as in a container image without
+    /// a CA bundle, is not an error, so that connections without TLS still work there.
     Authorities(Arc<Authorities>),
 }
 
-/// Verifies the certificates of servers.
 #[derive(Clone, Debug)]
 pub(crate) struct ServerVerifier {
     /// The host that the certificate must be valid for. Set only if rustls rejected the host name and was

@@ -32,7 +32,7 @@ pub trait Bucket: Send + Sync {
 pub struct Listed {
     pub name: String,
     pub bytes: u64,
-    /// The time at which the object was written, by the clock of the storage.
+    /// When the object was written, by the object store's clock.
     pub secs: i64,
     /// A hash of the object's size and ETag, which changes when the object is overwritten.
     pub tag: u32,

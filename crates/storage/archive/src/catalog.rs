@@ -1,4 +1,4 @@
-//! The names of a history's objects, and the facts that follow from a list of them.
+//! The names of a history's objects, and what a listing of those names shows.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -7,17 +7,17 @@ use std::fmt;
 use crate::Listed;
 use crate::descent::{ParentName, ReplacedName};
 
-/// The suffix in the name of a base's last part. That part is written last and removed first, so it exists
-/// only while the base is whole.
+/// The suffix in the name of the last part of a base (a full copy of the state). That part is written last
+/// and removed first, so it exists only while the base is whole.
 const LAST: &str = "-last";
 
-/// Sections are merged at most twice, usually into minutes and then into hours.
+/// Sections (single uploads) are merged at most twice: usually into one object per minute, then one per hour.
 pub(crate) const LEVEL_MAX: u8 = 2;
 
 /// An object below `changes/`, which holds the consecutive sections from `first` to `last`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
-    /// The number of merges that its sections have been through.
+    /// How often the object's sections have been merged.
     pub level: u8,
     pub first: u64,
     pub last: u64,
@@ -33,7 +33,7 @@ pub(crate) struct Part {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BaseName {
-    /// The base is the state at the end of this section.
+    /// The number of the section at whose end the base (a full copy of the state) was taken.
     pub sequence: u64,
     /// The end of the second in which the base was taken.
     pub secs: i64,
@@ -47,12 +47,13 @@ pub(crate) struct Base {
     pub parts: BTreeMap<u32, Part>,
     /// The number of the last part. It is `None` while the base is being written or removed.
     pub last_part: Option<u32>,
-    /// When its newest part was written, by the clock of the storage.
+    /// When the newest part was written, by the object store's clock.
     pub written_secs: i64,
 }
 
-/// The name of the object that records the result of a check. Names sort by base first, and a failure sorts
-/// last because a new base follows it. So the latest result is known even if a clock was wrong.
+/// The name of the object that records the result of a check. The sort order finds the latest result even if
+/// a clock was wrong: names sort by base first, and within a base a failure sorts last, because a failure
+/// leads to a new base.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CheckName {
     pub base: BaseName,
@@ -68,16 +69,17 @@ pub(crate) struct Catalog {
     pub checks: Vec<CheckName>,
     pub parent: Option<ParentName>,
     pub replaced: Vec<ReplacedName>,
-    /// Objects with changes that begin before this section were not listed.
+    /// The section at which the listing of `changes/` started. Objects that begin earlier are left out.
     pub listed_from: u64,
     pub bytes: u64,
     pub objects: u64,
-    /// When the newest object was written, by the clock of the storage.
+    /// When the newest object was written, by the object store's clock.
     pub written_secs: i64,
 }
 
 impl Changes {
-    /// The name of a new section follows from its number alone, so only one member can create it.
+    /// Returns the unmerged object for section `sequence`. Its name depends only on that number, so only one
+    /// member can create the section.
     pub(crate) fn single(sequence: u64) -> Self {
         Changes { first: sequence, last: sequence, ..Changes::default() }
     }
@@ -178,8 +180,8 @@ impl Catalog {
         self.changes.extend(Changes::of(listed));
         match listed.name.split('/').collect::<Vec<_>>()[1..] {
             ["checks", name] => self.checks.extend(CheckName::parse(name)),
-            // Members that begin a history at the same time may record different forks. Only the earliest is
-            // certain to be shared with the parent.
+            // Keep the earliest fork. Members that begin a history at the same time may record different
+            // forks, and only the earliest is certain to be shared with the parent.
             ["parent", name] => self.parent = self.parent.into_iter().chain(ParentName::parse(name)).min(),
             ["replaces", name] => self.replaced.extend(ReplacedName::parse(name)),
             ["bases", name, part] => {
@@ -205,8 +207,8 @@ impl Catalog {
         self.checks.sort();
     }
 
-    /// Returns the objects that together hold all listed sections. It skips those that were merged into
-    /// another.
+    /// Returns the objects that together hold all listed sections, without objects that were merged into a
+    /// larger one.
     pub(crate) fn needed(&self) -> impl Iterator<Item = Changes> {
         let mut last = 0;
         self.changes.iter().copied().filter(move |it| {
@@ -227,8 +229,8 @@ impl Catalog {
         self.changes.iter().map(|it| it.last).max().unwrap_or(0)
     }
 
-    /// Returns the highest section number in the name of any object, bases and checks included. If that
-    /// exceeds the last section, sections were lost.
+    /// Returns the highest section number in the name of any object, bases and checks included. A result
+    /// above `last_sequence()` means that sections were lost.
     pub(crate) fn last_number(&self) -> u64 {
         let bases = self.base_names().map(|it| it.sequence);
         bases.fold(self.last_sequence(), u64::max)
@@ -252,20 +254,21 @@ impl Catalog {
         self.complete_bases().next_back()
     }
 
-    /// Whether the history has ever had a base. Retention may have removed the first one, so a check or a
-    /// missing first section counts as evidence too.
+    /// Whether the history has ever had a base (a full copy). Retention may have removed the first base, so a
+    /// check result or a missing first section counts as evidence too.
     pub(crate) fn has_begun(&self) -> bool {
         self.bases.iter().any(|it| it.last_part.is_some())
             || !self.checks.is_empty()
             || self.changes.first().is_some_and(|it| it.first > 1)
     }
 
-    /// Returns the highest round in which this history has replaced another, or 0 if it has replaced none.
+    /// Returns the highest `round` among this history's records of replacing another history, or 0 if it has
+    /// none. A higher round overrules a lower one.
     pub(crate) fn round(&self) -> u64 {
         self.replaced.iter().map(|it| it.round).max().unwrap_or(0)
     }
 
-    /// Returns the last section that can be reached from `sequence` without passing a missing one.
+    /// Returns the last section of the unbroken run that follows section `sequence`.
     pub(crate) fn reach(&self, sequence: u64) -> u64 {
         self.following(sequence).last().map_or(sequence, |it| it.last)
     }

@@ -30,8 +30,8 @@ impl HistoryDirectory {
                 let replayed =
                     self.replay(&whole(&catalog, last_sequence), base, &mut |_| Ok(()), &mut report);
                 if note_unreadable(replayed, &mut problems)?.is_none() {
-                    // The replay has stopped at the first unreadable object, so the others are read one by
-                    // one.
+                    // The replay stopped at the first unreadable object. Read each object separately to find
+                    // any others.
                     let parts = base.parts.keys().map(|number| self.read(&base.part(*number)));
                     let changes =
                         catalog.following(base.name.sequence).take_while(|it| it.first <= last_sequence);
@@ -92,8 +92,8 @@ impl HistoryDirectory {
     /// Compares the keys at the end of this history with those that the store had at `revision`. Keys that
     /// the store has since compacted are left out.
     ///
-    /// Returns `None` if the keys differ. Otherwise it returns the revision of the last change that was
-    /// compared, or 0 if there was none.
+    /// Returns `None` if the keys differ, else the revision of the last change that was compared (0 for
+    /// none).
     pub(crate) fn last_shared(
         &self,
         member: &ArchivingMember<'_>,
@@ -126,7 +126,8 @@ fn whole(catalog: &Catalog, last_sequence: u64) -> ReplayPlan {
 pub(crate) struct CurrentKeys(HashMap<u64, u64>);
 
 impl CurrentKeys {
-    /// Returns the keys that a store had at `revision`, and the revision of the last change up to there.
+    /// Returns the keys that `snapshot` had at `revision`, and the revision of the last change at or before
+    /// `revision`.
     fn of(member: &ArchivingMember<'_>, snapshot: &Snapshot, revision: i64) -> Result<(Self, i64), Error> {
         let mut keys = Self::default();
         let mut last = 0;

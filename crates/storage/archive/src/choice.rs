@@ -2,8 +2,8 @@
 //!
 //! The name of a history shows whether it may belong to this cluster ([`Tie`]), and the store shows whether
 //! the member can continue it ([`Fit`]). A copy of a cluster can't be distinguished from a restart of the
-//! original. So both share a history until one of them writes something that the other lacks. The other then
-//! begins a new history.
+//! original. So both share a history until one cluster archives a change that the other lacks. The cluster
+//! that lacks the change then begins a new history.
 
 use types::Revision;
 
@@ -16,14 +16,14 @@ use crate::{ArchivingMember, Error, Fork, HistoryName, Recorded};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Tie {
     None,
-    /// The history has the cluster's ID. Its lineage can't be compared, because the cluster has run etcd.
+    /// The history has the cluster's ID. Lineage IDs can't be compared, because the cluster has run etcd.
     ClusterId,
     Lineage,
-    /// The record of this member or of a peer names the history.
+    /// This member or a peer has recorded on its disk that it continues the history.
     Recorded,
 }
 
-/// How a store relates to the end of a history.
+/// Whether a member's store can continue a history from its last section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fit {
     /// The store has the history's last change, or the history has no changes.
@@ -45,14 +45,14 @@ struct Candidate {
 pub(crate) struct HistoryFacts {
     /// All histories of the archive, the oldest first.
     histories: Vec<Candidate>,
-    /// A history that should be at this URL, but has no objects: a member has recorded it, or the cluster was
-    /// restored from it and has not archived since.
+    /// A history that has no objects at this URL although it should: either a member has recorded writing it
+    /// here, or the cluster was restored from it and has not archived since.
     vanished: Option<HistoryName>,
     /// Whether the cluster was restored from this archive.
     is_restored: bool,
-    /// For a cluster that returns from etcd: the last revision that it provably shares with the newest
-    /// history, and the last section of that history. Later revisions there may have been undone by a restore
-    /// under etcd, so a new history forks at this revision and replaces the old one.
+    /// Set for a cluster that ran etcd in the meantime: the last revision that the cluster provably shares
+    /// with the newest history, and that history's last section. A restore under etcd may have undone the
+    /// later revisions, so a new history forks at this revision and replaces the old history.
     pub predecessor: Option<(Fork, Option<u64>)>,
 }
 
@@ -90,9 +90,9 @@ impl HistoryFacts {
         }
     }
 
-    /// Reads the end of each history that may belong to the cluster, and compares it with the store. The
-    /// histories in `left` have contradicted the store before. They are not compared again, because they
-    /// could seem to fit once the store has compacted their last change.
+    /// Reads the end of each history that may belong to the cluster, and compares that end with the member's
+    /// store. Histories in `left` contradicted the store earlier and are not compared again: they could seem
+    /// to fit once the store has compacted their last change.
     pub(crate) fn gather(
         member: &ArchivingMember<'_>,
         records: &[Recorded],
@@ -117,8 +117,8 @@ impl HistoryFacts {
                     Ok(head) => {
                         let head = head.unwrap_or_default();
                         let (mut fit, SectionEnd { revision, secs, .. }) = (head.fit(member)?, head.position);
-                        // After a restore under etcd, the last change alone can be equal by chance, for
-                        // example if it is a heartbeat. So all keys are compared.
+                        // Compare all keys, not just the last change. After a restore under etcd, the last
+                        // change can be equal by chance, for example if it is a heartbeat.
                         if tie == Tie::ClusterId
                             && fit != Fit::Contradicts
                             && let Some(base) = catalog.newest_base()
@@ -137,8 +137,8 @@ impl HistoryFacts {
                         }
                         fit
                     }
-                    // The key file may simply be wrong. The operator must see that error instead of getting a
-                    // new history.
+                    // Report the error instead of beginning a new history: the operator may simply have
+                    // configured the wrong key file.
                     Err(error @ Error::WrongKey { .. }) if tie == Tie::ClusterId && records.is_empty() => {
                         return Err(error);
                     }

@@ -14,21 +14,22 @@ use crate::catalog::Catalog;
 use crate::replay::ReplayPlan;
 use crate::{Archive, Error, HistoryDirectory, HistoryName, Target};
 
-/// A restore writes this row of table `meta`, which names the archive's newest history. It shows that the
-/// cluster descends from this archive, and so may add a history.
+/// The row of table `meta` in which a restore notes the archive's newest history. The row shows that the
+/// cluster descends from this archive, and so may add a history to it.
 pub(crate) const ORIGIN_ROW: &[u8] = b"keelsonArchiveOrigin";
-/// A restore writes the archive's URL into this row. If the new cluster finds nothing at that URL, it assumes
-/// that the volume is not mounted, and writes nothing.
+/// The row of table `meta` in which a restore notes the archive's URL. If the restored cluster finds nothing
+/// at that URL, it assumes that the volume is not mounted, and writes nothing.
 pub(crate) const URL_ROW: &[u8] = b"keelsonArchiveUrl";
-/// A restore writes its [`Fork`] into this row. If it has restored the parent's very end, it adds the number
-/// of that section.
+/// The row of table `meta` in which a restore notes its [`Fork`]. A restore of the parent's very end adds the
+/// number of the parent's last section.
 pub(crate) const FORK_ROW: &[u8] = b"keelsonArchiveFork";
 
 /// The point at which a history branches off from its parent. Up to there, both have the same changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fork {
     pub parent: HistoryName,
-    /// The last shared revision, and its time by the parent's marks. Both are 0 if they are not known.
+    /// The last revision shared with the parent, and its time as the parent recorded it. Both are 0 if
+    /// unknown.
     pub revision: i64,
     pub secs: i64,
 }
@@ -45,15 +46,14 @@ pub(crate) struct ParentName {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReplacedName {
     pub history: HistoryName,
-    /// The last section that the replaced history had at that time. If it gets another, it is no longer
-    /// replaced.
+    /// The last section of `history` when it was replaced. Any later section cancels the replacement.
     sequence: u64,
     /// Each replacement gets a higher round than all earlier ones in the archive, so that a later choice
     /// overrules an earlier one.
     pub round: u64,
 }
 
-/// The histories of an archive that have objects, by generation.
+/// The non-empty histories of an archive, the oldest first.
 pub(crate) struct Descent(Vec<(HistoryDirectory, Catalog)>);
 
 /// The history that a restore reads, with facts about the others.
@@ -62,7 +62,7 @@ pub struct Selection {
     /// The highest revision that appears in the name of an object, in any history of the archive.
     pub highest_revision: i64,
     pub restored: Vec<RestoredHistory>,
-    /// The histories that were not considered, because they never got their first base.
+    /// The histories that were ignored because they never got a base (a full copy) to restore from.
     pub skipped: Vec<HistoryName>,
 }
 
@@ -76,8 +76,8 @@ pub struct RestoredHistory {
 }
 
 impl Archive {
-    /// Returns the history with this name or generation. Without a name, it returns the only history that has
-    /// begun and is not replaced, and fails if there are several.
+    /// Returns the history whose name or generation is `name`. Without `name`, returns the only history that
+    /// has had a base and is not replaced, and fails if there are several.
     pub fn history(&self, name: Option<&str>) -> Result<HistoryDirectory, Error> {
         Ok(self.select(name, Target::Latest)?.history)
     }
@@ -96,7 +96,8 @@ impl Archive {
             (None, history) => history?,
         };
         let skipped = descent.histories().filter(|(_, it)| name.is_none() && !it.has_begun());
-        // A history with the lineage of its parent began as a copy, not with a restore.
+        // Skip a history that has its parent's lineage ID: it began as a copy of the cluster, not with a
+        // restore.
         let restored = |(it, catalog): &(HistoryDirectory, Catalog)| {
             let ParentName { fork, first_revision } =
                 catalog.parent.filter(|name| name.fork.parent.id != it.name.id)?;
@@ -110,11 +111,11 @@ impl Archive {
         })
     }
 
-    /// Makes a restore without flags read the named history, by recording that it replaces all others. That
-    /// holds until one of the others gets another section.
+    /// Makes history `name` the default for restores, by recording that it replaces all others. The choice
+    /// holds until another history gets a new section.
     pub fn choose(&self, name: &str) -> Result<HistoryName, Error> {
         let (chosen, descent) = (self.history(Some(name))?, self.descent()?);
-        // The history must be restorable. Planning a restore also shows that the key can decrypt it.
+        // Check that the history is restorable. Planning a restore also shows that the key can decrypt it.
         chosen.plan(Target::Latest)?;
         for (other, catalog) in descent.0.iter().filter(|(it, _)| it.name != chosen.name) {
             descent.record_replaced(&chosen, other.name, catalog.last_number())?;
@@ -127,7 +128,7 @@ impl Archive {
         for name in self.names()? {
             let history = HistoryDirectory::new(self.clone(), name);
             let catalog = history.recent_catalog()?;
-            // Some storages go on listing a directory after its objects were removed.
+            // Skip empty histories: some object stores still list a directory after its objects were removed.
             all.extend((catalog.objects > 0).then_some((history, catalog)));
         }
         Ok(Descent(all))
@@ -198,8 +199,8 @@ impl Descent {
         Ok(found)
     }
 
-    /// Reads where a restore from this archive has forked the cluster. If it has restored the parent's very
-    /// end, this also returns the number of that section.
+    /// If the cluster was restored from this archive, returns the fork that the restore noted in `tables`.
+    /// After a restore of the parent's very end, also returns the number of the parent's last section.
     pub(crate) fn restored_from(&self, tables: &Tables) -> Option<(Fork, Option<u64>)> {
         let (fork, sequence) = Fork::parse(meta_row(tables, FORK_ROW)?)?;
         self.catalog(fork.parent)?;

@@ -20,7 +20,7 @@ const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 /// LZ4 can't compress by more than this ratio. A header that claims a larger length is rejected before memory
 /// is reserved for it.
 const RATIO_MAX: usize = 255;
-/// This is enough for hundreds of keys.
+/// Enough for hundreds of keys.
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The keys of a key file. Objects are encrypted with the first key, and can be decrypted with any. The
@@ -29,7 +29,7 @@ const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 pub struct Keys {
     recipient: Option<Box<dyn Recipient + Send>>,
     identities: Vec<Box<dyn Identity + Send + Sync>>,
-    /// The line with the first key.
+    /// The line of the key file that holds the first key.
     first: String,
 }
 
@@ -155,8 +155,8 @@ fn read_key_file(path: &Path) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// Whether the user seems to have passed the key itself, plain or encoded as in base64, instead of the path
-/// of its file.
+/// Whether `path` looks like a secret key (plain, or encoded as in base64) that the user passed instead of
+/// the key file's path.
 pub fn is_secret_key(path: &Path) -> bool {
     /// A longer run of letters and digits than this is taken for an encoded key.
     const WORD_LEN_MAX: usize = 40;

@@ -1,4 +1,5 @@
-//! The errors of an archive. Their messages name the cure, and never contain a credential or a key.
+//! The errors of an archive. Their messages say how to fix the problem, and never contain a credential or a
+//! key.
 
 use std::path::PathBuf;
 
@@ -101,8 +102,8 @@ impl Error {
         matches!(self, Error::Missing(_) | Error::Damaged { .. })
     }
 
-    /// Whether the request only came too early. In a healthy cluster, the next election, upload or check ends
-    /// such an error, so the caller can try again.
+    /// Whether the request merely came too early, so that the caller can retry. In a healthy cluster, the
+    /// next election, upload or check clears the error.
     pub fn is_early(&self) -> bool {
         match self {
             Error::Outside { nearest, .. } => nearest.after.is_none(),
@@ -110,7 +111,7 @@ impl Error {
         }
     }
 
-    /// Whether one object is missing, damaged or encrypted with another key, while the storage itself works.
+    /// Whether one object is missing, damaged or encrypted with another key, while the bucket itself works.
     pub(crate) fn is_unreadable(&self) -> bool {
         self.is_damage() || matches!(self, Error::WrongKey { .. })
     }

@@ -1,9 +1,9 @@
-//! Facts that a member has found while it read or wrote its history. A listing of the objects does not show
-//! them.
+//! What a member has learned while reading or writing its history, and that a listing of the objects does not
+//! show.
 //!
-//! Objects are not supposed to change. So the last check stays valid as long as the objects that a restore
-//! reads keep their [tags](crate::Listed::tag), and the member has not continued an unchecked section of
-//! another process.
+//! Objects are not supposed to change, so the last check stays valid while two conditions hold: the objects
+//! that a restore reads keep their [tags](crate::Listed::tag), and the member has not continued an unchecked
+//! section of another process.
 
 use std::collections::HashMap;
 
@@ -14,8 +14,8 @@ use crate::{Error, HistoryDirectory};
 pub(crate) struct Findings {
     /// The last section that the last check covered. It is `None` if there is no valid check.
     pub checked: Option<u64>,
-    /// The last section that this member has written, and the last one that it wrote before the key changed.
-    /// The operator may remove the old key at any time, so a new base is needed from there on.
+    /// The last section that this member wrote, and the last that it wrote before the encryption key changed.
+    /// The operator may remove the old key at any time, so a base at or after `old_key_end` is needed.
     pub written: u64,
     pub old_key_end: u64,
     /// The error of the last attempt to remove old objects, if it failed.
@@ -23,14 +23,14 @@ pub(crate) struct Findings {
     /// The bytes and the number of the objects that a [recent catalog](HistoryDirectory::recent_catalog)
     /// leaves out.
     pub unlisted: (u64, u64),
-    /// The expected tag of each object that a restore reads. It was noted when the object was written,
-    /// checked or first listed.
+    /// By name, the expected tag (hash of size and ETag) of each object that a restore reads. A tag is noted
+    /// when the object is written, checked or first listed.
     tags: HashMap<String, u32>,
 }
 
 impl Findings {
-    /// Fails if an object that a restore from `base` reads no longer has its expected tag. The tags of all
-    /// other objects are dropped.
+    /// Fails if an object that a restore from `base` reads has changed, as shown by its tag. Forgets the tags
+    /// of all other objects.
     pub(crate) fn compare_tags(
         &mut self,
         history: &HistoryDirectory,

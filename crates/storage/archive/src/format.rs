@@ -16,8 +16,8 @@ pub(crate) struct Object {
     pub sections: Vec<Section>,
 }
 
-/// The events between two positions. Bases and checks use this message too: they leave `from` empty, and a
-/// check has no events.
+/// The events between two positions in a history. Parts of a base and check results use this message too:
+/// both leave `from` empty, and a check result has no events.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Section {
     #[prost(message, required, tag = "1")]
@@ -26,16 +26,17 @@ pub(crate) struct Section {
     pub to: SectionEnd,
     #[prost(message, repeated, tag = "3")]
     pub events: Vec<Event>,
-    /// In the result of a check, this is the reason why it failed. It is empty if the check passed.
+    /// Only in a check result: why the check failed, or empty if it passed.
     #[prost(string, tag = "4")]
     pub failure: String,
-    /// A random number that identifies the process that wrote the section. Release 0.3.0 does not know this
-    /// and the following fields, and drops them when it merges sections. So they can't be part of a
-    /// [`SectionEnd`], which must be equal on both sides of a section boundary.
+    /// A random number that identifies the process that wrote the section.
+    ///
+    /// This and the following fields can't be part of a [`SectionEnd`], which must be equal on both sides of
+    /// a section boundary: release 0.3.0 does not know them, and drops them when it merges sections.
     #[prost(fixed64, tag = "9")]
     pub run: u64,
-    /// Whether the events include every single table change. If not, the tables are unknown until the next
-    /// `ClearTables`.
+    /// Whether `events` has every change of the tables (leases, users and so on). If not, the tables are
+    /// unknown until the next `ClearTables`.
     #[prost(bool, optional, tag = "7")]
     pub has_each_row: Option<bool>,
     /// The digest of the tables at the end of the section, if the writer knew it.
@@ -43,14 +44,14 @@ pub(crate) struct Section {
     pub tables: Option<u64>,
 }
 
-/// The end of a section.
+/// A position in a history: the boundary between two sections.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct SectionEnd {
     /// The number of the section that ends here. The first is 1.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
-    /// The number of the last section that stands for a gap. Such a section has no events. Every history
-    /// begins with one, so 0 means that the next section has to be a gap.
+    /// The number of the latest gap section: a section without events that stands for unarchived revisions.
+    /// Every history begins with a gap, so 0 means that the next section must be one.
     #[prost(uint64, tag = "2")]
     pub gap: u64,
     /// All changes up to this revision are archived.
@@ -63,10 +64,10 @@ pub struct SectionEnd {
     /// middle of a transaction.
     #[prost(message, optional, tag = "5")]
     pub last: Option<LastChange>,
-    /// The time of the last mark or gap.
+    /// The time of the last time mark or gap, in seconds since 1970.
     #[prost(int64, tag = "6")]
     pub secs: i64,
-    /// Whether the last event is a mark.
+    /// Whether the last event is a time mark, so that all archived changes have a time.
     #[prost(bool, tag = "7")]
     pub is_timed: bool,
     /// The member that has written the section.
@@ -110,14 +111,14 @@ pub(crate) enum ObjectKind {
     Change(ArchivedChange),
     #[prost(message, tag = "2")]
     Row(Row),
-    /// All rows are removed. The current ones follow.
+    /// Removes all rows of all tables. `Row` events with the current rows follow.
     #[prost(message, tag = "3")]
     ClearTables(()),
     #[prost(message, tag = "4")]
     Mark(Mark),
 }
 
-/// A change of a small table.
+/// A change of one row in a table other than the keys: leases, users, roles and so on.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Row {
     #[prost(uint32, tag = "1")]
@@ -170,7 +171,7 @@ impl Row {
 }
 
 impl ObjectKind {
-    /// Whether this may change leases, users or roles.
+    /// Whether the event may change leases, users or roles.
     pub(crate) fn changes_client_tables(&self) -> bool {
         let tables = [Table::Lease, Table::Auth, Table::AuthUsers, Table::AuthRoles];
         match self {
@@ -216,8 +217,8 @@ pub(crate) fn all_rows(tables: &Tables) -> impl Iterator<Item = ObjectKind> {
 }
 
 impl Section {
-    /// Whether table changes are missing from this section. The tables are then unknown from its start until
-    /// they are replaced as a whole.
+    /// Whether table changes are missing from this section. If so, the tables are unknown from the section's
+    /// start until a `ClearTables` event replaces them.
     pub(crate) fn lacks_rows(&self) -> bool {
         let has = |is_kind: fn(&ObjectKind) -> bool| {
             self.events.iter().filter_map(|it| it.kind.as_ref()).any(is_kind)

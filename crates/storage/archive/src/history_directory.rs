@@ -1,4 +1,4 @@
-//! The directory of one history: its objects, and the moments that they can restore.
+//! The directory of one history: its objects, and the times and revisions that they can restore.
 
 use human_time::timeline::Mark;
 use prost::Message;
@@ -14,7 +14,7 @@ pub struct HistoryDirectory {
     pub(crate) archive: Archive,
 }
 
-/// A range of revisions without a gap, each of which can be restored.
+/// An unbroken range of revisions that can be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
     pub first: Mark,
@@ -89,8 +89,8 @@ impl HistoryDirectory {
         self.with_overlooked(self.catalog_of([Default::default()], usize::MAX)?)
     }
 
-    /// Lists all objects if there are few, and otherwise leaves out the changes before the newest base. So
-    /// the cost does not grow with the length of the history.
+    /// Lists the history's objects. If there are more than `listed_max` objects with changes, leaves out the
+    /// changes before the newest base (full copy), so that the cost does not grow with the history.
     pub(crate) fn recent_catalog(&self) -> Result<Catalog, Error> {
         let max = self.archive.listed_max;
         let whole = self.catalog_of([Default::default()], max)?;
@@ -133,7 +133,7 @@ impl HistoryDirectory {
         self.catalog_of([level_from(0, sequence)], usize::MAX)
     }
 
-    /// Lists each `(directory, name)` of `dirs`, starting after that name. It stops once the catalog has more
+    /// Lists each `(directory, name)` of `dirs`, starting after that name. Stops once the catalog has more
     /// than `max` objects with changes.
     fn catalog_of(
         &self,
@@ -172,15 +172,17 @@ impl HistoryDirectory {
         }))
     }
 
-    /// Returns the position of a base. It reads only the last part, which has no events and so is small.
+    /// Returns the position in the history at which `base` was taken. Reads only the last part, which has no
+    /// events and so is small.
     pub(crate) fn read_base_end(&self, base: &Base) -> Result<SectionEnd, Error> {
         let name = base.part(base.last_part.unwrap_or(0));
         let section = self.read(&name)?.pop();
         section.map(|it| it.to).ok_or_else(|| Error::damaged(&self.path(&name), "it has no section"))
     }
 
-    /// Finds the ranges of revisions that can be restored. Each begins with a base that the present keys can
-    /// decrypt. Only a few objects are read per span, and those that can't be read are added to `problems`.
+    /// Finds the ranges of revisions that can be restored. Each range begins with a base (a full copy) that
+    /// the present keys can decrypt. Reads only a few objects per range, and adds the unreadable ones to
+    /// `problems`.
     pub(crate) fn spans(&self, catalog: &Catalog, problems: &mut Vec<Error>) -> Result<Vec<Span>, Error> {
         let mut spans: Vec<Span> = Vec::new();
         let is_listed = |base: &&Base| base.name.sequence >= catalog.listed_from;
@@ -194,8 +196,8 @@ impl HistoryDirectory {
                 }
             }
         }
-        // The sections that follow these older bases were not listed. They are assumed to exist, so only a
-        // gap separates two spans here, and a span before a gap is known only up to its last base.
+        // Add the older bases, whose following sections were not listed. Those sections are assumed to exist,
+        // so only a gap separates two spans here. A span before a gap is known only up to its last base.
         for base in catalog.complete_bases().rev().filter(|it| !is_listed(it)) {
             if let Some(span) = spans.first_mut().filter(|it| it.end.gap <= base.name.sequence) {
                 span.first = base.mark();
@@ -226,7 +228,8 @@ impl HistoryDirectory {
                 }
                 Some(position) => last = position.gap.min(last) - 1,
                 None if problems.last().is_some_and(Error::is_damage) => last = changes.first - 1,
-                // The object has another key. The keys would not fit the earlier objects either.
+                // The object is encrypted with an unknown key. Stop, because the known keys would not fit the
+                // earlier objects either.
                 None => break,
             }
         }
@@ -292,8 +295,8 @@ impl HistoryDirectory {
 }
 
 impl LastSection {
-    /// Whether the member's current tables differ from those at the end of this section. It is false if the
-    /// section has no digest.
+    /// Whether the member's current tables (leases, users and so on) differ from those at the end of this
+    /// section. Returns false if the section has no digest of them.
     pub(crate) fn has_other_tables(&self, member: &ArchivingMember<'_>) -> Result<bool, Error> {
         let own = state_transfer::digest_tables(member.snapshot()?.tables());
         Ok(self.tables.is_some_and(|digest| digest != own))
@@ -301,7 +304,8 @@ impl LastSection {
 }
 
 impl SectionEnd {
-    /// Returns the seconds that a clock has repeated, unless retention has removed the sections concerned.
+    /// Returns the seconds that occur twice because a clock was set back, unless retention has removed the
+    /// affected sections.
     pub(crate) fn repeated_in(&self, spans: &[Span]) -> Option<RepeatedTimes> {
         let first = spans.first()?.bases.first()?.name.sequence;
         self.repeated.filter(|it| first <= it.sequence)
@@ -318,8 +322,8 @@ fn level_from(level: u8, sequence: u64) -> (String, String) {
     (dir, after)
 }
 
-/// Returns `None` if one object is missing, damaged or has another key, and makes that error the last one in
-/// `problems`. Other errors are passed on.
+/// Turns the error for a missing, damaged or wrongly keyed object into `None`, and moves that error to the
+/// end of `problems`. Other errors are returned.
 pub(crate) fn note_unreadable<T>(
     result: Result<T, Error>,
     problems: &mut Vec<Error>,

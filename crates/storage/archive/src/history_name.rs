@@ -7,7 +7,8 @@ pub struct HistoryName {
     /// The first history of an archive has generation 1, and each new history gets the next number.
     pub generation: u32,
     pub cluster_id: u64,
-    /// The ID of the cluster's lineage. It is 0 if the cluster had none, as when it has etcd members.
+    /// The ID of the cluster's lineage (its descent from one bootstrap or restore). 0 if the cluster had
+    /// none, as when it has etcd members.
     pub id: u64,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   store ── Uploader ──► changes/0/7, 8, 9 … ── Upkeep ──► changes/1/…   merged, later removed
-//!     └───── Upkeep ────► bases/…               History::restore, History::send_changes ◄── base + changes
+//!     └───── Upkeep ────► bases/…               restore, send_changes ◄── base + changes
 //! ```
 //!
 //! A [`HistoryDirectory`] is a sequence of numbered *sections*, which hold key changes, table rows and marks
@@ -12,14 +12,14 @@
 //!
 //! Invariants:
 //! * an object never changes, and is created only if its name is free. That is the only lock between members;
-//! * a member continues a history only if its own store continues the last section;
+//! * a member appends to a history only if the member's store agrees with the history's last section;
 //! * an object is removed only after the objects that replace it were read back;
-//! * a member adds sections and bases only to its own history, and removes another history only after that
-//!   was replaced and has expired;
+//! * a member adds sections and bases only to its own history, and removes another history only once that
+//!   history is replaced and has expired;
 //! * the names of objects alone decide which history a restore reads.
 //!
-//! All calls block. The crate reads the clock only through [`ArchivingMember`], and reaches the storage only
-//! through [`Bucket`].
+//! All calls block. The crate reads the clock only through [`ArchivingMember`], and reaches object storage
+//! only through [`Bucket`].
 
 mod bucket;
 mod catalog;
@@ -66,8 +66,8 @@ const PROBE: &str = "probe-";
 pub struct Archive {
     bucket: Arc<dyn Bucket>,
     key_file: Option<PathBuf>,
-    /// If a history has more objects with changes than this, routine work lists them only from the newest
-    /// base on.
+    /// If a history has more objects under `changes/` than this, routine work lists only those after the
+    /// newest base (full copy).
     pub listed_max: usize,
 }
 
@@ -91,9 +91,9 @@ impl Archive {
         Ok(names)
     }
 
-    /// Checks that objects can be listed, written and read, and that the storage refuses to overwrite them.
-    /// Each caller needs its own `id`. An archive works without removals, so a failure to remove is only
-    /// logged.
+    /// Checks that the bucket can list, write and read objects, and refuses to overwrite them. `id` names the
+    /// test object and must be unique to the caller. A failed removal is only logged, because an archive
+    /// works without removals.
     pub fn probe(&self, id: u64) -> Result<(), Error> {
         let (name, content) = (format!("{PROBE}{id:x}"), self.keys()?.seal(&[])?);
         if self.names()?.is_empty()

@@ -11,27 +11,28 @@ use crate::{Error, HistoryName};
 pub struct ArchivingMember<'a> {
     pub id: u64,
     pub cluster_id: u64,
-    /// The ID of the cluster's lineage, if it has one.
+    /// The ID of the cluster's lineage (its descent from one bootstrap or restore), if it has one.
     pub history_id: Option<u64>,
     /// Whether the cluster existed before it got its lineage ID. Its histories may then have another ID in
     /// their names.
     pub is_migrated: bool,
-    /// A random number for this start of the member.
+    /// A random number that identifies this process of the member.
     pub run: u64,
-    /// The longest retention of any member. It is [`Duration::MAX`] while that of some member is not known.
+    /// The longest retention of any member, or [`Duration::MAX`] while some member's retention is unknown.
     pub retention: Duration,
     /// The store must have [held](Store::hold) its compacted changes since it was opened.
     pub store: &'a Store,
-    /// The marks of time. Their writer holds this lock while it reads the commit for a new mark.
+    /// The marks: the revision at the start of each second. The task that adds a mark holds this lock while
+    /// it reads the store's commit.
     pub timeline: &'a Mutex<Timeline>,
     /// Waits until this member has applied all entries that were committed before the call. Returns false if
     /// that fails.
     pub catch_up: &'a dyn Fn() -> bool,
     /// Returns whether this member is connected to the member with the given ID.
     pub is_connected: &'a dyn Fn(u64) -> bool,
-    /// Returns the histories that this member, and those of its peers that respond, have recorded.
+    /// Returns the history that each member last continued, for this member and the peers that respond.
     pub records: &'a dyn Fn() -> Vec<Recorded>,
-    /// Long work calls this between its steps. It may pause the work, and returns false to cancel it.
+    /// Called between the steps of long work. May block to pause the work, and returns false to cancel it.
     pub proceed: &'a dyn Fn() -> bool,
     pub clock: &'a dyn Fn() -> Now,
 }
@@ -40,7 +41,7 @@ pub struct ArchivingMember<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recorded {
     pub history: HistoryName,
-    /// Whether the member continued it at the URL that is configured now.
+    /// Whether the member continued `history` at the URL that is configured now.
     pub is_here: bool,
 }
 
@@ -67,20 +68,21 @@ impl Settings {
         Settings { interval, section_bytes: 8 << 20, merged_objects: 50 }
     }
 
-    /// Returns `count` times the upload interval. The interval counts as at most one second, so that a long
-    /// one does not delay upkeep.
+    /// Returns `count` times the upload interval. The interval is capped at one second here, so that a long
+    /// interval does not delay upkeep (bases, checks, merging and retention).
     pub fn intervals(&self, count: u32) -> Duration {
         self.interval.min(Duration::from_secs(1)) * count
     }
 
-    /// Returns how long a member may rely on the end of the archive that it last saw, before it has to list
-    /// the archive again.
+    /// Returns how long a member may trust its last view of the archive's end before it must list the archive
+    /// again.
     pub(crate) fn head_validity(&self) -> Duration {
         self.intervals(30)
     }
 
-    /// Returns the time between two rounds of upkeep. The sources of a merged object are removed one round
-    /// after the merge. By then, no uploader with an outdated view can try to create their names again.
+    /// Returns the time between two rounds of upkeep (bases, checks, merging and retention). The sources of a
+    /// merged object are removed one round after the merge. By then, no uploader's view can be so outdated
+    /// that it would create their names again.
     pub fn upkeep_period(&self) -> Duration {
         self.head_validity().saturating_mul(2)
     }

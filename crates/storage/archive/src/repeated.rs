@@ -13,9 +13,9 @@ pub(crate) struct EventPosition {
 }
 
 impl HistoryDirectory {
-    /// Finds the first mark at which the clock showed `secs`, or passed it while nothing changed. It fails if
-    /// that happened at different revisions, or never, as when the clock jumped over that second. It has to
-    /// read the sections from the start of the history.
+    /// Finds the first mark at which the clock showed `secs`, or passed `secs` while the revision stood
+    /// still. Fails if such marks have different revisions, or if there is none, as when the clock jumped
+    /// over that second. Reads the sections from the start of the history.
     pub(crate) fn find_mark(
         &self,
         catalog: &Catalog,

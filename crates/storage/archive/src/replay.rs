@@ -35,24 +35,23 @@ pub type OnReplayProgress<'a> = &'a mut dyn FnMut(u64, u64) -> Result<(), Error>
 
 type Sink<'a> = &'a mut dyn FnMut(ObjectKind) -> Result<(), Error>;
 
-/// The objects from which a moment can be read.
+/// The objects that a replay reads to reach `target`.
 pub(crate) struct ReplayPlan {
     pub catalog: Catalog,
     /// A restore can begin with any of these bases. The newest is the fastest.
     pub bases: Vec<Base>,
     pub last_sequence: u64,
     pub target: Target,
-    /// If the target is a time, marks before this one are not compared with it, because their clock was
-    /// wrong.
+    /// For a time target, marks before this position are ignored, because they come from a wrong clock.
     pub first_mark: EventPosition,
 }
 
-/// The moment at which a replay has ended.
+/// The result of a replay: the point at which it stopped.
 #[derive(Clone, Copy)]
 pub(crate) struct Reached {
     /// The revision that was reached, with the time of the last mark.
     pub mark: Mark,
-    /// False if the leases, users and roles may be those of another moment.
+    /// False if the leases, users and roles may be from an earlier or later time than `mark`.
     pub has_tables: bool,
     /// Whether the replay has passed on all events of the plan.
     pub is_end: bool,
@@ -73,7 +72,7 @@ impl HistoryDirectory {
         self.plan_with(catalog, &spans, &problems, target)
     }
 
-    /// Makes a plan from spans that are already known. `problems` are the errors that occurred while they
+    /// Like `plan`, but with `spans` already known. `problems` are the errors that occurred while the spans
     /// were read.
     pub(crate) fn plan_with(
         &self,
@@ -87,8 +86,8 @@ impl HistoryDirectory {
             return Err(wrong_key.or(problems.first()).cloned().unwrap_or(Error::NoBase));
         };
         let outside = |target: Target| wrong_key.cloned().unwrap_or_else(|| target.outside(spans));
-        // If the newest changes were archived but can't be reached, `Latest` fails. Restoring an earlier
-        // state must be the caller's decision.
+        // `Latest` fails if newer changes were archived but can't be reached. Only the caller may decide to
+        // restore an earlier state.
         let is_short =
             newest.end.sequence < catalog.last_number() || newest.end.revision < catalog.highest_revision();
         let target = match target {
@@ -109,8 +108,8 @@ impl HistoryDirectory {
         };
         let is_after = |span: &Span| match first_mark {
             Some(place) => span.end.sequence >= place.sequence,
-            // The time in the name of a base is the end of its second, and more may have changed in that
-            // second. So only the time of the last archived mark counts here.
+            // Use the time of the last archived mark, not `span.last.secs`. That may come from a base's name,
+            // which has the end of the base's second, and more may have changed within that second.
             None => target.cmp(Mark { secs: span.end.secs, ..span.last }).is_le(),
         };
         let has_target = |span: &&Span| span.bases.first().is_some_and(is_before) && is_after(span);
@@ -156,8 +155,9 @@ impl HistoryDirectory {
             for (changes, read) in next.iter().zip(in_parallel(&next, |changes| self.read_changes(*changes)))
             {
                 let sections = match read {
-                    // The object may have been merged and removed in the meantime, or the objects that it was
-                    // merged from may still exist. So the catalog is listed again.
+                    // List the objects again: the sections may exist elsewhere. This object may have been
+                    // merged and removed in the meantime, or the objects that it was merged from may still
+                    // exist.
                     Err(error) if error.is_damage() => {
                         unreadable.push(*changes);
                         let mut catalog = self.catalog()?;
@@ -272,7 +272,7 @@ impl Target {
         }
     }
 
-    /// Returns whether this moment is before, at or after `mark`.
+    /// Returns whether this target is before, at or after `mark`.
     fn cmp(self, mark: Mark) -> std::cmp::Ordering {
         match self {
             Target::Latest => std::cmp::Ordering::Greater,
@@ -304,7 +304,7 @@ struct Replay<'a> {
     position: SectionEnd,
     last_change: Revision,
     revision: i64,
-    /// The last mark that was replayed, or that of the base if there was none yet.
+    /// The last mark that was replayed. Initially, the base's time and revision.
     mark: Mark,
     /// Table changes are held back until the next change or mark, which may show that they are later than the
     /// target.
@@ -335,8 +335,8 @@ impl<'a> Replay<'a> {
     }
 
     fn reached(&self, mark: Mark, is_end: bool) -> Reached {
-        // The digests differ if a copy of the cluster wrote a section that changed only tables, and the
-        // original then continued that section. The replayed tables can't be trusted then.
+        // Distrust the replayed tables if their digest differs from the recorded one. That happens if a copy
+        // of the cluster wrote a section that changed only tables, and the original continued from there.
         let tables = state_transfer::digest_tables(&self.tables);
         Reached {
             mark,
@@ -371,7 +371,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Replays one section. If the target lies within it, this returns the target's revision and time.
+    /// Replays one section. If the target lies within the section, returns the target's revision and time.
     fn section(&mut self, name: &str, section: Section) -> Result<Option<Mark>, Error> {
         if section.to.sequence <= self.position.sequence {
             return Ok(None);
@@ -418,15 +418,15 @@ impl<'a> Replay<'a> {
                 }
             }
         }
-        // A section that has all its rows and advances the log index makes the tables known again: its writer
-        // has supplied the rows that an earlier section lacks.
+        // The tables are known again after a section that has all its rows and advances the log index: the
+        // section's writer has supplied the rows that an earlier section lacks.
         self.has_tables |= !lacks_rows && section.to.index > section.from.index;
         self.position = section.to;
         Ok(None)
     }
 
-    /// Marks the tables as uncertain if leases, users or roles changed after the last mark. Those changes
-    /// have no time, so they may be earlier or later than the target.
+    /// Clears `has_tables` if leases, users or roles changed after the last time mark. Those changes have no
+    /// time, so they may be earlier or later than the target.
     fn doubt_untimed_rows(&mut self) {
         self.has_tables &= !self.rows.iter().any(ObjectKind::changes_client_tables);
     }

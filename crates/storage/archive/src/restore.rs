@@ -1,4 +1,5 @@
-//! Loads a moment of a history into a temporary store, from which a backup can be written.
+//! Loads the state at a time or revision of a history into a temporary store, from which a backup can be
+//! written.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -20,37 +21,37 @@ use crate::format::ObjectKind;
 use crate::replay::{Reached, ReplayPlan};
 use crate::{Error, Fork, HistoryDirectory, HistoryName, OnReplayProgress, Target};
 
-/// A lease gets this TTL if keys use it but the archive lacks its row. That happens if it was granted and
-/// ended while no member could archive the table changes one by one.
+/// The TTL for a lease that keys use but the archive has no row for. That happens if the lease was granted
+/// and ended while no member could archive the individual table changes.
 const UNKNOWN_TTL_SECS: i64 = 60;
 
 pub struct Restore<'a> {
     pub target: Target,
-    /// If set, later sections are ignored. That repeats an earlier restore which returned this
-    /// [`RestoredArchive::last_section`].
+    /// If set, sections after this one are ignored. Pass an earlier restore's
+    /// [`RestoredArchive::last_section`] to repeat that restore.
     pub last_section: Option<u64>,
     pub disk: Arc<dyn Disk>,
     /// An empty directory for the store. The caller removes it.
     pub dir: &'a Path,
-    /// Whether to drop all earlier revisions. Otherwise the store keeps those that the cluster had not
-    /// compacted at that moment.
+    /// Whether to drop all revisions before the target. Otherwise the store keeps those that the cluster had
+    /// not compacted by then.
     pub compacts: bool,
 }
 
 pub struct RestoredArchive {
     pub snapshot: Snapshot,
-    /// The restored revision, and the time of the last mark up to that moment.
+    /// The restored revision, and the time of the last mark at or before the target.
     pub reached: Mark,
-    /// The errors of the newer bases that were skipped because they are damaged.
+    /// One error for each newer base (full copy) that was skipped because it is damaged.
     pub damage: Vec<Error>,
-    /// The history that contains the moment: the requested one, or one of its ancestors.
+    /// The history that contains the target: the requested history or one of its ancestors.
     pub history: HistoryName,
-    /// False if the leases, users and roles may be those of another moment.
+    /// False if the leases, users and roles may be from an earlier or later time than the target.
     pub has_tables: bool,
-    /// Whether the restore reached the end of that history, so that the new cluster's history replaces it.
+    /// Whether the restore reached the end of `history`. If so, the new cluster's history replaces `history`.
     pub is_whole: bool,
-    /// The last section that was read. It is set only if the replay reached the end of its plan, because
-    /// table changes that are archived later could then still belong to the same revision.
+    /// The last section that was read, if the replay reached the end of its plan. In that case, table changes
+    /// that are archived later could still belong to the same revision, so a repeated restore must stop here.
     pub last_section: Option<u64>,
 }
 
@@ -67,8 +68,8 @@ impl HistoryDirectory {
         for base in plan.bases.iter().rev() {
             match history.load(restore, &plan, base, report) {
                 Ok(restored) => return Ok(RestoredArchive { damage, ..restored }),
-                // Only a damaged base is a reason to try an older one, which would need the same sections and
-                // more.
+                // Try an older base only if this base is the damaged object. A damaged section would be
+                // needed by the older base too.
                 Err(error) if error.is_damage_of(&base.name.to_string()) => damage.push(error),
                 Err(error) => return Err(error),
             }
@@ -101,7 +102,7 @@ impl HistoryDirectory {
         let is_whole = restore.target == Target::Latest || is_end && plan.last_sequence == last_sequence;
         let fork = Fork { parent: self.name, revision: reached.revision, secs: reached.secs };
 
-        // Alarms are about the disks of members that the new cluster does not have.
+        // Drop the alarms: they concern the disks of members that the new cluster does not have.
         tables.remove(&Table::Alarm);
         let newest = self.archive.histories()?.pop().map_or(self.name, |it| it.name);
         let meta = tables.entry(Table::Meta).or_default();
@@ -149,7 +150,8 @@ impl HistoryDirectory {
     }
 }
 
-/// Returns the leases that current keys use but the tables lack. Without them, those keys would never expire.
+/// Returns the IDs of leases that current keys use but `tables` lacks. Without such a lease, its keys would
+/// never expire.
 fn unknown_leases(store: &Store, mvcc: &Arc<mvcc::Mvcc>, tables: &Tables) -> Result<BTreeSet<i64>, Error> {
     let (snapshot, view) = (store.snapshot()?, mvcc.view());
     let mut unknown = BTreeSet::new();

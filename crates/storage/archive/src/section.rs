@@ -1,4 +1,4 @@
-//! Builds the next section from a snapshot of the store.
+//! Builds the next section (the changes of one upload) from a snapshot of the store.
 
 use mvcc::Table;
 use proto::keelson::v1::Mark;
@@ -11,10 +11,11 @@ use crate::{ArchivingMember, Error};
 /// If an archived time is further in the future than this, a clock must have been wrong.
 pub(crate) const CLOCK_SKEW_MAX_SECS: i64 = 60;
 
-/// An idle cluster archives a mark at this interval, so that the archive shows until when the cluster ran.
+/// An idle cluster archives a time mark at this interval, so that the archive shows how long the cluster kept
+/// running.
 pub(crate) const QUIET_MARK_SECS: i64 = 300;
 
-/// A table change or a mark, with its position in the section: it comes after the key changes of `revision`.
+/// A table change or a time mark, which belongs after the key changes of `revision` in the section.
 struct Placed {
     revision: i64,
     index: Index,
@@ -31,16 +32,16 @@ pub(crate) fn has_news(member: &ArchivingMember<'_>, head: &SectionEnd) -> bool 
         || !head.is_timed && !marks(member, head).is_empty()
 }
 
-/// If the member has a mark that the archive lacks, returns how many seconds its last mark is later than the
-/// archive's.
+/// Returns the seconds from the archive's last time mark to the member's last mark, or `None` if the member
+/// has no mark that the archive lacks.
 pub(crate) fn unmarked_secs(member: &ArchivingMember<'_>, head: &SectionEnd) -> Option<i64> {
     let last = member.timeline.lock().marks().next_back()?;
     (last.secs > marked_until(member, head) && follows(&last, head))
         .then(|| last.secs.saturating_sub(head.secs))
 }
 
-/// Builds the section that follows `head`. The snapshot must be at least as new as `head`. The section is a
-/// gap if it is the first one, or if the store no longer has the next changes.
+/// Builds the section that follows `head`. `snapshot` must be at least as new as `head`. The result is a gap
+/// (a section without events) if the history is new, or if the store no longer has the next changes.
 pub(crate) fn next_section(
     member: &ArchivingMember<'_>,
     snapshot: &Snapshot,
@@ -105,8 +106,8 @@ impl Section {
             let change = change?;
             self.to.revision = change.rev.main - 1;
             while let Some(event) = placed.next_if(|it| it.revision < change.rev.main) {
-                // Members group entries into different batches, and another member may continue from here. So
-                // the index advances only once all rows of the batch are in the section.
+                // Advance the index only once all rows of the batch are in the section. Another member may
+                // continue from this index, and members group log entries into different batches.
                 if has_each_row && placed.peek().is_none_or(|next| next.index > event.index) {
                     self.to.index = event.index;
                 }
@@ -133,9 +134,10 @@ impl Section {
     }
 }
 
-/// Returns the table changes and marks between `head` and the snapshot, in order, and whether every single
-/// table change is among them. If the store no longer has them all, the events replace the tables at the end
-/// instead. The current leases are then also written at the start, because the key changes may refer to them.
+/// Returns the table changes and marks between `head` and `snapshot`, in order, and whether every table
+/// change is included. If the store no longer has them all, the events instead replace the whole tables at
+/// the end. In that case the current leases are also written at the start, because the key changes may refer
+/// to them.
 fn rows_and_marks(
     member: &ArchivingMember<'_>,
     snapshot: &Snapshot,
@@ -159,8 +161,8 @@ fn rows_and_marks(
     (placed, has_each_row)
 }
 
-/// Returns the second after which the member's marks still have to be archived. If the archive's time is in
-/// the future, its clock was wrong, and all marks count as new.
+/// Returns the second up to which the member's marks count as archived. If the archive's time is in the
+/// future, a wrong clock wrote it, and the result is 0 so that all marks count as new.
 fn marked_until(member: &ArchivingMember<'_>, head: &SectionEnd) -> i64 {
     let is_ahead = head.secs > member.now().secs + CLOCK_SKEW_MAX_SECS;
     if is_ahead { 0 } else { head.secs }

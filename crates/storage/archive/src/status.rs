@@ -8,8 +8,8 @@ use crate::format::SectionEnd;
 use crate::history_directory::LastSection;
 use crate::{Archived, ArchivingMember, Error, HistorySummary, Repair, Settings, Target};
 
-/// The status passes if the archive lags by at most one interval plus this time. Any usable link uploads the
-/// largest object within it.
+/// The archive may lag by one upload interval plus this time before the status fails. Any usable link uploads
+/// the largest object within this time.
 const UPLOAD_SECS_MAX: i64 = 30;
 
 #[derive(Clone, Debug, Default)]
@@ -23,7 +23,8 @@ pub struct ArchiveStatus {
     pub problem: Option<Error>,
     /// The error of the last attempt to remove old objects, if it failed.
     pub removal_error: Option<Error>,
-    /// Whether moments within the retention are gone, because the oldest objects were removed too early.
+    /// Whether the oldest objects were removed too early, so that part of the retention period can't be
+    /// restored.
     pub is_shortened: bool,
 }
 
@@ -33,7 +34,7 @@ impl ArchiveStatus {
         self.problem.is_none() && check.is_none_or(|it| it.failure.is_empty())
     }
 
-    /// Returns the work that this member should do to fix the problem.
+    /// Returns the work that this member should do to fix `self.problem`.
     pub fn repair(&self) -> Repair {
         match self.problem {
             None | Some(Error::Lagging | Error::NotCompared) => Repair::None,
@@ -44,8 +45,8 @@ impl ArchiveStatus {
 }
 
 impl Archived {
-    /// Computes the status by listing each history and reading a few objects of this one. It writes nothing
-    /// to the archive, and does not wait for an upload.
+    /// Computes the status by listing all histories and reading a few objects of this member's history.
+    /// Writes nothing to the archive, and does not wait for an upload.
     pub fn status(&self, member: &ArchivingMember<'_>, settings: &Settings) -> Result<ArchiveStatus, Error> {
         let is_current = (member.catch_up)();
         let history = &self.history;
@@ -106,8 +107,8 @@ impl Archived {
     }
 }
 
-/// Whether something other than retention has removed the start of the history. Retention always keeps one
-/// base that is older than the retention period.
+/// Whether something other than Keelson's retention has removed the start of the history. Retention always
+/// keeps one base (full copy) that is older than the retention period, so a younger oldest base shows a loss.
 fn is_shortened(member: &ArchivingMember<'_>, catalog: &Catalog) -> bool {
     /// A history gets its first base before it has this many sections.
     const FIRST_BASE_MAX: u64 = 1000;
@@ -121,8 +122,8 @@ fn is_shortened(member: &ArchivingMember<'_>, catalog: &Catalog) -> bool {
         && member.now().secs.abs_diff(base.name.secs) < member.retention.as_secs()
 }
 
-/// Returns the seconds since the archive, which ends at `end`, was last known to have everything. The result
-/// is at least 1 if the archive lacks anything.
+/// Returns the seconds since the archive, which ends at `end`, was last known to be complete. The result is
+/// at least 1 if the archive lacks anything.
 fn lag_secs(
     member: &ArchivingMember<'_>,
     revision: i64,
@@ -143,8 +144,8 @@ fn lag_secs(
     };
     let own = timeline.marks().rev().find(is_archived).map(|mark| mark.secs);
     let archived = Some(end.secs).filter(|secs| (1..=now).contains(secs));
-    // The archive's time may come from another member's clock, so this member's first unarchived mark sets an
-    // upper bound for it.
+    // Cap the time just before this member's first unarchived mark, because `end.secs` may come from another
+    // member's clock.
     let latest = timeline.marks().find(|mark| !is_archived(mark)).map(|mark| mark.secs - 1);
     let since = own.max(archived).into_iter().chain(latest).min();
     Ok(since.map_or(1, |secs| now.saturating_sub(secs).saturating_abs().max(1)))

@@ -1,5 +1,5 @@
-//! Does the slow work on a history: bases, checks, merging and retention. It runs alongside the [`Uploader`],
-//! on the same member.
+//! Maintains a history: writes bases (full copies), checks them, merges small objects and removes expired
+//! ones. This slow work runs alongside the [`Uploader`], on the same member.
 
 mod base;
 mod merge;
@@ -17,13 +17,13 @@ use crate::{Archived, ArchivingMember, Error, HistoryName, Settings, Uploader};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const CHECK_PERIOD_SECS: u64 = 24 * 3600;
-/// A member that is not the uploader, or has uploaded nothing new, does a round only once in this many
-/// periods. A failed removal is retried at the same rate.
+/// The number of upkeep periods between rounds on a member that is not the uploader or has uploaded nothing
+/// new. A failed removal is retried at the same rate.
 const IDLE_PERIODS: u32 = 10;
-/// At most this many older objects are counted toward the size of a history, because all other upkeep waits
-/// while they are listed.
+/// The limit for counting older objects toward a history's size. All other maintenance waits while they are
+/// listed.
 const COUNTED_MAX: u64 = 100_000;
-/// The number of intervals after which a failed round is repeated.
+/// The number of upload intervals after which a failed round of maintenance is repeated.
 const RETRY_INTERVALS: u32 = 5;
 
 #[derive(Default)]
@@ -35,26 +35,27 @@ pub struct Upkeep {
     /// The objects that had been merged into others by the end of the last round. The next round removes
     /// them.
     covered: Vec<Changes>,
-    /// The bases that retention could not read. They are not read again.
+    /// The bases (full copies) that retention found unreadable, and so does not read again.
     damaged_bases: Vec<BaseName>,
     removal_failed_at: Option<Duration>,
     rechecked_at: Option<Duration>,
-    /// The time of the newest object by the storage's clock, and this member's uptime when it first listed
-    /// that object.
+    /// The time of the newest object by the object store's clock, and this member's uptime when it first
+    /// listed that object.
     newest_object: (i64, Duration),
-    /// The first listed section and the oldest base at the time when the unlisted objects were last counted.
-    /// They are counted again when either changes.
+    /// The catalog's `listed_from` and oldest base when `count_unlisted` last counted. It counts again when
+    /// either changes.
     counted: (u64, Option<BaseName>),
     /// The repair that was requested and is not done yet.
     repair: Repair,
 }
 
-/// Work that can't wait for the next round. Each variant includes the work of those before it.
+/// Maintenance that can't wait for the next regular round. Each variant includes the work of those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Repair {
     #[default]
     None,
-    /// Look up the end of the history again, and write a base if no existing one can restore it.
+    /// Look up the end of the history again, and write a base (a full copy) if that end can't be restored
+    /// from an existing base.
     Review,
     /// Compare the archive with the store, because an object is damaged or has changed.
     Check,
@@ -65,7 +66,7 @@ impl Upkeep {
         Upkeep { settings, ..Upkeep::default() }
     }
 
-    /// Requests a repair, which the next step does without waiting for the period to end.
+    /// Makes the next `step` do `repair` without waiting for the period to end.
     pub fn request(&mut self, repair: Repair) {
         self.repair = self.repair.max(repair);
     }
@@ -106,7 +107,7 @@ impl Upkeep {
     ) -> Result<(), Error> {
         let is_requested = self.repair != Repair::None;
         let stands_in = !(member.is_connected)(end.position.uploader);
-        // Removals come before any write, so that they can free space in a full storage.
+        // Remove before writing anything, so that a full bucket can regain space.
         if end.position.uploader == member.id || stands_in {
             self.remove(member, &end)?;
         } else {
@@ -141,7 +142,7 @@ impl Upkeep {
         let rechecks = may_recheck && catalog.checks.last().is_some_and(|check| check.has_failed);
         if needs_old_key || base::is_due(member, history, &catalog, &end.position, &self.settings)? {
             base::write(member, uploader, &catalog, &self.settings)?;
-            // A base that repairs the loss of objects is checked at once.
+            // A base that was written as a repair is checked at once.
             compares |= is_requested;
             catalog = history.recent_catalog()?;
         }
@@ -155,8 +156,8 @@ impl Upkeep {
         self.count_unlisted(&end, &catalog)
     }
 
-    /// Counts the older objects that a recent catalog leaves out, so that the status can report the full
-    /// size. It lists them again only after a base was added or removed.
+    /// Counts the older objects that `recent_catalog` leaves out, so that the status can report the full
+    /// size. Lists them again only after a base was added or removed.
     fn count_unlisted(&mut self, end: &Archived, catalog: &Catalog) -> Result<(), Error> {
         let now = (catalog.listed_from, catalog.bases.first().map(|it| it.name));
         if now != self.counted {
@@ -175,8 +176,8 @@ impl Upkeep {
     }
 
     /// Reads the archive as a restore would, compares the result with the store, and records the outcome. If
-    /// the comparison fails, a new base follows. If there is no base, it writes one and fails with
-    /// [`Error::NoBase`], so that the caller can try again.
+    /// the comparison fails, writes a new base (a full copy). If there is no base yet, writes one and fails
+    /// with [`Error::NoBase`], so that the caller can try again.
     pub fn check(
         &self,
         member: &ArchivingMember<'_>,
@@ -239,12 +240,13 @@ impl Upkeep {
         if self.newest_object.0 != catalog.written_secs {
             self.newest_object = (catalog.written_secs, member.now().uptime);
         }
-        // A member whose clock runs ahead must not expire objects early, so the earlier of its time and the
-        // storage's is used. The storage's time is that of its newest object plus the time since.
+        // Use the earlier of this member's time and the object store's, so that a clock that runs ahead does
+        // not expire objects early. The object store's time is estimated as its newest object's time plus the
+        // time since.
         let passed = member.since(self.newest_object.1).as_secs();
         let now = member.now().secs.min(catalog.written_secs.saturating_add_unsigned(passed));
-        // While a copy of the cluster has a history of its own, either cluster may need this one. So nothing
-        // expires until an operator has chosen between them. The status fails until then.
+        // Nothing expires while a copy of the cluster has a history of its own, because either cluster may
+        // need this history. The status fails until an operator chooses between the two.
         let is_of_copy = |it: HistoryName| it != history.name && Some(it.id) == member.history_id;
         let has_rival = descent
             .histories()
@@ -254,7 +256,8 @@ impl Upkeep {
         let mut result = merge::remove_covered(history, catalog, &self.covered).and_then(|()| {
             retention::remove_outdated(member, history, catalog, cutoff, &mut self.damaged_bases)
         });
-        // A replaced history may be the only usable copy, so it stays until this one has passed a check.
+        // Keep replaced histories until this history has passed a check: one of them may be the only usable
+        // copy.
         if catalog.checks.last().is_some_and(|it| !it.has_failed) && catalog.newest_base().is_some() {
             result = result.and_then(|()| retention::remove_replaced(history, &descent, cutoff));
         }

@@ -1,9 +1,9 @@
 //! Appends a member's changes to the history that [`crate::choice`] selects.
 //!
-//! The member that wrote the last section also writes the next one. The others stand by. They list the
-//! archive only when that member is disconnected, or when their own changes have waited for a long time, and
-//! they take over if no section was added. If two members try at once, only one can create the next section's
-//! name.
+//! The member that wrote the last section (one upload) also writes the next. The others stand by: they list
+//! the archive only when the uploader is disconnected, or when their own changes have waited a long time. If
+//! the listing shows no new section, they take over. If two members try at once, only one can create the next
+//! section's object.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,12 +20,12 @@ use crate::history_directory::{LastSection, if_readable};
 use crate::section::{QUIET_MARK_SECS, has_news, next_section, unmarked_secs};
 use crate::{Archive, ArchivingMember, Error, Fork, HistoryDirectory, HistoryName, Settings};
 
-/// An unreadable section must have been the last one for this many intervals before a member skips it with a
-/// gap.
+/// The number of upload intervals for which a history must end in an unreadable section before a member skips
+/// that section with a gap.
 const UNREADABLE_INTERVALS: u32 = 5;
 
-/// After sections were lost, the next one skips this many numbers. Another member may have written sections
-/// that this one never saw, and their numbers must not be used twice.
+/// The number of section numbers to skip after sections were lost. Another member may have written sections
+/// that this member never saw, and their numbers must not be reused.
 const UNSEEN_SECTIONS_MAX: u64 = 1000;
 
 pub struct Uploader {
@@ -33,14 +33,14 @@ pub struct Uploader {
     settings: Settings,
     is_probed: bool,
     end: Option<Archived>,
-    /// The last end that this member saw. Unlike `end`, it is never cleared, so that no section number is
-    /// used twice.
+    /// The end of the history as this member last saw it. Unlike `end`, this field is never cleared, so that
+    /// no section number is reused.
     last_seen: Option<Archived>,
-    /// The time since which this member, while standing by, has had changes that it has not seen in the
-    /// archive.
+    /// While another member uploads: the uptime since which this member has had changes that it has not seen
+    /// in the archive.
     waiting_since: Option<Duration>,
-    /// The number of the last section, if this member found at its last attempt that it could continue only
-    /// with a gap. It writes that gap only if it finds the same section again.
+    /// Set to the last section's number when this member finds that it could continue only with a gap. The
+    /// member writes the gap only if its next attempt finds the same last section.
     gap_after: Option<u64>,
     /// The number of the last section if that can't be read, and the time when this was first noticed.
     unreadable: Option<(u64, Duration)>,
@@ -49,7 +49,7 @@ pub struct Uploader {
     has_skipped_other_key: bool,
     /// The public key that the key file had at the last step.
     pub key: String,
-    /// The histories that this member has left, because a copy of the cluster took them over.
+    /// The histories that this member has abandoned because a copy of the cluster took them over.
     left: Vec<HistoryName>,
     findings: Arc<Mutex<Findings>>,
 }
@@ -100,16 +100,16 @@ impl Uploader {
         self.end = None;
     }
 
-    /// Forgets the end that this member wrote if the archive has a later section. Normally the uploader
-    /// notices another writer because the next name is taken. But after a loss, that writer skips so many
-    /// numbers that the names would never collide.
+    /// Forgets the cached end if this member wrote it and the archive's last section, `sequence`, is later.
+    /// Normally the uploader notices another writer because the next name is taken. After a loss of sections,
+    /// though, that writer skips so many numbers that the names would never collide.
     pub(crate) fn note_last_section(&mut self, member: &ArchivingMember<'_>, sequence: u64) {
         self.end.take_if(|it| it.position.uploader == member.id && it.position.sequence < sequence);
     }
 
-    /// Uploads what the archive lacks, unless another member is doing that. It makes no request if there is
-    /// nothing new. The last step before a stop (`is_last`) also archives a mark, which shows until when the
-    /// cluster ran.
+    /// Uploads what the archive lacks, unless another member is doing so. Makes no request if there is
+    /// nothing new. The last step before a stop (`is_last`) also archives a time mark, which shows how long
+    /// the cluster ran.
     pub fn step(&mut self, member: &ArchivingMember<'_>, is_last: bool) -> Result<(), Error> {
         let quiet_secs = if is_last { 1 } else { QUIET_MARK_SECS };
         let is_mark_due =
@@ -138,8 +138,8 @@ impl Uploader {
         if (head.sequence > seen.position.sequence && uploads_elsewhere(&head)) || !is_due(&end) {
             return Ok(());
         }
-        // This member has compacted the next changes, and could only write a gap. The uploader may still have
-        // them, for example after an outage of the bucket, so it gets one more period.
+        // Wait one more period before taking over: this member has compacted the next changes, and could only
+        // write a gap. The current uploader may still have them, for example after an outage of the bucket.
         if uploads_elsewhere(&head) && member.snapshot()?.all_changes_from(head.next()).is_none() {
             self.gap_after = Some(head.sequence);
             if self.gap_after != gap_after {
@@ -149,8 +149,8 @@ impl Uploader {
         self.upload(member, is_mark_due(&end)).map(drop)
     }
 
-    /// Tests the storage before the first upload. Finding the history does not depend on the test, so that
-    /// the status and removals still work when the storage is full.
+    /// Tests the bucket before the first upload. `find_end` does not depend on this test, so that the status
+    /// and removals still work when the bucket is full.
     fn probe(&mut self, member: &ArchivingMember<'_>) -> Result<(), Error> {
         if !self.is_probed {
             self.archive.probe(member.id)?;
@@ -159,8 +159,8 @@ impl Uploader {
         Ok(())
     }
 
-    /// Looks up this member's history again. If another history has replaced it, this writes one more
-    /// section, which cancels the replacement.
+    /// Looks up this member's history again. If another history has replaced it, writes one more section,
+    /// which cancels the replacement.
     pub(crate) fn review(&mut self, member: &ArchivingMember<'_>) -> Result<(), Error> {
         self.forget_end();
         let end = self.find_end(member)?;
@@ -171,7 +171,7 @@ impl Uploader {
     }
 
     /// Brings the archive up to date with the store, even if another member is the uploader, and returns the
-    /// matching snapshot. With `adds_mark`, it also archives the latest mark if nothing else has changed.
+    /// matching snapshot. With `adds_mark`, archives the latest time mark even if nothing else has changed.
     pub(crate) fn align(&mut self, member: &ArchivingMember<'_>, adds_mark: bool) -> Result<Aligned, Error> {
         const ATTEMPTS_MAX: usize = 5;
         for _ in 0..ATTEMPTS_MAX {
@@ -200,14 +200,15 @@ impl Uploader {
             let section = next_section(member, &snapshot, &end.position, self.settings.section_bytes)?;
             let (from, to) = (section.from, section.to);
             let is_gap = to.gap == to.sequence;
-            // A mark is worth an upload if it gives a time to earlier events. Otherwise it only shows that
-            // the cluster is still running.
+            // Upload a time mark only if it dates earlier events. Any other mark merely shows that the
+            // cluster is still running.
             let is_idle = section.events.is_empty() || from.is_timed && section.has_only_marks();
             if is_idle && !is_gap && !insists {
                 return Ok(Some(Aligned { snapshot, secs, end }));
             }
-            // The previous uploader may have written a base for a section that was then lost. The number of
-            // that section must not be used again.
+            // Before taking over, look for higher section numbers in the names of objects. The previous
+            // uploader may have written a base for a section that was then lost, and that number must not be
+            // reused.
             let takes_over = from.gap > 0 && from.uploader != member.id;
             if takes_over && end.history.recent_catalog()?.last_number() > from.sequence {
                 self.forget_end();
@@ -267,7 +268,7 @@ impl Uploader {
         self.end.insert(end).clone()
     }
 
-    /// Returns the last position that this member saw, if that was in the history `name`.
+    /// Returns the last position that this member saw, if that position is in history `name`.
     fn seen_in(&self, name: HistoryName) -> Option<SectionEnd> {
         let end = self.last_seen.as_ref().filter(|it| it.history.name == name)?;
         Some(end.position)
@@ -284,8 +285,8 @@ impl Uploader {
         let catalog = end.history.catalog_from(end.position.sequence)?;
         let is_last = catalog.last_sequence() == end.position.sequence;
         let (position, run) = match end.history.head_of(&catalog) {
-            // The positions are compared too, because another section may have taken the number of a lost
-            // one.
+            // Compare the positions too, because another section may have reused the number of a lost
+            // section.
             Ok(head) if is_last && head.is_none_or(|it| it.position == end.position) => {
                 (end.position, end.run)
             }
@@ -303,8 +304,8 @@ impl Uploader {
 
     /// Finds the history that this member continues, or begins a new one.
     fn find_end(&mut self, member: &ArchivingMember<'_>) -> Result<Archived, Error> {
-        // After the key has changed, the end is looked up again as after a restart. So the member continues
-        // only a section that the present keys can decrypt.
+        // If the encryption key has changed, look up the end again as after a restart. The member must
+        // continue only a section that the present keys can decrypt.
         let key = self.archive.keys()?.public_key();
         if key != self.key {
             let mut findings = self.findings.lock();
@@ -314,7 +315,7 @@ impl Uploader {
         if let Some(end) = self.end.clone() {
             return Ok(end);
         }
-        // The records are fetched before the archive is listed. A member records a history after writing its
+        // Fetch the members' records before listing the archive. A member records a history after writing its
         // first section, so in the other order a new history could seem to have vanished.
         let records = (member.records)();
         let descent = self.archive.descent()?;
@@ -360,30 +361,30 @@ impl Uploader {
         Ok(self.remember(member, history, position, head.run))
     }
 
-    /// Notes that this member no longer continues `parent`. Returns the last point that it provably shares
-    /// with that history, which is where its new history forks.
+    /// Notes that this member no longer continues `parent`. Returns the last point that the member provably
+    /// shares with `parent`; its new history forks there.
     fn leave(&mut self, parent: HistoryName) -> Fork {
         self.left.push(parent);
         let SectionEnd { revision, secs, .. } = self.seen_in(parent).unwrap_or_default();
         Fork { parent, revision, secs }
     }
 
-    /// Returns `head`, unless sections after it were lost. In that case it returns a position beyond all
-    /// numbers that may have been used, from which the next section is a gap.
+    /// Returns `head`, unless later sections were lost. After a loss, returns a position beyond all section
+    /// numbers that may have been used, and the next section will be a gap.
     fn skip_lost(&self, name: HistoryName, catalog: &Catalog, head: SectionEnd) -> SectionEnd {
         let seen = self.seen_in(name).unwrap_or_default();
         if catalog.last_number().max(seen.sequence) <= head.sequence {
             return head;
         }
-        // If `seen.gap` is 0, this function has returned `seen` before, so it already lies beyond the lost
+        // If `seen.gap` is 0, `seen` is an earlier result of this function, and already lies beyond the lost
         // sections.
         let after_seen = seen.sequence + if seen.gap == 0 { 0 } else { UNSEEN_SECTIONS_MAX };
         let sequence = after_seen.max(catalog.last_number() + UNSEEN_SECTIONS_MAX);
         SectionEnd { sequence, secs: head.secs, repeated: head.repeated, ..SectionEnd::default() }
     }
 
-    /// Returns a position that skips the unreadable last section with a gap. It returns `error` instead until
-    /// the other members have had time to continue that section, or if the section must not be skipped.
+    /// Returns a position that skips the unreadable last section with a gap. Fails with `error` if the
+    /// section must not be skipped, or while the other members still have time to continue from it.
     fn skip_unreadable(
         &mut self,
         member: &ArchivingMember<'_>,
@@ -403,18 +404,21 @@ impl Uploader {
 }
 
 impl Archived {
-    /// Returns false until the first section of the history, or the first one after a loss, is written.
+    /// Returns false until the first section of the history is written, and again after a loss of sections
+    /// until the next one is written.
     pub fn has_begun(&self) -> bool {
         self.position.gap > 0
     }
 
-    /// Whether `member` is the uploader, and has yet to check the sections that it has continued.
+    /// Whether `member` is the uploader and has not yet compared the archive that it continues with its
+    /// store.
     pub(crate) fn awaits_check(&self, member: u64) -> bool {
         self.position.uploader == member && self.findings.lock().checked.is_none()
     }
 
-    /// Whether the archive still has this very section. If it was lost, another member may have used its
-    /// number again, and only a restore would find that the next one does not continue it.
+    /// Whether the archive still has the very section that ends at `self.position`. If that section was lost,
+    /// another member may have reused its number. Appending would then break the chain, and only a restore
+    /// would notice.
     fn is_stored(&self) -> Result<bool, Error> {
         let read = self.history.read_changes(Changes::single(self.position.sequence));
         let last = if_readable(read)?.and_then(|mut sections| sections.pop());
@@ -423,7 +427,7 @@ impl Archived {
 }
 
 /// Records the parent of a new history, before the first section is written. If the parent's `last_sequence`
-/// is given, it also records that the new history replaces the parent.
+/// is given, also records that the new history replaces the parent.
 fn record_parent(
     history: &HistoryDirectory,
     descent: &Descent,
@@ -437,8 +441,8 @@ fn record_parent(
             "this cluster begins a second history in the archive; a restore has to be told which one is meant"
         );
     }
-    // The parent is written last, because its presence stops this function from being called again. So a
-    // failed attempt is repeated in full.
+    // Write the parent object last: once it exists, this function is not called again. So a failed attempt is
+    // repeated in full.
     last_sequence.map_or(Ok(()), |it| descent.record_replaced(history, fork.parent, it))?;
     history.create(&ParentName { fork, first_revision }.to_string(), Vec::new()).map(drop)
 }

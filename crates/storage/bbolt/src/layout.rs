@@ -1,12 +1,12 @@
 //! The byte layout of pages, shared by reader and writer.
 
-/// Page size of the files written here. bbolt uses the same on all common machines.
+/// Page size of the files that this crate writes. bbolt uses the same size on all common machines.
 pub const PAGE_SIZE: usize = 4096;
 
 pub(crate) const PAGE_HEADER: usize = 16;
 /// Size of an element header, which is the same in leaf and branch pages.
 pub(crate) const ELEMENT: usize = 16;
-/// Size of a bucket's value in its parent: root page and sequence.
+/// Size of the value that represents a bucket in its parent bucket: root page number and sequence number.
 pub(crate) const BUCKET_VALUE: usize = 16;
 
 pub(crate) const MAGIC: u32 = 0xED0C_DAED;
@@ -34,7 +34,7 @@ pub(crate) fn page_header(out: &mut Vec<u8>, id: u64, kind: PageKind, count: u16
 /// Size of the label, a number that Keelson stores in the unused end of each meta page.
 pub(crate) const LABEL: usize = 8;
 
-/// Returns a meta page. The two metas of a file differ only in their page number and transaction ID.
+/// Builds a meta page. The two meta pages of a file differ only in their page number and transaction ID.
 pub(crate) fn meta_page(id: u64, root: u64, freelist: u64, high_water: u64, label: u64) -> Vec<u8> {
     let mut page = Vec::with_capacity(PAGE_SIZE);
     page_header(&mut page, id, PageKind::Meta, 0, 0);

@@ -1,7 +1,7 @@
 //! Reads and writes etcd's bbolt files: a read-only reader, and a writer that streams a whole file.
 //!
-//! The store does not use bbolt, but backups, raft snapshots and data directories of Go members do.
-//! `docs/formats/bolt.md` describes the layout.
+//! Keelson's store does not use bbolt, but backups, raft snapshots and the data directories of etcd members
+//! do. `docs/formats/bolt.md` describes the layout.
 
 mod layout;
 mod reader;

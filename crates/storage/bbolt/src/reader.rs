@@ -1,8 +1,8 @@
 //! Reads a bucket of a bbolt file in key order.
 //!
 //! Files may be damaged, so nothing in them is trusted: page numbers, positions and sizes are checked against
-//! the file before they are used, and no page may be its own ancestor. This needs memory for one page per
-//! level of the tree.
+//! the file before use, and no page may be its own ancestor. Reading needs memory for one page per level of
+//! the tree.
 
 use std::sync::Arc;
 use std::{io, iter};
@@ -37,7 +37,6 @@ pub enum ReadError {
     NoBucket(String),
 }
 
-/// An open bbolt file.
 pub struct Reader {
     file: Arc<dyn File>,
     page_size: u64,
@@ -46,7 +45,8 @@ pub struct Reader {
     high_water: u64,
 }
 
-/// A page with its overflow pages. `parse` has checked that it is large enough for its element headers.
+/// A page with its overflow pages. `parse` has checked that `bytes` is large enough for `count` element
+/// headers.
 struct Page {
     id: u64,
     kind: PageKind,
@@ -75,8 +75,9 @@ impl Reader {
         Ok(Reader { file, page_size: newest.page_size, root: newest.root, high_water: newest.high_water })
     }
 
-    /// Returns the label that `Writer::set_label` stored in both meta pages. `None` if there is none, or if
-    /// bbolt has changed the file since: each of its commits overwrites one of the two meta pages.
+    /// Returns the label, a number that `Writer::set_label` stored in both meta pages. Returns `None` if
+    /// there is no label, or if bbolt has changed the file since, because each bbolt commit overwrites one of
+    /// the two meta pages.
     pub fn label(&self) -> Result<Option<u64>, ReadError> {
         let label = |page| {
             read(&*self.file, page * self.page_size - LABEL as u64, LABEL).map(|bytes| u64_at(&bytes, 0))
@@ -105,7 +106,7 @@ impl Reader {
         self.bucket_from(name, b"")
     }
 
-    /// Keys and values of a bucket, in key order, from the first key at or above `start` on.
+    /// Keys and values of a bucket in key order, starting at the first key at or above `start`.
     pub fn bucket_from(
         &self,
         name: &str,
@@ -256,8 +257,8 @@ impl Walk<'_> {
                 *next = page.count_until(|key| key >= start)?;
                 break;
             }
-            // An element's key is the first key of its child, so `start` is in the last child whose key is
-            // not above it.
+            // An element's key is the first key of its child page, so descend into the last child whose key
+            // is not above `start`.
             *next = page.count_until(|key| key > start)?.max(1);
             let child = page.child(*next - 1);
             self.descend(child)?;
@@ -300,8 +301,8 @@ fn parse_meta(bytes: &[u8]) -> Option<Meta> {
     })
 }
 
-/// Reads exactly `len` bytes. Checks first that the file has them, so that a wrong size does not allocate
-/// memory.
+/// Reads exactly `len` bytes. Checks the file's length first, so that a damaged size cannot cause a huge
+/// allocation.
 fn read(file: &dyn File, offset: u64, len: usize) -> Result<Bytes, ReadError> {
     if offset.saturating_add(len as u64) > file.len()? {
         return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());

@@ -1,4 +1,5 @@
-//! Writes a bbolt file sequentially. It needs the sizes of all elements first, and then their content.
+//! Writes a bbolt file sequentially. The caller provides the sizes of all elements first, and then their
+//! content.
 //!
 //! ```
 //! let mut plan = bbolt::FileLayout::new();
@@ -17,8 +18,8 @@
 //! Buckets must be in byte order of their names, and keys in byte order within their bucket. Exactly the
 //! planned elements must be written; `finish` checks that the pages match the plan.
 //!
-//! Each level of a bucket's tree has one open page. When that is full, it is written and becomes an element
-//! of the level above. So neither memory nor the time of a call grows with the size of the file.
+//! Each level of a bucket's tree has one open page. A full page is written out and becomes an element of the
+//! level above. So neither memory nor the time of a call grows with the size of the file.
 
 use std::mem;
 
@@ -30,10 +31,11 @@ const META_PAGES: u64 = 2;
 const FREELIST: u64 = META_PAGES;
 const FIRST_DATA_PAGE: u64 = FREELIST + 1;
 
-/// The number of the root page of each bucket, and the length of the file.
+/// The plan of a file, computed from element sizes before writing: each bucket's root page and the file's
+/// length.
 #[derive(Default)]
 pub struct FileLayout {
-    /// Root page of each bucket, in order.
+    /// Name and root page of each bucket, in name order.
     roots: Vec<(String, u64)>,
     data_pages: u64,
 }
@@ -68,7 +70,8 @@ impl FileLayout {
         levels[level].add(key, value);
     }
 
-    /// Finishes the open page of a level: adds its size to the total, and its first key to the level above.
+    /// Finishes the open page of `level`: counts it in `data_pages`, and adds its first key to the level
+    /// above.
     fn close(&mut self, levels: &mut Vec<Fill>, level: usize) {
         let page = mem::take(&mut levels[level]);
         self.data_pages += page.pages();
@@ -90,8 +93,8 @@ impl FileLayout {
     }
 }
 
-/// The used space of an open page. The plan and the writer both use it, so they start new pages at the same
-/// elements.
+/// The used space of an open page. `FileLayout` and `Writer` both use this type, so that they start new pages
+/// at the same elements.
 #[derive(Default)]
 struct Fill {
     count: usize,
@@ -101,9 +104,9 @@ struct Fill {
 }
 
 impl Fill {
-    /// Whether the page must be closed before an element with these sizes is added. Leaves are level 0. A
-    /// leaf gets at least one element, even if that needs overflow pages. A branch gets at least two: if each
-    /// had one child, the levels would never narrow to a single root.
+    /// Whether the page must be closed before an element with these sizes is added. A leaf (level 0) gets at
+    /// least one element, even if that needs overflow pages. A branch gets at least two, because otherwise
+    /// the levels would never narrow to a single root.
     fn is_full(&self, level: usize, key: usize, value: usize) -> bool {
         let least = if level == 0 { 1 } else { 2 };
         self.count >= least && PAGE_HEADER + self.bytes + ELEMENT + key + value > PAGE_SIZE
@@ -166,8 +169,8 @@ impl Writer {
         self.plan.file_len()
     }
 
-    /// Writes the meta pages and the freelist. The freelist is empty, but without one etcd would scan the
-    /// whole file when it opens it.
+    /// Writes the meta pages and an empty freelist. Without a freelist, etcd would scan the whole file on
+    /// opening it.
     pub fn begin(&mut self, out: &mut Vec<u8>) {
         let (root, high_water) = (self.plan.root_leaf(), self.plan.high_water());
         for id in 0..META_PAGES {
@@ -193,7 +196,7 @@ impl Writer {
         self.levels[0].push(0, key, value, value.len() as u64);
     }
 
-    /// Writes what is left: the last bucket's pages and the root bucket.
+    /// Finishes the file: writes the last bucket's open pages and the root bucket.
     ///
     /// # Panics
     /// If the elements were not those planned: the metas, which are written first, would be wrong.
@@ -209,7 +212,7 @@ impl Writer {
         self.flush(0, out);
     }
 
-    /// Writes the open pages of the bucket. The last one is its root.
+    /// Writes the open pages of the current bucket. The last page written is the bucket's root.
     fn end_bucket(&mut self, out: &mut Vec<u8>) {
         let Some(number) = self.bucket else { return };
         let mut level = 0;
@@ -222,7 +225,7 @@ impl Writer {
         self.levels.truncate(1);
     }
 
-    /// Writes the open page of a level, and adds it to the level above.
+    /// Writes the open page of `level`, and adds an element for that page to the level above.
     fn close(&mut self, level: usize, out: &mut Vec<u8>) {
         let Page { fill, data, .. } = &self.levels[level];
         let (first_key, child) = (data[..fill.first_key].to_vec(), self.next_page);

@@ -2,10 +2,10 @@
 
 use rustix::io::Errno;
 
-/// `f_type` of the file systems on which a write with `RWF_DSYNC` is durable, because they or the kernel's
-/// generic code sync it. FUSE with direct I/O and 9P do not: they send such data to their server without
-/// requesting a sync. On file systems that are not in this list, a separate sync follows each write, which
-/// costs one more call.
+/// `f_type` of the file systems on which a write with `RWF_DSYNC` is durable, because the file system or the
+/// kernel's generic code syncs the write. On all others, a separate sync follows each write, which costs one
+/// more call. FUSE with direct I/O and 9P are not listed: they send such data to their server without
+/// requesting a sync.
 const SYNCING_WRITES: [u64; 6] = [
     0xef53,      // ext2, ext3, ext4
     0x5846_5342, // XFS
@@ -15,9 +15,9 @@ const SYNCING_WRITES: [u64; 6] = [
     0x794c_7630, // overlayfs, which passes the flag on
 ];
 
-/// Whether the system call, or one of its flags, is not supported. Kernels return ENOSYS, EOPNOTSUPP or
-/// EINVAL, and the system call filters of sandboxes EPERM or ENOSYS. If such an error has another cause, the
-/// simpler call that is tried next returns it again.
+/// Whether `error` means that the system call, or one of its flags, is not supported. Kernels return ENOSYS,
+/// EOPNOTSUPP or EINVAL, and sandbox filters EPERM or ENOSYS. If the error has another cause, the fallback
+/// call returns the same error.
 pub(crate) fn is_unsupported(error: Errno) -> bool {
     matches!(error, Errno::NOSYS | Errno::OPNOTSUPP | Errno::INVAL | Errno::PERM)
 }

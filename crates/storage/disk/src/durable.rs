@@ -1,8 +1,8 @@
 //! Makes files, directories and their names durable.
 //!
-//! Every file that has to survive a power loss is renamed into place by [`publish`], or is listed by a
-//! manifest that is. A test in `testing/xtask/tests/layers` fails for code that creates or renames files in
-//! another way.
+//! Every file that has to survive a power loss is renamed into place by [`publish`], or is listed in a
+//! manifest that was published this way. A test in `testing/xtask/tests/layers` fails for code that creates
+//! or renames files in another way.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -13,10 +13,10 @@ use crate::{Disk, File, missing_dirs, parent, with_suffix};
 /// Size of the chunks in which [`write_again`] reads and writes.
 const PIECE_BYTES: u64 = 256 << 10;
 
-/// What a rename does if the new name is taken.
+/// The behavior of a rename if the new name already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IfTaken {
-    /// Replace the file, or the directory if it is empty.
+    /// Replace the existing file or empty directory.
     Replace,
     /// Fail with [`io::ErrorKind::AlreadyExists`].
     Fail,
@@ -52,8 +52,8 @@ pub fn replace_file(disk: &dyn Disk, path: &Path, parts: &[IoSlice<'_>]) -> io::
 pub fn create_dir(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let missing = missing_dirs(disk, dir)?;
     disk.create_dir_all(dir)?;
-    // Sync the parent even if `dir` existed: a killed process may have created it without syncing. A parent
-    // that this user cannot read cannot be synced, so that error is ignored.
+    // Sync the parent even if `dir` existed: a killed process may have created `dir` without syncing. Ignore
+    // permission errors, because a parent that this user cannot read cannot be synced.
     let made = missing.iter().map(AsRef::as_ref).chain(missing.is_empty().then_some(dir));
     for synced in made.map(|made| disk.sync_dir(parent(made))) {
         match synced {
@@ -64,9 +64,9 @@ pub fn create_dir(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a range that an earlier process wrote durable, by writing it again and syncing. A sync alone would
-/// skip pages that a failed sync left in the page cache. The kernel may evict those pages at any time, so the
-/// caller has to verify the range afterwards.
+/// Makes a range that an earlier process wrote durable, by writing the range again and syncing. A sync alone
+/// would skip pages that a failed sync left in the page cache. The kernel may evict those pages at any time,
+/// so the caller has to verify the range afterwards.
 pub fn write_again(file: &dyn File, range: Range<u64>) -> io::Result<()> {
     for at in range.clone().step_by(PIECE_BYTES as usize) {
         let piece = file.read_to_vec_at(PIECE_BYTES.min(range.end - at) as usize, at)?;
@@ -75,7 +75,8 @@ pub fn write_again(file: &dyn File, range: Range<u64>) -> io::Result<()> {
     file.sync_data()
 }
 
-/// The error for a range that fails its check after [`write_again`].
+/// The error for a range that fails verification after [`write_again`], because the kernel evicted its
+/// unsynced pages.
 pub fn dropped_from_cache() -> io::Error {
     io::Error::other("its end had not reached the disk, and has just left the cache; start again")
 }

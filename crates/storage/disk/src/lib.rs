@@ -1,7 +1,7 @@
 //! The file system behind an interface that tests can replace.
 //!
-//! Code that stores a member's data never opens files itself. It gets a [`Disk`], so that the same code runs
-//! on the machine's file system ([`RealDisk`]) and on a simulated one that can lose power (crate `sim_disk`).
+//! Code that stores a member's data never opens files directly, but uses a [`Disk`]. So the same code runs on
+//! the machine's file system ([`RealDisk`]) and on a simulated one that can lose power (crate `sim_disk`).
 //! The interface has only what a log-structured store needs: reads and writes at an offset, one call that
 //! syncs the bytes of a file, and one that syncs the names in a directory. There are no streams, no seek
 //! position and no memory mapping.
@@ -11,9 +11,9 @@
 //!   latter does not sync earlier writes.
 //! * A name (create, rename, remove) is durable after [`Disk::sync_dir`] of its directory. Syncing a file
 //!   does not make its name durable.
-//! * Until then any part of what was written may survive a crash, in units of whole [`SECTOR`]s.
-//! * After a failed sync the state of the bytes that it covered is unknown, and a second sync that succeeds
-//!   does not make them durable. The caller must stop. The next process may still read them from the page
+//! * Of writes that are not synced, any subset of whole [`SECTOR`]s may survive a crash.
+//! * After a failed sync, the caller must stop: the state of the affected bytes is unknown, and a second sync
+//!   that succeeds does not make them durable. The next process may still read those bytes from the page
 //!   cache, and has to call [`write_again`].
 
 mod capabilities;
@@ -54,8 +54,8 @@ pub trait Disk: Send + Sync {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
     /// Like [`create`](Self::create), but fails with [`io::ErrorKind::AlreadyExists`] if the path exists.
     fn create_new(&self, path: &Path) -> io::Result<Arc<dyn File>>;
-    /// Opens an existing file for reading only: it may belong to another user, or be on a read-only file
-    /// system.
+    /// Opens an existing file for reading only. Works even if the file belongs to another user or is on a
+    /// read-only file system.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
     /// Opens an existing file for reading and writing. Only such a file can be locked.
     fn open_writable(&self, path: &Path) -> io::Result<Arc<dyn File>>;
@@ -70,18 +70,18 @@ pub trait Disk: Send + Sync {
     fn inode(&self, path: &Path) -> io::Result<Inode>;
     /// Renames a file or directory atomically.
     fn rename(&self, from: &Path, to: &Path, taken: IfTaken) -> io::Result<()>;
-    /// Removes a file. Open handles can still use it.
+    /// Removes a file. Handles that are already open keep working.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Removes a directory and everything in it.
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Makes the current names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// The space that is left for files in a directory; `u64::MAX` if it is unlimited or unknown. Only an
-    /// estimate: other processes write too, and a privileged user may have more.
+    /// Free bytes on the file system of `dir`, or `u64::MAX` if unlimited or unknown. Only an estimate: other
+    /// processes write too, and a privileged user may have more.
     fn free_bytes(&self, dir: &Path) -> u64;
 }
 
-/// An open file. Dropping the last handle closes it and releases its lock.
+/// An open file. Dropping the last handle closes the file and releases its lock.
 pub trait File: Send + Sync {
     /// Reads up to `buf.len()` bytes; fewer only at the end of the file.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
@@ -93,8 +93,9 @@ pub trait File: Send + Sync {
         Ok(bytes)
     }
 
-    /// Reads what is in the page cache, without waiting for the disk. Returns `None` if nothing is, or if the
-    /// file system does not support this. A short read does not mean the end of the file.
+    /// Reads only from the page cache, without waiting for the disk. Returns `None` if the data is not
+    /// cached, or if the file system does not support such reads. A short read does not mean the end of the
+    /// file.
     fn read_cached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<Option<usize>>;
     /// Writes all parts one after the other. Extends the file if needed.
     fn write_at(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<()>;
@@ -116,8 +117,8 @@ pub trait File: Send + Sync {
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Reserves space up to `len`, and extends a shorter file to this length with zeros. Never truncates.
     fn allocate(&self, len: u64) -> io::Result<()>;
-    /// Locks the file for this handle. Returns `false` if another handle, in this or another process, has
-    /// locked it. It is the lock that etcd takes on its raft log.
+    /// Locks the file for this handle, with the same kind of lock that etcd takes on its raft log. Returns
+    /// `false` if another handle, in this or another process, holds the lock.
     fn try_lock(&self) -> io::Result<bool>;
 
     /// Fills `buf`, or fails with [`io::ErrorKind::UnexpectedEof`].
@@ -129,7 +130,7 @@ pub trait File: Send + Sync {
     }
 }
 
-/// Reads a whole file. Returns an error if there is not enough memory for it.
+/// Reads a whole file. Returns an error if there is not enough memory.
 pub fn read_file(file: &dyn File) -> io::Result<Vec<u8>> {
     let len = usize::try_from(file.len()?).map_err(|_| io::ErrorKind::OutOfMemory)?;
     let mut bytes = Vec::new();

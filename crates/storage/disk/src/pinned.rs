@@ -1,17 +1,17 @@
 //! A disk that refuses to create, rename or remove files once one of its directories has been swapped for
 //! another.
 //!
-//! A process writes to its open files, but creates, renames and removes them by path. If an operator mounts a
-//! volume over a directory, or moves another directory into its place, these paths lead to other files with
-//! the same names.
+//! A process writes through open handles, but creates, renames and removes files by path. If an operator
+//! mounts a volume over a directory, or moves another directory into its place, these paths lead to other
+//! files with the same names.
 //!
 //! A directory can also be swapped between the check of its inode and the next system call. So the check is
 //! repeated after a file is opened, and callers use [`IfTaken::Fail`] unless they mean to replace a file.
 //! Removing an obsolete file and replacing a manifest or checkpoint happen right after the check, but are not
 //! atomic with it.
 //!
-//! If a call fails after a swap, the swap is reported instead of the call's own error, which would make a
-//! healthy file look missing.
+//! If a call fails after a swap, the swap is reported instead of the call's own error. That error would make
+//! a healthy file look missing.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -22,8 +22,7 @@ use parking_lot::Mutex;
 
 use crate::{Disk, File, IfTaken, Inode, error_at};
 
-/// Forwards all calls to another disk, as long as each pinned path still refers to the directory that it did
-/// when it was pinned.
+/// Forwards all calls to another disk, as long as each pinned path still refers to its original directory.
 pub struct Pinned {
     disk: Arc<dyn Disk>,
     pins: Mutex<BTreeMap<PathBuf, Inode>>,
@@ -34,8 +33,8 @@ impl Pinned {
         Pinned { disk, pins: Mutex::default() }
     }
 
-    /// Pins a directory if it exists, by remembering its inode. The caller must keep a file in it open, or
-    /// the file system may reuse the inode for another directory.
+    /// Pins `dir`, if it exists, by remembering its inode. The caller must keep a file in `dir` open, or the
+    /// file system may reuse the inode for another directory.
     pub fn pin(&self, dir: &Path) -> io::Result<()> {
         match self.disk.inode(dir) {
             Ok(inode) => {
@@ -52,7 +51,7 @@ impl Pinned {
         self.pins.lock().remove(dir);
     }
 
-    /// Returns an error if a pinned path no longer leads to its directory.
+    /// Returns an error if a pinned path no longer refers to its original directory.
     pub fn check(&self) -> io::Result<()> {
         let pins = self.pins.lock().clone();
         for (dir, pinned) in pins {

@@ -29,8 +29,8 @@ mod calls {
         rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len)
     }
 
-    /// Takes or releases an open file description lock on the whole file. It also excludes the record locks
-    /// that releases up to 0.4.0 take.
+    /// Takes or releases an open file description (OFD) lock on the whole file. An OFD lock also conflicts
+    /// with the POSIX record locks that releases up to 0.4.0 take.
     pub(crate) fn set_lock(file: &File, is_locked: bool) -> Result<(), Errno> {
         let lock = libc::flock {
             l_type: if is_locked { libc::F_WRLCK } else { libc::F_UNLCK } as _,
@@ -62,7 +62,7 @@ mod calls {
         Err(Errno::OPNOTSUPP)
     }
 
-    /// `fsync` leaves the data in the cache of the drive; `F_FULLFSYNC` does not.
+    /// Uses `F_FULLFSYNC`, because `fsync` on macOS leaves the data in the drive's cache.
     pub(crate) fn sync_data(file: &File) -> io::Result<()> {
         Ok(retry_on_intr(|| rustix::fs::fcntl_fullfsync(file))?)
     }

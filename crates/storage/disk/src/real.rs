@@ -25,7 +25,7 @@ const FILE_MODE: u32 = 0o600;
 /// Largest number of parts for one `pwritev`: the kernel's limit (IOV_MAX).
 const PARTS_MAX: usize = 1024;
 
-/// Written repeatedly where the file system cannot reserve space.
+/// A buffer of zeros that is written repeatedly to reserve space on file systems without `fallocate`.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 /// The machine's file system.
@@ -139,7 +139,7 @@ impl RealFile {
     }
 
     /// Takes or releases the file's lock. Like etcd, uses `flock` only where open file description locks are
-    /// not supported. On NFS, a file cannot have both kinds.
+    /// not supported. The two are never combined, because on NFS a file cannot have both kinds.
     fn set_lock(&self, is_locked: bool) -> Result<(), Errno> {
         retry_on_intr(|| match platform::set_lock(&self.file, is_locked) {
             Err(error) if !is_unsupported(error) => Err(error),

@@ -1,10 +1,11 @@
 //! Frees the space of removed files without delaying other syncs.
 //!
-//! A file system frees a whole file in one transaction, and every sync on the machine waits for it, including
-//! that of the raft log. If it is mounted with the option `discard`, the disk also has to discard the blocks
-//! first, which takes half a millisecond per megabyte on a virtual disk. So a large file is unlinked at once
-//! but kept open, and is then truncated slice by slice. If the process ends before that, the file system
-//! frees the rest.
+//! A large file is unlinked at once but kept open, and is then truncated slice by slice. If the process ends
+//! first, the file system frees the rest.
+//!
+//! Otherwise the file system would free the whole file in one transaction, which delays every sync on the
+//! machine, including the raft log's. With the mount option `discard`, the disk also has to discard the
+//! blocks first, which takes half a millisecond per megabyte on a virtual disk.
 
 use std::io;
 use std::path::Path;
@@ -20,7 +21,7 @@ pub struct RemovedFiles(Mutex<Vec<RemovedFile>>);
 
 struct RemovedFile {
     file: Arc<dyn File>,
-    /// The handle that readers share. The file is not truncated while other clones of it exist.
+    /// The handle that readers share. The file is not truncated while any reader has a clone of this handle.
     read_handle: Option<Arc<dyn File>>,
     /// The file's length when it was removed.
     len: u64,
@@ -38,8 +39,8 @@ impl RemovedFile {
 }
 
 impl RemovedFiles {
-    /// Removes a file. Its space is freed by [`free_slice`](Self::free_slice), and only when no reader has a
-    /// clone of `read_handle` any more.
+    /// Unlinks a file. [`free_slice`](Self::free_slice) frees its space later, once no reader has a clone of
+    /// `read_handle`.
     pub fn remove(
         &self,
         disk: &dyn Disk,
@@ -48,7 +49,7 @@ impl RemovedFiles {
     ) -> io::Result<()> {
         let file = disk.open_writable(path);
         disk.remove(path)?;
-        // If the file could not be opened, it can't be freed gradually, and that is left to the file system.
+        // A file that could not be opened can't be freed gradually. The file system then frees it at once.
         if let Ok(file) = file {
             let file = RemovedFile::new(file, read_handle.cloned());
             self.0.lock().push(file);
@@ -70,7 +71,8 @@ impl RemovedFiles {
         };
         let unused = files.swap_remove(unused);
         drop(files);
-        // After an error, the file is closed, which frees the rest at once.
+        // Keep the file only if there is more to free. Otherwise, and after an error, closing the file frees
+        // the rest at once.
         if let Ok(true) = shorten(&*unused.file, bytes) {
             self.0.lock().push(unused);
         }

@@ -1,5 +1,5 @@
-//! Adds an artificial delay to every sync of this process. `etcd demo` uses it to show how a cluster reacts
-//! to a slow disk; a server never sets it.
+//! Adds an artificial delay to every sync of this process. `etcd demo` uses the delay to show how a cluster
+//! reacts to a slow disk; a server never sets one.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::thread;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 static DELAY_MS: AtomicU32 = AtomicU32::new(0);
 
-/// Every sync of a [`RealDisk`](crate::RealDisk) takes this much longer from now on.
+/// Makes every later sync of a [`RealDisk`](crate::RealDisk) take `delay_ms` longer.
 pub fn set_sync_delay_ms(delay_ms: u32) {
     DELAY_MS.store(delay_ms, Relaxed);
 }

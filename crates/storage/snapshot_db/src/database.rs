@@ -14,7 +14,7 @@ use crate::{AUTH_REVISION, CONSISTENT_INDEX};
 /// A bbolt file whose rows have been checked.
 pub struct Database {
     source: ImportFile,
-    /// The file's position in the log, and its revisions. The term is 0 if the file does not have it.
+    /// The file's applied index, term and revisions. The term is 0 if the file does not store one.
     pub commit: Commit,
     pub tables: Tables,
 }
@@ -29,7 +29,8 @@ impl Database {
         Ok(Database { source, commit, tables })
     }
 
-    /// The ID of the lineage, if this is a backup from a member that knew it.
+    /// Returns the ID of the bootstrap or restore that the data descends from, if the file is a backup from a
+    /// member that knew that ID.
     pub fn lineage(&self) -> Option<u64> {
         self.source.label()
     }
@@ -40,8 +41,8 @@ impl Database {
     }
 }
 
-/// Whether a file has no keys and no applied entry. etcd creates such a file before it reads its log, and
-/// leaves it there if it then fails to start.
+/// Whether the file has no keys and no applied entry. etcd creates such a file before reading its log, and
+/// leaves the file behind if the start then fails.
 pub fn is_blank(disk: &dyn Disk, path: &Path) -> Result<bool, ImportError> {
     if disk.open(path).and_then(|file| file.is_empty()).unwrap_or(false) {
         return Ok(true);

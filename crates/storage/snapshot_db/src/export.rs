@@ -1,7 +1,7 @@
 //! Writes the content of a store as a bbolt file.
 //!
-//! The content comes from a [`Snapshot`], so the store can change meanwhile. The sizes of the changes
-//! determine the layout of the file. Then the changes are read, and the file is sent in chunks.
+//! The content comes from a [`Snapshot`], so the store can change meanwhile. A first pass lays out the file
+//! from the sizes of the changes. A second pass reads the changes, and sends the file in chunks.
 
 use std::collections::BTreeMap;
 use std::iter::from_fn;
@@ -28,7 +28,8 @@ const FIRST_AUTH_REVISION: [u8; 8] = 1u64.to_be_bytes();
 /// The buckets of a snapshot, in the order of the file.
 struct Buckets {
     tables: BTreeMap<&'static str, BTreeMap<Bytes, Bytes>>,
-    /// If set, bucket `key` ends with an empty row at this revision, which skips the revisions before it.
+    /// If set, bucket `key` ends with an empty row at this revision, which raises the file's revision for
+    /// `--bump-revision`.
     bump: Option<Revision>,
 }
 
@@ -39,8 +40,8 @@ impl Buckets {
         let rows = tables.entry(Table::Meta).or_default();
         rows.remove(BUMP_ROW);
         rows.extend(meta(snapshot, finished));
-        // The row must exist. An etcd member that receives this file while it is running would read a missing
-        // row as 0, and count from there.
+        // The `authRevision` row must exist. A running etcd member that receives this file would read a
+        // missing row as 0, and count from there.
         let auth = tables.entry(Table::Auth).or_default();
         auth.entry(AUTH_REVISION.into()).or_insert(Bytes::from_static(&FIRST_AUTH_REVISION));
         let bump = rewrite::apply(change, &mut tables, snapshot.commit().revision);
@@ -105,7 +106,7 @@ fn key_sizes(snapshot: &Snapshot) -> impl Iterator<Item = (usize, usize)> {
     insert(snapshot.sizes(), bump_row, |size| size.rev).map(|size| (key_len(size.tombstone), size.kv_len))
 }
 
-/// Adds an item to a sequence that is sorted by `order`.
+/// Merges `extra`, if any, into `items`, which are sorted by `order`.
 fn insert<T, K: Ord>(
     items: impl Iterator<Item = T>,
     mut extra: Option<T>,
@@ -132,7 +133,7 @@ fn write_bolt_key(change: &Change, key: &mut Vec<u8>) {
     }
 }
 
-/// A bbolt file that is planned but not written yet, so its length is already known.
+/// A bbolt file that is laid out but not written yet. Its length is known in advance.
 pub struct Export {
     snapshot: Snapshot,
     buckets: Buckets,
@@ -147,7 +148,7 @@ impl Export {
         Self::changed(snapshot, finished, &rewrite::Change::Nothing)
     }
 
-    /// Plans the file from which a new cluster starts. No compaction of the snapshot may be unfinished.
+    /// Plans the file from which a new cluster starts. The snapshot must have no unfinished compaction.
     pub fn for_new_cluster(snapshot: Snapshot, cluster: NewCluster<'_>) -> Self {
         let finished = snapshot.commit().compact_revision;
         Self::changed(snapshot, finished, &rewrite::Change::NewCluster(cluster))
@@ -168,8 +169,8 @@ impl Export {
         self.len
     }
 
-    /// Writes the file in chunks. If `send` returns `false`, because the receiver is gone, this stops and
-    /// returns `false`.
+    /// Passes the file to `send` in chunks. Stops and returns `false` if `send` returns `false`, which means
+    /// that the receiver is gone.
     pub fn write(mut self, mut send: impl FnMut(Bytes) -> bool) -> Result<bool, ReadError> {
         let (mut pending, mut key) = (Vec::new(), Vec::new());
         self.writer.begin(&mut pending);
@@ -202,7 +203,7 @@ impl Export {
     }
 }
 
-/// Sends the pending bytes in chunks, as long as at least `least` of them are left.
+/// Sends `pending` in chunks until fewer than `least` bytes are left. Returns `false` if `send` does.
 fn flush(pending: &mut Vec<u8>, least: usize, send: &mut impl FnMut(Bytes) -> bool) -> bool {
     let mut sent = 0;
     while pending.len() - sent >= least {
@@ -216,9 +217,9 @@ fn flush(pending: &mut Vec<u8>, least: usize, send: &mut impl FnMut(Bytes) -> bo
     true
 }
 
-/// Streams a backup. `send` gets each chunk together with the number of bytes that follow it, and at the end
-/// the SHA-256 of all chunks. It returns `false` if the receiver is gone. `lineage` is the ID of the store's
-/// lineage.
+/// Streams a backup. `send` gets each chunk with the number of bytes that follow, and finally the SHA-256 of
+/// all chunks; `send` returns `false` if the receiver is gone. `lineage` identifies the bootstrap or restore
+/// that the store descends from.
 pub fn backup(
     snapshot: Snapshot,
     finished: i64,
@@ -240,8 +241,8 @@ pub fn backup(
     Ok(())
 }
 
-/// Computes the response to `Maintenance.Hash`: the CRC-32C of the names, keys and values of all buckets. It
-/// leaves out the rows that differ between members with equal content.
+/// Computes the response to `Maintenance.Hash`: the CRC-32C of the names, keys and values of all buckets.
+/// Rows that differ between members with equal content are left out.
 pub fn hash(snapshot: &Snapshot, finished: i64) -> Result<u32, ReadError> {
     const OF_ONE_MEMBER: [&[u8]; 3] = [CONSISTENT_INDEX.as_bytes(), TERM.as_bytes(), b"storageVersion"];
     let buckets = Buckets::new(snapshot, finished, &rewrite::Change::Nothing);

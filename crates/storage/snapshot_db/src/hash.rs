@@ -1,4 +1,5 @@
-//! Hashes the keys in a bbolt file, with the same result as `Maintenance.HashKV` of its member.
+//! Hashes the keys in a bbolt file, with the same result as `Maintenance.HashKV` on a member that has this
+//! file.
 //!
 //! The file is read twice, for the key index and for the hash. Only the index is kept in memory, and nothing
 //! is written.
@@ -15,12 +16,11 @@ use types::Revision;
 use crate::KEY_BUCKET;
 use crate::import::{ImportError, ImportFile, LogPosition, OnProgress};
 
-/// Why the keys could not be hashed.
 #[derive(Debug, Error)]
 pub enum HashError {
     #[error(transparent)]
     Import(#[from] ImportError),
-    /// The file does not have this revision.
+    /// The file does not have the requested revision.
     #[error("{0}")]
     Range(RangeError),
 }
@@ -37,7 +37,7 @@ pub fn hash_kv(
     mvcc.hash_kv(revision).map_err(HashError::Range)
 }
 
-/// Builds the key index of a file. The values stay in the file, which the result keeps open.
+/// Builds the key index of a bbolt file. The values stay in the file, which the returned `Mvcc` keeps open.
 pub fn open_keys(disk: &dyn Disk, path: &Path, report: OnProgress<'_>) -> Result<Arc<Mvcc>, ImportError> {
     let source = ImportFile::open(disk, path)?;
     let mut commit = source.take_commit(&mut source.tables()?, &LogPosition::default())?;

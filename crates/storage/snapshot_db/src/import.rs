@@ -1,10 +1,10 @@
 //! Reads a bbolt file into a store.
 //!
 //! Every change in bucket `key` becomes a record with the same bytes, including tombstones and obsolete
-//! changes. When the store is read back, its usual rules decide what a compaction has dropped. The small
-//! buckets become tables, except for the rows of `meta` that the store keeps in its commit record. The row
-//! without a value that `--bump-revision` leaves in bucket `key` is not a change, so it becomes the row
-//! [`BUMP_ROW`] of `meta`.
+//! changes. When the store is read back, its usual rules decide what a compaction has dropped. The other
+//! buckets become tables, except for the rows of `meta` that the store keeps in its commit record.
+//! `--bump-revision` leaves a row without a value in bucket `key`. That row is not a change, so it becomes
+//! the row [`BUMP_ROW`] of `meta`.
 //!
 //! The pages of a bbolt file have no checksum, so the content is checked: keys must be revisions that ascend,
 //! values must belong to their revision, and buckets and versions must be known.
@@ -24,7 +24,7 @@ use types::{Index, Revision, Term};
 use crate::conf_state;
 use crate::{CONF_STATE, CONSISTENT_INDEX, FINISHED_COMPACT, KEY_BUCKET, SCHEDULED_COMPACT, TERM};
 
-/// The row of bucket `meta` with the version of the storage format. It exists from 3.6 on.
+/// The row of bucket `meta` with the version of the storage format. The row exists from etcd 3.6 on.
 pub(crate) const STORAGE_VERSION: &str = "storageVersion";
 
 /// The newest storage version that can be read. Version 3.8 is accepted because it has the same buckets as
@@ -66,7 +66,7 @@ pub enum ImportError {
          downgrade its cluster first, or use a newer version", file.display(), NEWEST.0, NEWEST.1
     )]
     Newer { file: PathBuf, version: String },
-    /// The file includes later entries than the caller expects.
+    /// The file includes later log entries than the caller expects.
     #[error(
         "cannot import {}: it contains the state up to log entry {found}, but only entries up to {given} \
          were expected; this is the database of another member or snapshot", file.display()
@@ -100,23 +100,22 @@ impl From<OpenError> for ImportError {
 /// A progress callback. It gets the number of bytes done, and the total.
 pub type OnProgress<'a> = &'a mut dyn FnMut(u64, u64);
 
-/// The position of a file in the raft log. A field that the caller sets overrides what the file has. For a
-/// raft snapshot, the position is in the message that came with the file.
+/// The position of a bbolt file in the raft log. A field that the caller sets overrides the value in the
+/// file. For a raft snapshot, the position comes from the message that accompanied the file.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LogPosition {
     /// The last entry whose effects are in the file.
     pub index: Option<Index>,
-    /// That entry's term.
+    /// The term of entry `index`.
     pub term: Option<Term>,
-    /// The membership as of that entry.
+    /// The membership as of entry `index`.
     pub conf_state: Option<ConfState>,
-    /// The members in the `.snap` file. They are needed if etcd 3.5 or older has written the database,
-    /// because its bucket of members is then only a copy, which may still have removed members and lack new
-    /// ones.
+    /// The members listed in the `.snap` file. Needed for a database from etcd 3.5 or older, whose `members`
+    /// bucket is only a copy: it may still list removed members and lack new ones.
     pub v2_members: Vec<Member>,
 }
 
-/// Reads from a bbolt file which position in the log it has.
+/// Reads the applied index, term and conf state from a bbolt file.
 pub fn log_position(disk: &dyn Disk, db: &Path) -> Result<LogPosition, ImportError> {
     let source = ImportFile::open(disk, db)?;
     let mut tables = source.tables()?;
@@ -130,13 +129,13 @@ pub fn log_position(disk: &dyn Disk, db: &Path) -> Result<LogPosition, ImportErr
     })
 }
 
-/// Reads all buckets of a bbolt file except the keys.
+/// Reads all buckets of a bbolt file except bucket `key`.
 pub fn tables(disk: &dyn Disk, db: &Path) -> Result<Tables, ImportError> {
     ImportFile::open(disk, db)?.tables()
 }
 
-/// Converts a bbolt file to a store. The directory `into`, which must not exist, is created atomically and
-/// durably. The caller has to prevent concurrent imports.
+/// Converts a bbolt file to a store in the new directory `into`, which must not exist yet and is created
+/// atomically and durably. The caller must prevent concurrent imports.
 pub fn import(
     disk: &Arc<dyn Disk>,
     db: &Path,
@@ -157,7 +156,7 @@ pub fn import(
         store.close().map_err(LoadError::from)?;
         Ok::<_, ImportError>(commit)
     };
-    // If the directory can't be removed now, the next import removes it.
+    // Ignore a failure to remove the half-built directory: the next import removes it.
     let commit = build().inspect_err(|_| drop(disk.remove_dir_all(&new)))?;
     disk::rename(&**disk, &new, into, disk::IfTaken::Replace).map_err(failed(into))?;
     Ok(commit)
@@ -191,12 +190,12 @@ pub fn load<'a>(
     Ok(load.finish()?)
 }
 
-/// Returns the approximate size of a row in the file. bbolt stores a header of 16 bytes for each.
+/// Returns the approximate size of a row in the file, including bbolt's 16-byte header.
 pub(crate) fn row_bytes(key: &[u8], value: &[u8]) -> u64 {
     (16 + key.len() + value.len()) as u64
 }
 
-/// The file that is being read.
+/// A bbolt file that is open for reading.
 pub(crate) struct ImportFile {
     path: PathBuf,
     bytes: u64,
@@ -259,7 +258,7 @@ impl ImportFile {
             .map(|row| row.map_err(|error| self.unread(error))))
     }
 
-    /// Reads all small buckets.
+    /// Reads all buckets except `key` into memory.
     pub(crate) fn tables(&self) -> Result<Tables, ImportError> {
         let mut tables = Tables::new();
         let mut has_keys = false;
@@ -284,7 +283,7 @@ impl ImportFile {
     }
 
     /// Moves the index, term, conf state and compaction rows from bbolt's `meta` into a `Commit`. The caller
-    /// has to set its revision, which is not known yet.
+    /// must set the commit's `revision`, which is not known yet.
     pub(crate) fn take_commit(
         &self,
         tables: &mut Tables,
@@ -295,8 +294,8 @@ impl ImportFile {
         if let Some(version) = meta.get(STORAGE_VERSION.as_bytes()) {
             self.check_version(&String::from_utf8_lossy(version))?;
         }
-        // Older releases of Keelson copied this row into their files. It is dropped, because for etcd only
-        // the row in bucket `key` counts.
+        // Drop `BUMP_ROW`, which older releases of Keelson copied into their bbolt files. For etcd, only the
+        // row in bucket `key` counts.
         meta.remove(BUMP_ROW);
         let mut number = |key: &'static str| {
             let value = meta.remove(key.as_bytes());
@@ -337,8 +336,8 @@ impl ImportFile {
         })
     }
 
-    /// Corrects the bucket of members in a file of etcd 3.5 or older, so that it has exactly the members of
-    /// the raft group.
+    /// Corrects the `members` bucket of a file from etcd 3.5 or older, so that it lists exactly the members
+    /// of the raft group.
     fn correct_members(
         &self,
         tables: &mut Tables,
@@ -389,9 +388,9 @@ impl ImportFile {
 
     /// Checks all rows of bucket `key`, and calls `visit` with each change, its key and its `KeyValue`.
     ///
-    /// Sets the commit's revision. That is the revision of the last change, or the compact revision if that
-    /// is later. Returns the last row of `--bump-revision`. Earlier ones need not be kept, because etcd's
-    /// compaction removes them.
+    /// Sets `commit.revision` to the revision of the last change, or to the compact revision if that is
+    /// later. Returns the revision of the last `--bump-revision` row. Earlier such rows need not be kept,
+    /// because etcd's compaction removes them.
     pub(crate) fn read_changes(
         &self,
         commit: &mut Commit,
@@ -416,14 +415,15 @@ impl ImportFile {
         Ok(bump_row)
     }
 
-    /// Checks a row of bucket `key` that skips revisions, and returns the last one that it skips.
+    /// Checks an empty row of bucket `key`, which `--bump-revision` wrote to skip revisions. Returns the
+    /// row's revision.
     fn skipped(&self, key: &Bytes, last: Revision) -> Result<Revision, ImportError> {
         Revision::from_bolt_key(key)
             .filter(|revision| *revision > last && key.len() == 17)
             .ok_or_else(|| self.damaged(KEY_BUCKET, key, "revision out of order"))
     }
 
-    /// Checks a row of bucket `key` with a change. Returns the change, and the key that it changes.
+    /// Checks a row of bucket `key` that holds a change. Returns the change and the user key that it affects.
     fn change<'a>(
         &self,
         key: &Bytes,

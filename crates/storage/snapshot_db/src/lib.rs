@@ -1,7 +1,7 @@
 //! Converts between the store and a bbolt file that holds the whole state of a member.
 //!
-//! No other software reads the store's own files. So its content leaves or enters a member as a bbolt file
-//! like etcd's `member/snap/db`: as a backup, as the snapshot for a lagging follower, or in the data
+//! No other software reads the store's own files. So the store's content leaves or enters a member as a bbolt
+//! file like etcd's `member/snap/db`: as a backup, as the snapshot for a lagging follower, or in the data
 //! directory of an etcd member.
 //!
 //! ```text
@@ -9,8 +9,8 @@
 //!   store ◄── Loaded ◄─── load  ◄── raft snapshot, member/snap/db
 //! ```
 //!
-//! In both directions the file is written or read sequentially, without a temporary copy, and memory does not
-//! grow with its size.
+//! In both directions the file is written or read sequentially, without a temporary copy, and memory use does
+//! not grow with the file's size.
 //!
 //! [`v2store`] is the other part of a raft snapshot: the membership in the format that members up to 3.5
 //! read.
@@ -34,7 +34,7 @@ pub use received::{UnfitError, received, received_position, remove_incomplete, r
 pub use rewrite::{Change, NewCluster, rewrite};
 pub use status::{DatabaseStatus, status, storage_version};
 
-/// The bucket of the keys. All others are small tables.
+/// The bucket with the key changes. Each other bucket becomes a table of the store.
 const KEY_BUCKET: &str = "key";
 
 /// These rows of etcd's bucket `meta` are kept in the store's commit records instead of a table.
@@ -49,8 +49,8 @@ const AUTH_REVISION: &str = "authRevision";
 const SCHEDULED_COMPACT: &str = "scheduledCompactRev";
 const FINISHED_COMPACT: &str = "finishedCompactRev";
 
-/// Returns the revision in a row of table `meta`, if the row is about a compaction. A member is at least at
-/// that revision, even if no remaining change has it.
+/// Returns the revision in a row of table `meta`, if the row records a compaction. The member's revision is
+/// at least that high, even if no remaining change has that revision.
 fn compact_revision(key: &[u8], value: &[u8]) -> Option<i64> {
     let is_compaction = key == SCHEDULED_COMPACT.as_bytes() || key == FINISHED_COMPACT.as_bytes();
     Some(types::Revision::from_bolt_key(value).filter(|_| is_compaction)?.main)

@@ -1,12 +1,12 @@
 //! Databases that came with snapshots from the leader. Until a snapshot is installed, its database is stored
 //! as `member/snap/<index>.snap.db`, as in etcd.
 //!
-//! The transport writes the file durably before raft gets the message. Once the log has a record of the
-//! snapshot, the member needs the file to start, until its store reaches the snapshot's index. During the
-//! transfer the file has a temporary name. A crash may leave such a file, which is of no use.
+//! The transport writes the file durably before raft gets the message. From the time the log records the
+//! snapshot until the store reaches the snapshot's index, the member needs the file to start. During the
+//! transfer the file has a temporary name. A file with such a name that a crash leaves behind is useless.
 //!
-//! Both the message and the database name the last entry that is included. The two may differ, so
-//! [`received_position`] decides how the snapshot can be used before raft gets it.
+//! Both the message and the database name the last included entry, and the two may differ.
+//! [`received_position`] decides which position to use before raft gets the snapshot.
 
 use std::cmp::Ordering;
 use std::io;
@@ -23,7 +23,8 @@ const SUFFIX: &str = ".snap.db";
 /// Suffix of files whose transfer is not complete: `<index>.snap.db.<n>.tmp`.
 const ARRIVING: &str = ".tmp";
 
-/// Why a database does not match the snapshot that it came with. The leader will send another one.
+/// Why a database does not match the snapshot message that it came with. The leader will send another
+/// snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum UnfitError {
     #[error(transparent)]
@@ -53,11 +54,12 @@ pub enum UnfitError {
     },
 }
 
-/// Returns the position in the log of the database `db`, which came with a snapshot for the position `named`.
+/// Returns the log position at which to install the database `db`, whose snapshot message named the position
+/// `named`.
 ///
-/// An etcd leader that has just started names the last entry that it has replayed so far. Its database is
-/// newer, and everything in it is committed, so the snapshot is used with the position of the database. It
-/// must not be refused, because the leader may need this follower to commit anything at all.
+/// If the database is newer than `named`, its own position is used, because everything in it is committed.
+/// That happens with an etcd leader that has just started and names the last entry replayed so far. Such a
+/// snapshot must not be refused: the leader may need this follower to commit anything at all.
 pub fn received_position(
     disk: &dyn Disk,
     db: &Path,
@@ -83,9 +85,9 @@ pub fn received_position(
     }
 }
 
-/// Returns the membership as of the last entry in a database, if that is certain. From etcd 3.6 on, it is in
-/// the bucket of members. In older databases, this bucket may have removed members, and the saved conf state
-/// may be outdated while the log is being replayed. So there the two must agree.
+/// Returns the membership as of the database's last entry, or `None` if it is uncertain. From etcd 3.6 on,
+/// the `members` bucket is reliable. In older databases, that bucket may list removed members, and the
+/// `saved` conf state may be outdated during a log replay, so the two must agree.
 fn group(disk: &dyn Disk, db: &Path, saved: Option<ConfState>) -> Result<Option<ConfState>, ImportError> {
     let tables = ImportFile::open(disk, db)?.tables()?;
     let rows = |table| tables.get(&table).into_iter().flatten();

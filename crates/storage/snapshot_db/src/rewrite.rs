@@ -1,8 +1,8 @@
-//! Copies a bbolt file with changes: with other members, at another position in the log, or only without
-//! unused pages.
+//! Copies a bbolt file without its unused pages, optionally changing its members, log position or storage
+//! version.
 //!
-//! The small buckets are changed in memory. The keys are read twice, in order: for their sizes, and for their
-//! content.
+//! All buckets except `key` are changed in memory. Bucket `key` is read twice, in order: first for the sizes,
+//! then for the content.
 
 use std::cell::Cell;
 use std::io::IoSlice;
@@ -28,12 +28,12 @@ const WRITE_BYTES: usize = 1 << 20;
 pub struct NewCluster<'a> {
     /// All members; each is a voter.
     pub members: &'a [state_machine::Member],
-    /// The last entry of the new log, which only adds these members.
+    /// The index of the last entry in the new log, whose entries only add `members`.
     pub index: Index,
-    /// That entry's term.
+    /// The term of entry `index`.
     pub term: Term,
-    /// The number of revisions to skip. All earlier revisions are compacted, so that clients that have seen
-    /// newer revisions than the file has learn that those are gone.
+    /// The number of revisions to skip. All earlier revisions are compacted, so that a client that has seen
+    /// newer revisions than the file has learns that they are gone.
     pub bump: Option<i64>,
 }
 
@@ -48,8 +48,8 @@ pub enum Change<'a> {
     StorageVersion(Option<String>),
 }
 
-/// Writes the copy `to` atomically and durably. Calls `at` with the number of bytes written so far, and the
-/// total.
+/// Copies the file `from` to `to` with `change`, atomically and durably. Calls `at` with the number of bytes
+/// written so far, and the total.
 pub fn rewrite(
     disk: &dyn Disk,
     from: &Path,
@@ -152,7 +152,8 @@ fn plan(
     Ok(plan)
 }
 
-/// Applies `change` to the small buckets. If it skips revisions, this returns the last skipped one.
+/// Applies `change` to `tables`. `last` is the file's revision. If `change` bumps the revision, returns the
+/// bumped revision.
 pub(crate) fn apply(change: &Change<'_>, tables: &mut Tables, last: i64) -> Option<Revision> {
     let meta = tables.entry(Table::Meta).or_default();
     let row = |text: &'static str| Bytes::from_static(text.as_bytes());
@@ -187,8 +188,8 @@ pub(crate) fn apply(change: &Change<'_>, tables: &mut Tables, last: i64) -> Opti
     }
 }
 
-/// Lowers the versions in a backup of the next newer release to that of this release. A cluster never lowers
-/// its version on its own, and no member of this release would join it otherwise.
+/// If the backup is from the next newer release, lowers its storage and cluster versions to this release's.
+/// Otherwise no member of this release would join, because a cluster never lowers its version on its own.
 fn lower_versions(tables: &mut Tables) {
     for (table, key) in [(Table::Meta, STORAGE_VERSION), (Table::Cluster, "clusterVersion")] {
         let Some(row) = tables.get_mut(&table).and_then(|rows| rows.get_mut(key.as_bytes())) else {

@@ -22,7 +22,7 @@ pub struct DatabaseStatus {
     pub keys: u64,
     /// Size of the database, without the checksum at the end of a backup.
     pub bytes: u64,
-    /// The release that wrote the file, from 3.6 on.
+    /// The release that wrote the file. Empty before 3.6.
     pub version: String,
 }
 

@@ -1,6 +1,6 @@
 //! The membership as etcd stores it in `.snap` files: a tree of the former v2 store, as JSON.
 //!
-//! etcd up to 3.5 reads the members of the cluster from it. Newer releases and Keelson read the tables
+//! etcd up to 3.5 reads the cluster's members from this tree. Newer releases and Keelson read the tables
 //! instead. So only what the old releases need is written: the tree without its event history.
 
 use mvcc::Table;

@@ -294,7 +294,7 @@ fn import_of_3_5_takes_members_from_the_raft_group() {
     assert_eq!(keys, [b"1", b"2", b"7"], "neither the bucket's own row nor the stranger");
 }
 
-/// Changes a database of ours to what a release of etcd writes. 3.4 does not store the term and the conf
+/// Changes a Keelson database to what a release of etcd writes. 3.4 does not store the term and the conf
 /// state. 3.6 began to store the version of the storage format, and to keep a cancelled downgrade.
 fn as_written_by(minor: u64, ours: &Buckets) -> Buckets {
     let mut buckets = ours.clone();

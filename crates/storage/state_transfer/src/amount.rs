@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The bytes that are done out of a known total. It is displayed for people, as in `30 % (10 of 31 MB)`.
+/// Bytes done out of a known total. Displays as `30 % (10 of 31 MB)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Amount {
     pub done: u64,

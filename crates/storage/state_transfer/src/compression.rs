@@ -1,16 +1,18 @@
-//! Compresses the records of a part, so that they take about as much of the network and the disk as in a
-//! store.
+//! Compresses the records in a part (one request) of a transfer, so that they take about as much space on the
+//! network and the disk as in a store.
 
 use bytes::Bytes;
 use lz4_flex::block;
 
-/// Larger parts are not compressed. This limits the memory that decompressing a request can take.
+/// Parts above this size are sent uncompressed, which limits the memory that decompressing a request can
+/// take.
 const PLAIN_BYTES_MAX: usize = 64 << 20;
 
 /// This many bytes are compressed first, to find out whether compressing the rest is worthwhile.
 const TRIAL_BYTES: usize = 256 << 10;
 
-/// Returns an LZ4 block, unless that would save less than a quarter.
+/// Compresses `records` into an LZ4 block. Returns `None` if they are too large, or if that would save less
+/// than a quarter.
 pub(crate) fn compress(records: &[u8]) -> Option<Bytes> {
     let smaller =
         |plain: &[u8]| Some(block::compress(plain)).filter(|block| 4 * block.len() <= 3 * plain.len());
@@ -23,7 +25,7 @@ pub(crate) fn compress(records: &[u8]) -> Option<Bytes> {
     smaller(records).map(Bytes::from)
 }
 
-/// Returns `None` unless this is a valid block that decompresses to `plain_len` bytes.
+/// Returns `None` unless `block` is valid LZ4 and decompresses to `plain_len` bytes.
 pub(crate) fn decompress(block: &[u8], plain_len: u64) -> Option<Bytes> {
     let len = usize::try_from(plain_len).ok().filter(|len| *len <= PLAIN_BYTES_MAX)?;
     let records = block::decompress(block, len).ok()?;

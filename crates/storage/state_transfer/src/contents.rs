@@ -1,7 +1,8 @@
-//! Digests of everything that a store holds as of one entry. `docs/formats/comparison.md` describes them.
+//! Digests of everything that a store holds as of one log entry. `docs/formats/comparison.md` describes them.
 //!
-//! They are equal on members with the same state, however each got it and whatever its files look like. So
-//! they leave out what members may have got in different forms, such as the tables of members and versions.
+//! Members with the same state have equal digests, however each member got that state and whatever its files
+//! look like. The digests therefore leave out data whose form can differ between members, such as the tables
+//! of members and versions.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use prost::Message;
 use proto::authpb::User;
 use store::{Snapshot, Tables};
 
-/// One step visits this many keys. It locks the index for about 50 µs.
+/// The number of keys visited per step. A step locks the key index for about 50 µs.
 const KEYS_PER_STEP: usize = 250;
 
 /// One step reads this many bytes of changes.
@@ -22,7 +23,7 @@ const DEFAULT_AUTH_SETTINGS: [&[u8]; 2] = [&[0], &1u64.to_be_bytes()];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Contents {
-    /// The digest of the records of all live changes.
+    /// The digest of the records of all changes that compaction has not dropped.
     pub changes: u64,
     /// The digest of the keys, revisions and versions in the key index.
     pub index: u64,
@@ -46,7 +47,7 @@ pub enum ContentsError {
 impl Contents {
     /// Computes the digests by reading the whole snapshot. No compaction may have been in progress when the
     /// snapshot was taken, and `mvcc` must belong to the same store. `proceed` is called after each short
-    /// step, while no lock is held, and cancels the work by returning false.
+    /// step, while no lock is held; if it returns false, the work is cancelled.
     pub fn of(
         snapshot: &Snapshot,
         mvcc: &Mvcc,
@@ -54,10 +55,10 @@ impl Contents {
     ) -> Result<Contents, ContentsError> {
         let commit = snapshot.commit();
         let step = || proceed().then_some(()).ok_or(ContentsError::Interrupted);
-        // A tombstone at the compact revision does not count, because only some releases of etcd keep it.
+        // Ignore a tombstone at the compact revision, because only some releases of etcd keep it.
         let counts = |change: &RestoredChange| !change.tombstone || change.rev.main > commit.compact_revision;
 
-        // The index is read first, because unlike the snapshot it changes with the next compaction.
+        // Read the key index first: unlike the snapshot, the index changes with the next compaction.
         let (mut index, mut cursor, mut key) = (0u64, Cursor::default(), vec![]);
         while !cursor.is_done() {
             mvcc.export_keys(commit.revision, &mut cursor, KEYS_PER_STEP, |parts, changes| {
@@ -119,11 +120,11 @@ pub fn digest_tables(tables: &Tables) -> u64 {
     for (table, rows) in tables {
         for (key, value) in rows {
             let value: &[u8] = match table {
-                // These tables can differ in form between members with the same state.
+                // Skip these tables: their form can differ between members with the same state.
                 Table::Members | Table::MembersRemoved | Table::Cluster | Table::Meta => break,
                 Table::Auth if DEFAULT_AUTH_SETTINGS.contains(&&value[..]) => continue,
                 Table::Auth | Table::AuthUsers | Table::AuthRoles => value,
-                // Only the keys count here, because the times of a lease depend on a member's settings.
+                // Hash only the rows' keys, because the times of a lease depend on a member's settings.
                 Table::Lease | Table::Alarm => &[],
             };
             sum = sum.wrapping_add(mix([*table as u64, word(key), word(value)]));
@@ -132,7 +133,7 @@ pub fn digest_tables(tables: &Tables) -> u64 {
     sum
 }
 
-/// The row of table `meta` in which a restore from an archive leaves [`digest_current`].
+/// The row of table `meta` in which a restore from an archive stores the result of [`digest_current`].
 pub const RESTORED_DIGEST_ROW: &[u8] = b"keelsonRestoredDigest";
 
 /// The digest of the current keys, leases, users and roles. `mvcc` must be at the revision of the snapshot.
@@ -151,7 +152,7 @@ pub fn digest_current(snapshot: &Snapshot, mvcc: &Arc<Mvcc>) -> Result<u64, Rang
     Ok(sum)
 }
 
-/// Returns the digest that a restore from an archive has left, as a non-negative number, or 0 if there is
+/// Returns the digest that a restore from an archive has stored, shifted to be non-negative, or 0 if there is
 /// none.
 pub fn restored_digest(tables: &Tables) -> i64 {
     let row = tables.get(&Table::Meta).and_then(|rows| rows.get(RESTORED_DIGEST_ROW));

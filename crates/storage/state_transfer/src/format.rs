@@ -19,7 +19,7 @@ const COMPRESSED_VERSION: u32 = 2;
 
 const CRC_LEN: usize = 4;
 
-/// Why bytes are not a message of this format.
+/// Why a message could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     #[error("the checksum does not match")]
@@ -28,7 +28,7 @@ pub enum FormatError {
     Unknown,
 }
 
-/// The first revision that a member lacks.
+/// A position in a transfer: the first revision that the receiving member lacks.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct TransferPosition {
     /// The newest version of the format that the member knows.
@@ -54,14 +54,14 @@ pub(crate) enum RequestKind {
     End(Box<LastRequest>),
 }
 
-/// Consecutive live changes.
+/// One request of a transfer, with consecutive changes that compaction has not dropped.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Part {
     #[prost(message, required, tag = "1")]
     pub from: TransferPosition,
     #[prost(message, required, tag = "2")]
     pub next: TransferPosition,
-    /// The puts and tombstones, encoded as in a segment.
+    /// The puts and tombstones, encoded as in the store's segment files.
     #[prost(bytes = "bytes", tag = "3")]
     pub records: Bytes,
     /// The estimated size of all later parts, in bytes.
@@ -72,7 +72,7 @@ pub(crate) struct Part {
     pub plain_len: u64,
 }
 
-/// The last request of a transfer, with everything that the state has besides its changes.
+/// The last request of a transfer. It carries all of the state except the key changes.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct LastRequest {
     /// The `MsgSnap` for raft.
@@ -82,13 +82,13 @@ pub(crate) struct LastRequest {
     pub commit: Commit,
     #[prost(message, repeated, tag = "3")]
     pub tables: Vec<TableEntry>,
-    /// See [`LiveChanges`](crate::live::LiveChanges).
+    /// The revisions of all changes in the state; see [`LiveChanges`](crate::live::LiveChanges).
     #[prost(bytes = "bytes", tag = "4")]
     pub live: Bytes,
     #[prost(fixed64, tag = "5")]
     pub checksum: u64,
-    /// The CRC-32C of the `KeyValue`s of all live changes. It is set only if nothing else shows that the two
-    /// members have the same lineage.
+    /// The CRC-32C of the `KeyValue`s of all changes in the state. Set only if nothing else shows that both
+    /// members descend from the same bootstrap or restore.
     #[prost(fixed32, optional, tag = "6")]
     pub contents: Option<u32>,
 }
@@ -100,7 +100,7 @@ pub(crate) struct StateResponse {
     pub messages: Vec<Bytes>,
 }
 
-/// A row of a small table.
+/// A row of a table other than the keys: leases, users, members and so on.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct TableEntry {
     #[prost(uint32, tag = "1")]
@@ -124,7 +124,7 @@ impl TransferPosition {
 }
 
 impl Part {
-    /// The changes, whose records have checksums of their own.
+    /// Decodes the part's changes. Each record has a checksum of its own.
     pub(crate) fn changes(&self) -> Result<impl Iterator<Item = Result<Change, FormatError>>, FormatError> {
         let records = match self.plain_len {
             0 => self.records.clone(),
@@ -178,12 +178,12 @@ pub fn encode_position(rev: Revision) -> Bytes {
 /// The receiving member's position and capabilities, as its response reports them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recipient {
-    /// The first revision that it lacks.
+    /// The first revision that the member lacks.
     pub position: Revision,
     pub accepts_compression: bool,
 }
 
-/// Reads the body of a response.
+/// Decodes the response that `encode_position` produces.
 pub fn decode_position(body: Bytes) -> Result<Recipient, FormatError> {
     let position: TransferPosition = decode(body)?;
     match position.version {

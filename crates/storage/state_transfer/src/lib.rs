@@ -8,24 +8,26 @@
 //!                                          raft accepts the message ──► Received::load ──► store
 //! ```
 //!
-//! The history up to a revision is equal on all members, except for what compactions have dropped. So the
-//! follower's position is one revision, and everything that has arrived stays useful: after a broken
-//! connection, a restart or a change of leader, the transfer continues at the position.
+//! The history up to a revision is equal on all members, except for what compactions have dropped. So one
+//! revision describes the follower's position, and everything that has arrived stays useful. After a broken
+//! connection, a restart or a change of leader, the transfer continues from that revision.
 //! `docs/formats/state-transfer.md` describes the messages and files.
 //!
-//! Members do not compare files, because each seals, rewrites and compresses its own segments.
+//! Members do not compare files, because each member seals, rewrites and compresses its segment files
+//! independently.
 //!
 //! Invariants:
-//! * raft gets the message only after all live changes were found, and the received ones are read and
-//!   durable;
-//! * a file is removed only after the store has its changes durably;
-//! * the source keeps no state about a transfer, except for a snapshot of its store while it reads.
+//! * raft gets the `MsgSnap` only after the follower has found every change of the state, and the received
+//!   changes have been read and are durable;
+//! * a received file is removed only after the store has the file's changes durably;
+//! * the sender keeps no state about a transfer, except for a snapshot of its store while it reads.
 //!
 //! A member with a damaged store does not wait for the leader. It requests single changes
-//! ([`record_requests`]), or the same parts and end that a leader would send ([`TransferSource::respond`]).
-//! `docs/formats/repair.md` describes that. [`Contents`] shows whether two members have the same state.
+//! ([`record_requests`]), or the same messages that a leader would send ([`TransferSource::respond`]).
+//! `docs/formats/repair.md` describes both. [`Contents`] shows whether two members have the same state.
 //!
-//! etcd members and older releases do not serve this path. They get the whole state from crate `snapshot_db`.
+//! etcd members and older Keelson releases do not serve `/keelson/changes`. They get the whole state as a
+//! bbolt file from crate `snapshot_db`.
 
 mod amount;
 mod compression;

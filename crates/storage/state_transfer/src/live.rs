@@ -1,7 +1,8 @@
-//! The revisions of all changes that belong to a state.
+//! The list of the revisions of all *live* changes in a state: those that compaction has not dropped.
 //!
-//! Compactions may have dropped changes that a lagging member still has, and also the tombstones that would
-//! show that. So the member gets this list, and drops whatever is not in it. Most changes take one byte.
+//! A lagging member gets this list, and drops every change that is not in it. The list is needed because
+//! compactions may have dropped changes that the member still has, along with the tombstones that would
+//! reveal their deletion. Most changes take one byte.
 
 use bytes::Bytes;
 use prost::encoding::{decode_varint, encode_varint};
@@ -10,7 +11,7 @@ use types::Revision;
 
 use crate::format::FormatError;
 
-/// Builds the list.
+/// Encodes the revisions of a state's changes, and computes their checksum.
 #[derive(Default)]
 pub(crate) struct LiveList {
     pub bytes: Vec<u8>,
@@ -32,8 +33,8 @@ impl LiveList {
     }
 }
 
-/// A checksum of the changes' revisions, kinds and lengths. If it differs, the two members have different
-/// lineages.
+/// A checksum of the changes' revisions, kinds and lengths. Members whose checksums differ descend from
+/// different bootstraps or restores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Checksum(pub u64);
 
@@ -46,7 +47,7 @@ impl Checksum {
     }
 }
 
-/// The list, as it was received.
+/// The encoded revisions of a state's changes, as the receiver got them.
 pub(crate) struct LiveChanges(Bytes);
 
 impl LiveChanges {

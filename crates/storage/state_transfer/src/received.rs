@@ -17,7 +17,7 @@ use crate::amount::Amount;
 use crate::format::{FormatError, LastRequest, Part, Request, RequestKind, decode};
 use crate::live::{Checksum, LiveChanges};
 
-/// The name of the subdirectory in the store's directory.
+/// The subdirectory of the store's directory that holds the received files.
 const DIR: &str = "received";
 const PART: &str = ".part";
 const END: &str = ".end";
@@ -25,11 +25,11 @@ const END: &str = ".end";
 /// Why a request had no effect.
 #[derive(Debug, thiserror::Error)]
 pub enum TransferRefusal {
-    /// The state can't be completed from changes, so the member needs a whole database.
+    /// The state can't be built from individual changes, so the member needs a whole bbolt database.
     #[error("{0}")]
     NeedsDatabase(String),
-    /// This member's changes differ from those of the sender, which may be of another lineage. The member
-    /// must keep its own data.
+    /// This member's changes differ from the sender's, so the two may descend from different bootstraps or
+    /// restores. This member must keep its own data.
     #[error("this member's data differs from that of member {0}")]
     OtherLineage(MemberId),
     /// The sender may try again.
@@ -37,12 +37,11 @@ pub enum TransferRefusal {
     Failed(String),
 }
 
-/// The result of a request.
 #[derive(Debug)]
 pub struct Handled {
     /// The first revision that this member lacks.
     pub position: Revision,
-    /// The message for raft, if the state is complete.
+    /// The `MsgSnap` for raft, if the request has completed the state.
     pub message: Option<Message>,
 }
 
@@ -86,11 +85,11 @@ pub enum LoadError {
     Store(#[from] store::LoadError),
 }
 
-/// The received files.
+/// The files in which a follower keeps a transfer's requests until its store adopts them.
 pub struct Received {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// This is locked while a request is handled, so that the requests of two leaders do not interleave.
+    /// Held while a request is handled, so that the requests of two leaders do not interleave.
     turn: Mutex<()>,
     progress: Mutex<Option<TransferProgress>>,
 }
@@ -99,7 +98,7 @@ fn end_name(index: Index) -> String {
     format!("{index:016x}{END}")
 }
 
-/// The name of a part contains the position after it.
+/// Returns the file name of a part. The name contains `next`, the first revision after the part.
 fn part_name(next: Revision) -> String {
     format!("{:016x}-{:08x}{PART}", next.main, next.sub)
 }
@@ -119,10 +118,10 @@ impl Received {
         Received { disk, dir: store_dir.join(DIR), turn: Mutex::default(), progress: Mutex::default() }
     }
 
-    /// Handles the request of a leader.
+    /// Handles one request of a leader's transfer. An empty request only queries the position.
     pub fn handle(&self, store: &Store, request: Bytes) -> Result<Handled, TransferRefusal> {
         let _turn = self.turn.lock();
-        // The position is cached, because listing the files for each part would take quadratic time.
+        // Use the cached position, because listing the files for each part would take quadratic time.
         let known = self.progress(store.synced().revision).filter(|_| !request.is_empty());
         let position = match known {
             Some(progress) => progress.position,
@@ -139,7 +138,8 @@ impl Received {
         })?;
         match decoded.kind {
             None => Err(TransferRefusal::NeedsDatabase(FormatError::Unknown.to_string())),
-            // The part was sent twice, or another leader has already sent these changes.
+            // Ignore a part that does not start at the position: it was sent twice, or another leader has
+            // already sent its changes.
             Some(RequestKind::Part(part)) if part.from.revision() != position => handled(position, None),
             Some(RequestKind::Part(part)) => {
                 let next = check_part(&part)?;
@@ -170,7 +170,8 @@ impl Received {
                         error => TransferRefusal::NeedsDatabase(error.to_string()),
                     });
                 }
-                // The new state includes what the store already has, so that must be durable too.
+                // Sync the store first: the new state builds on the changes that the store already has, so
+                // those must be durable too.
                 store.sync_step().map_err(failed)?;
                 self.save(&end_name(index), &request).map_err(failed)?;
                 handled(position, Some(end.message))
@@ -185,13 +186,14 @@ impl Received {
         progress.filter(|progress| progress.position.main > revision)
     }
 
-    /// Whether the state at this index is complete.
+    /// Whether the state as of log entry `index` has been received completely.
     pub fn has(&self, index: Index) -> io::Result<bool> {
         let path = self.dir.join(end_name(index));
         self.disk.exists(&path).map_err(error_at(&path))
     }
 
-    /// Adds the state at this index to the store. [`Loaded::adopt`] then puts it into effect.
+    /// Adds the received state as of log entry `index` to the store. [`Loaded::adopt`] then puts it into
+    /// effect.
     pub fn load<'a>(&self, index: Index, store: &'a Store, mvcc: &Mvcc) -> Result<Loaded<'a>, LoadError> {
         let name = end_name(index);
         let damaged = |error| self.damaged(&name, error);
@@ -203,8 +205,8 @@ impl Received {
         let after = extension.revision();
         let mut missing = live.iter().skip_while(|rev| rev.main <= after).peekable();
         self.for_each_change(after, |change| {
-            // A received change that is not in the list is skipped, because a compaction has dropped it since
-            // it arrived.
+            // Skip a received change that is not in the leader's list: a compaction has dropped the change
+            // since it arrived.
             if let Some(rev) = missing.next_if_eq(&change.rev) {
                 extension.push(rev, change.tombstone, &change.kv)?;
             }
@@ -217,8 +219,8 @@ impl Received {
         Ok(extension.finish(mvcc, live.iter(), &tables, end.commit)?)
     }
 
-    /// Removes the files whose content the store has by now. It does nothing while a request is being
-    /// handled, because that removes them too.
+    /// Removes the received files whose content the store now has. Does nothing while a request is being
+    /// handled, because `handle` removes such files too.
     pub fn remove_installed(&self, store: &Store) -> io::Result<()> {
         match self.turn.try_lock() {
             Some(_turn) => self.clean(store).map(drop),
@@ -226,12 +228,14 @@ impl Received {
         }
     }
 
-    /// Removes everything, because the lineage of the cluster may be another one from now on.
+    /// Removes all received files. Used when the cluster may from now on descend from another bootstrap or
+    /// restore.
     pub fn remove_all(&self) -> io::Result<()> {
         disk::remove_dir_if_exists(&*self.disk, &self.dir).map_err(error_at(&self.dir))
     }
 
-    /// Removes the files whose content the store has durably. Returns the first revision that is in neither.
+    /// Removes the files whose content the store has durably. Returns the first revision that is neither in
+    /// the store nor in the remaining files.
     fn clean(&self, store: &Store) -> io::Result<Revision> {
         let synced = store.synced();
         let own = Revision::new(synced.revision + 1, 0);
@@ -250,22 +254,22 @@ impl Received {
         Ok(position)
     }
 
-    /// Removes the parts after a state could not be completed from them. They stay if raft may have accepted
-    /// another state that needs them. In that case, further transfers need whole databases until the store
-    /// has that state.
+    /// Removes the received parts after they have failed to complete a state. The parts stay if raft may have
+    /// accepted another state that needs them. In that case, further transfers need whole databases until the
+    /// store has that other state.
     fn discard(&self) -> io::Result<()> {
         *self.progress.lock() = None;
         if self.names()?.iter().any(|name| index_of(name).is_some()) { Ok(()) } else { self.remove_all() }
     }
 
-    /// Compares this member's live changes, stored and received, with the leader's list. The stored ones are
-    /// read from disk only if their contents have to be compared, or if the store is damaged and a database
+    /// Compares this member's changes, stored and received, with the leader's list of changes. Stored changes
+    /// are read from disk only if their contents must be compared, or if the store is damaged and a database
     /// may have to replace it.
     fn check_state(&self, store: &Store, end: &LastRequest) -> Result<(), CheckError> {
         let live = LiveChanges::parse(end.live.clone())?;
         end.tables()?;
         let own = store.snapshot()?;
-        // Both members have all changes of these revisions, as neither has compacted them.
+        // Both members must have every change in `shared`, because neither has compacted those revisions.
         let compacted = own.commit().compact_revision.max(end.commit.compact_revision);
         let shared = compacted.saturating_add(1)..=own.commit().revision.min(end.commit.revision);
         let mut live = live.iter().peekable();
@@ -308,7 +312,7 @@ impl Received {
         }
     }
 
-    /// Reads the received changes after this main revision.
+    /// Passes each received change with a main revision above `after` to `take`.
     fn for_each_change(
         &self,
         after: i64,
@@ -342,7 +346,7 @@ impl Received {
         names.map_err(error_at(&self.dir))
     }
 
-    /// Size of all parts.
+    /// Returns the total size of the received parts.
     fn bytes(&self) -> io::Result<u64> {
         self.names()?
             .into_iter()
@@ -394,7 +398,8 @@ fn failed(error: impl fmt::Display) -> TransferRefusal {
     TransferRefusal::Failed(error.to_string())
 }
 
-/// Checks that the changes are in order and in the range of the part. Returns the position after it.
+/// Checks that the part's changes are in order and within its range. Returns the first revision after the
+/// part.
 fn check_part(part: &Part) -> Result<Revision, TransferRefusal> {
     let (mut last, next) = (None, part.next.revision());
     for change in part.changes().map_err(failed)? {
@@ -410,7 +415,7 @@ fn check_part(part: &Part) -> Result<Revision, TransferRefusal> {
     }
 }
 
-/// Checks that the message names the state that it came with. Returns the applied index.
+/// Checks that the `MsgSnap` in `end` has the index and term of `end.commit`. Returns that index.
 fn check_message(end: &LastRequest) -> Result<Index, TransferRefusal> {
     let snapshot = end.message.snapshot.as_ref();
     let metadata = snapshot.and_then(|snapshot| snapshot.metadata.as_ref());

@@ -1,4 +1,5 @@
-//! Encodes and serves the requests with which a member fetches single changes whose records are damaged.
+//! Encodes and serves the requests with which a member refetches individual changes whose records on its disk
+//! are damaged.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use crate::format::{FormatError, TransferPosition, decode, encode};
 /// peer port.
 const CHANGES_MAX: usize = 1024;
 
-/// A response ends with the change that makes it reach this size.
+/// A response ends after the first change that brings its size to this limit.
 const RESPONSE_BYTES: usize = 4 << 20;
 
 /// This message is both the request and, with the `KeyValue`s filled in, the response.
@@ -32,7 +33,8 @@ struct Record {
     kv: Bytes,
 }
 
-/// Returns the requests for these changes. Each is small enough for one response to hold all of its changes.
+/// Returns the requests that fetch `changes`. Each request is small enough for one response to hold all its
+/// changes.
 pub fn record_requests(mut changes: &[ChangeSize]) -> Vec<Bytes> {
     let mut requests = vec![];
     while !changes.is_empty() {
@@ -49,8 +51,8 @@ pub fn record_requests(mut changes: &[ChangeSize]) -> Vec<Bytes> {
     requests
 }
 
-/// Responds to a request. Leaves out the changes that the store does not have yet, has dropped, or cannot
-/// read.
+/// Responds to a request from `record_requests`. Leaves out changes that the store does not have yet, has
+/// dropped, or cannot read.
 pub fn read_records(store: &Store, request: Bytes) -> Result<Bytes, FormatError> {
     let Records { records: wanted } = decode(request)?;
     let (mut records, mut bytes) = (vec![], 0);
@@ -69,7 +71,7 @@ pub fn read_records(store: &Store, request: Bytes) -> Result<Bytes, FormatError>
     Ok(encode(&Records { records }))
 }
 
-/// The `KeyValue`s in a response.
+/// Decodes a response of `read_records` into encoded `KeyValue`s by revision.
 pub fn decode_records(response: Bytes) -> Result<BTreeMap<Revision, Bytes>, FormatError> {
     let Records { records } = decode(response)?;
     Ok(records.into_iter().map(|it| (it.position.revision(), it.kv)).collect())

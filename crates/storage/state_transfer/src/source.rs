@@ -11,11 +11,11 @@ use crate::compression::compress;
 use crate::format::{LastRequest, Part, Request, RequestKind, StateResponse, encode};
 use crate::live::LiveList;
 
-/// A part ends at this size, before compression. That is large enough to use the connection well, and small
-/// enough that little is lost when it breaks.
+/// A part (one request) ends at this size before compression: large enough to use the connection well, and
+/// small enough that little is lost if the connection breaks.
 const PART_BYTES: usize = 8 << 20;
 
-/// The state of this member as of a snapshot.
+/// Produces the requests of a transfer from a snapshot of this member's store.
 pub struct TransferSource {
     snapshot: Snapshot,
     /// The expected first revision of the next part, and the bytes of the changes from there on.
@@ -40,12 +40,11 @@ impl TransferSource {
         }
     }
 
-    /// Ends parts at this size, if it is below the usual one.
+    /// Limits the size of a part to `bytes`, or to the default size if that is smaller.
     pub fn within_budget(self, bytes: u64) -> TransferSource {
         self.with_part_bytes(bytes.min(PART_BYTES as u64) as usize)
     }
 
-    /// Ends parts at another size.
     pub fn with_part_bytes(self, part_bytes: usize) -> TransferSource {
         TransferSource { part_bytes, ..self }
     }
@@ -54,7 +53,7 @@ impl TransferSource {
         &self.snapshot
     }
 
-    /// Returns the request with the next changes for a member at this position, or `None` if there are none.
+    /// Returns the request with the next changes from revision `position` on, or `None` if there are none.
     pub fn part(&mut self, position: Revision) -> Result<Option<Bytes>, ReadError> {
         let mut records = BytesMut::new();
         let (mut next, mut bytes) = (position, 0);
@@ -91,15 +90,15 @@ impl TransferSource {
         Ok(Some(request(RequestKind::Part(part))))
     }
 
-    /// Returns the response to a member that fetches the state and is at this position. It has the next part
-    /// and, if no changes follow, the end. `message` is the argument for [`end`](Self::end), or `None` if the
-    /// snapshot's compaction is not finished.
+    /// Returns the response to a member that fetches the state from revision `position` on. The response
+    /// holds the next part and, if no changes follow, the final request. `message` is the argument for
+    /// [`end`](Self::end), or `None` if the snapshot's compaction is not finished.
     ///
-    /// The last part and the end must come from one snapshot. Otherwise a member would never get the end
-    /// while clients write.
+    /// The last part and the final request must come from one snapshot. Otherwise a member would never get
+    /// the final request while clients write.
     pub fn respond(mut self, position: Revision, message: Option<Message>) -> Result<Bytes, ReadError> {
-        // The remaining bytes are not estimated. Each request has its own snapshot, so that would visit all
-        // changes again for every part.
+        // Skip the estimate of the remaining bytes. Each request has its own snapshot, so the estimate would
+        // visit all changes again for every part.
         self.rest = Some((position, 0));
         let part = self.part(position)?;
         let is_last = self.snapshot.changes_from(self.position()).next().is_none();
@@ -108,7 +107,8 @@ impl TransferSource {
         Ok(encode(&StateResponse { messages }))
     }
 
-    /// Returns the position that a member has once it has received the last part that was read.
+    /// Returns the first revision after the most recent part, which is the receiver's position once that part
+    /// has arrived.
     pub fn position(&self) -> Revision {
         self.rest.map_or_else(Revision::default, |(next, _)| next)
     }
@@ -133,8 +133,8 @@ impl TransferSource {
         self.end_with(message, None)
     }
 
-    /// Like [`end`](Self::end), for a member that may be of another lineage. It reads all changes to compute
-    /// their checksum.
+    /// Like [`end`](Self::end), but also reads all changes to add a checksum of their contents. Use it if the
+    /// receiver may descend from another bootstrap or restore.
     pub fn end_with_contents(&self, message: Message) -> Result<Bytes, ReadError> {
         let mut contents = 0;
         for change in self.snapshot.changes() {

@@ -20,7 +20,7 @@ use crate::lz4::Compressor;
 /// memory.
 pub(crate) const DICTIONARY_MAX: usize = 48 << 10;
 
-/// A dictionary is built from about this many records, so small records get a small dictionary.
+/// Approximate number of records in a dictionary. Small records therefore get a small dictionary.
 const DICTIONARY_RECORDS: usize = 32;
 
 /// A dictionary's size is at most the size of the data to compress divided by this number.
@@ -41,12 +41,14 @@ const EXPANSION_MAX: usize = 255;
 /// A record read from a segment, with its decompressed `KeyValue`.
 pub(crate) struct StoredRecord<'a> {
     pub kv: Bytes,
-    /// The stored header and body, so that they can be copied unchanged. `None` for a compressed record.
+    /// The stored header and body, so that the record can be copied unchanged. `None` for a compressed
+    /// record.
     pub plain: Option<&'a [u8]>,
 }
 
 impl StoredRecord<'_> {
-    /// Appends the record to `out`, compressed if there is a `compressor` and compression makes it smaller.
+    /// Appends the record to `out`. Compresses the record if there is a `compressor` and the result is
+    /// smaller.
     pub(crate) fn encode(
         &self,
         out: &mut BytesMut,
@@ -63,7 +65,7 @@ impl StoredRecord<'_> {
     }
 }
 
-/// Decompresses the body of a record. The output is split off `room` if that is large enough, so that many
+/// Decompresses the body of a record. The output is split off `room` if `room` is large enough, so that many
 /// records share one allocation.
 pub(crate) fn decompress(body: &[u8], dictionary: &[u8], room: &mut BytesMut) -> Result<Bytes, &'static str> {
     const UNKNOWN: &str = "the record cannot be decompressed";

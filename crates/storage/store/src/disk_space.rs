@@ -1,7 +1,8 @@
 //! Detects a nearly full disk, on which optional background work must stop.
 //!
-//! A member stops if its raft log cannot be written, so the last [`Options::disk_reserve`](crate::Options)
-//! bytes are not used for work that is optional. Rewriting goes on, because it frees more than it takes.
+//! A member stops if its raft log cannot be written, so optional work does not use the last
+//! [`Options::disk_reserve`](crate::Options) bytes. Rewriting continues, because it frees more space than it
+//! takes.
 
 use crate::Store;
 
@@ -22,7 +23,6 @@ impl Store {
         free_bytes < self.options.disk_reserve
     }
 
-    /// Free space on the disk of the store.
     pub fn free_bytes(&self) -> u64 {
         self.disk.free_bytes(&self.dir)
     }

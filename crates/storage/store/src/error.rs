@@ -23,7 +23,6 @@ impl DiskError {
     }
 }
 
-/// Describes corruption in a file: where it is and what is wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
     pub file: PathBuf,
@@ -44,7 +43,7 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Why a store could not be opened. Its directory is unchanged.
+/// Why a store could not be opened. The store's directory is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("{} is in use by another process; stop that process first", .0.display())]
@@ -89,11 +88,11 @@ impl From<Damage> for OpenError {
 /// Why appended batches are not durable.
 #[derive(Debug, thiserror::Error)]
 pub enum SyncError {
-    /// The disk is full. Nothing is lost, and the next step tries again.
+    /// The disk is full. Nothing is lost, and the next sync tries again.
     #[error("no disk space for the store: {0}")]
     NoSpace(DiskError),
-    /// The disk returned an error. Its content is unknown, so the process must exit and recover when it
-    /// restarts.
+    /// The disk returned an error. The files' content is now unknown, so the process must exit and recover at
+    /// its restart.
     #[error("cannot write the store: {0}")]
     Disk(DiskError),
     /// The disk returned an error earlier.
@@ -118,7 +117,8 @@ impl SyncError {
 pub enum RewriteError {
     #[error(transparent)]
     Sync(#[from] SyncError),
-    /// The new file could not be written, for instance because the disk is full. It was removed.
+    /// The new file could not be written, for instance because the disk is full. The partial file was
+    /// removed.
     #[error("cannot write a new file for the store: {0}")]
     Disk(#[from] DiskError),
     /// A segment is damaged. Later steps skip it and rewrite the other segments.
@@ -135,10 +135,11 @@ pub enum LoadError {
     Files(#[from] OpenError),
     #[error(transparent)]
     Sync(#[from] SyncError),
-    /// The store has a longer history than the new content, so the content cannot replace it.
+    /// The new content was refused, because it is older than the store's current content.
     #[error("the new content ends at revision {revision}, but the store is already at {current}")]
     Older { revision: i64, current: i64 },
-    /// A change that is listed as live was not received and is not in the store either.
+    /// A change that the sending member lists as live (not compacted) was neither received nor found in the
+    /// store.
     #[error("the change at revision {0} is missing")]
     Missing(Revision),
 }

@@ -2,9 +2,10 @@
 //!
 //! The history up to a revision is equal on all members, except for changes that compactions have dropped. So
 //! the store keeps its segments and adds new ones with the later changes. The store cannot work out which of
-//! its own changes the other member has compacted meanwhile, because the tombstones may be gone too. It
-//! therefore needs the list of all live changes, and records the rest in a dead checkpoint. The small tables
-//! are replaced by a state checkpoint at the end of the new segments.
+//! its own changes the other member has compacted meanwhile, because the tombstones may be gone too. The
+//! store therefore needs the list of all live changes, and records the rest in a dead checkpoint (a file that
+//! marks compacted changes). A state checkpoint at the end of the new segments replaces the small tables
+//! (etcd's buckets other than `key`).
 //!
 //! The kept segments are not read or opened again: the new key index is a copy of the current one without the
 //! dropped changes. So disk I/O depends only on the amount of added data. Older readers share their file
@@ -29,15 +30,15 @@ use crate::{Store, Tables};
 /// Number of keys copied per acquisition of the index lock, which takes about 50 µs.
 const KEYS_PER_LOCK: usize = 250;
 
-/// An extension of the store's history that is being written. If it is dropped before it is adopted, its
-/// files are removed.
+/// Newer changes from another member that are being added to the store. Dropping the extension before it is
+/// adopted removes its files.
 pub struct Extension<'a> {
     load: Load<'a>,
     /// Copies of the store's own segments, in revision order.
     kept: Vec<Segment>,
     /// The last revision in `kept`.
     revision: i64,
-    /// The compact revision that the last rewrite of the kept segments relied on.
+    /// The store's compact revision at the last rewrite of the kept segments.
     rewritten_at: i64,
 }
 
@@ -117,8 +118,8 @@ impl<'a> Extension<'a> {
         })
     }
 
-    /// Marks every change in the kept segments that is not in `live` as dead. Returns the newly marked
-    /// revisions in ascending order.
+    /// Marks every change in the kept segments as dead (compacted) unless it is in `live`. Returns the newly
+    /// marked revisions in ascending order.
     fn mark_dropped(&self, live: impl IntoIterator<Item = Revision>) -> Result<Vec<Revision>, LoadError> {
         let kept = live.into_iter().take_while(|rev| rev.main <= self.revision);
         let mut kept = kept.peekable();

@@ -1,4 +1,4 @@
-//! The manifest and the checkpoints. Each of them is a file with one protobuf message.
+//! The manifest and the checkpoints: files that each hold one protobuf message.
 
 use std::collections::HashMap;
 use std::io::{self, IoSlice};
@@ -42,31 +42,32 @@ pub(crate) struct Manifest {
     /// In revision order. The last one is open for appending, the others are sealed.
     #[prost(message, repeated, tag = "1")]
     pub segments: Vec<ManifestSegment>,
-    /// The next file ID to assign. It is greater than all IDs used so far.
+    /// The next file ID to assign. Greater than all IDs used so far.
     #[prost(uint64, tag = "2")]
     pub next_id: u64,
-    /// File name of the state checkpoint; empty: none yet.
+    /// File name of the state checkpoint, which holds etcd's buckets other than `key`. Empty if there is
+    /// none.
     #[prost(string, tag = "3")]
     pub state_checkpoint: String,
-    /// File name of the dead checkpoint; empty: none yet.
+    /// File name of the dead checkpoint, which marks the compacted changes. Empty if there is none.
     #[prost(string, tag = "4")]
     pub dead_checkpoint: String,
-    /// The compact revision that the last rewrite relied on; 0: nothing was rewritten yet.
+    /// The compact revision at the last rewrite, which may have dropped records below it. 0 before the first
+    /// rewrite.
     #[prost(int64, tag = "5")]
     pub rewritten_at: i64,
     /// The lowest format version that a binary must support to read all files of the store.
     #[prost(uint32, tag = "6")]
     pub version: u32,
-    /// File name of the index checkpoint; empty: none yet.
+    /// File name of the index checkpoint, a saved copy of the key index. Empty if there is none.
     #[prost(string, tag = "7")]
     pub index_checkpoint: String,
-    /// The segments still contain every change after this main revision, even the dead ones. Older releases
+    /// The segments still contain every change after this main revision, even compacted ones. Older releases
     /// don't write this field.
     #[prost(int64, optional, tag = "8")]
     pub complete_after: Option<i64>,
 }
 
-/// The entry of a segment in the manifest.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ManifestSegment {
     #[prost(uint64, tag = "1")]
@@ -74,14 +75,14 @@ pub(crate) struct ManifestSegment {
     /// Lower bound of the main revisions in the segment.
     #[prost(int64, tag = "2")]
     pub first_revision: i64,
-    /// Number of valid bytes in the file once it is sealed; 0: it is open.
+    /// Number of valid bytes in a sealed segment. 0 for the open segment.
     #[prost(uint64, tag = "3")]
     pub length: u64,
     #[prost(bool, tag = "4")]
     pub is_compressed: bool,
 }
 
-/// Content of a state checkpoint: the small tables as of a commit.
+/// Content of a state checkpoint: the small tables (etcd's buckets other than `key`) as of a commit.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct StateFile {
     #[prost(message, optional, tag = "1")]
@@ -95,7 +96,7 @@ pub(crate) struct StateFile {
     pub entries: Vec<TableEntry>,
 }
 
-/// A row of a small table.
+/// A row of one of etcd's buckets other than `key`.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct TableEntry {
     #[prost(uint32, tag = "1")]
@@ -113,7 +114,7 @@ pub(crate) struct DeadFile {
     pub segments: Vec<DeadChanges>,
 }
 
-/// The dead changes of one segment.
+/// The dead (compacted) changes of one segment.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct DeadChanges {
     #[prost(uint64, tag = "1")]
@@ -143,7 +144,6 @@ impl DeadFile {
 }
 
 impl Manifest {
-    /// Reads the manifest. Returns `None` if there is none.
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Manifest>, OpenError> {
         let path = dir.join(MANIFEST);
         if !exists(disk, &path)? {
@@ -163,8 +163,8 @@ impl Manifest {
         Ok(Some(manifest))
     }
 
-    /// Syncs the directory, so that the files that this manifest lists survive a crash, and writes the
-    /// manifest under its temporary name.
+    /// Writes the manifest under its temporary name. Syncs the directory first, so that the listed files
+    /// survive a crash.
     pub(crate) fn stage(&self, disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn File>, DiskError> {
         disk.sync_dir(dir).map_err(DiskError::at("syncing", dir))?;
         let path = dir.join(MANIFEST_NEXT);
@@ -194,7 +194,6 @@ impl Manifest {
         };
     }
 
-    /// Whether the manifest names this file.
     pub(crate) fn contains(&self, name: &str) -> bool {
         let segment = |entry: &ManifestSegment| segment_name(entry.first_revision, entry.id);
         name == self.state_checkpoint
@@ -214,13 +213,14 @@ pub(crate) fn segment_name(first_revision: i64, id: u64) -> String {
     format!("{first_revision:016x}-{id:08x}.seg")
 }
 
-/// The first revision and the ID in the name of a segment.
+/// Parses a segment's file name into its first revision and its ID.
 pub(crate) fn parse_segment_name(name: &str) -> Option<(i64, u64)> {
     let (first, id) = name.strip_suffix(".seg")?.split_once('-')?;
     i64::from_str_radix(first, 16).ok().zip(u64::from_str_radix(id, 16).ok())
 }
 
-/// Name of a checkpoint. Tables can change without a new revision, so the name needs the ID to be unique.
+/// Returns the file name for a checkpoint. The name includes `id` to be unique, because tables can change
+/// without a new revision.
 pub(crate) fn checkpoint_name(kind: &str, revision: i64, id: u64) -> String {
     format!("{kind}-{revision:016x}-{id:08x}.ckpt")
 }
@@ -257,7 +257,7 @@ pub(crate) fn read_message<M: Message + Default>(disk: &dyn Disk, path: &Path) -
     M::decode(Bytes::from(bytes).slice(FRAME_LEN..)).map_err(|_| damaged("its format is unknown"))
 }
 
-/// Replaces a file by a framed message, atomically and durably.
+/// Replaces the file at `path` by `message` with its checksum and length, atomically and durably.
 pub(crate) fn write_message(disk: &dyn Disk, path: &Path, message: &impl Message) -> Result<(), DiskError> {
     let replace = || {
         let [head, body] = frame(message)?;

@@ -1,7 +1,7 @@
 //! Retains the changes that the archive (the continuous backup) has not received yet.
 //!
-//! A compaction only marks changes as dead, and they stay in their segments until those are rewritten. A
-//! *hold* postpones the rewriting, which retains the changes without copying them, even across restarts.
+//! A compaction only marks changes as dead: they stay in their segments until the segments are rewritten. A
+//! *hold* postpones the rewriting, and so retains the changes without copying them, even across restarts.
 //! `Manifest::complete_after` records the revision after which no change has been dropped.
 //!
 //! The segments have no index of table changes, so the latest ones are kept in memory.
@@ -16,10 +16,10 @@ use types::Index;
 use crate::Store;
 use crate::segment::Segment;
 
-/// Memory limit for retained table changes. Above it, the oldest ones are discarded.
+/// Memory limit for retained table changes. Above the limit, the oldest changes are discarded.
 const ROW_BYTES_MAX: usize = 16 << 20;
 
-/// A change of a small table, with its place in the history.
+/// A change in one of etcd's buckets other than `key`, with its position in the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldRow {
     /// Raft index of the last entry in the batch that made this change.
@@ -38,8 +38,9 @@ pub(crate) struct Hold {
 }
 
 impl Store {
-    /// From now on, rewriting drops no change after `revision`, and the table changes after the entry at
-    /// `index` are kept. The first call must not run at the same time as [`append`](Self::append).
+    /// Retains changes for the archive: from now on, rewriting drops no change after `revision`, and the
+    /// table changes after raft index `index` stay in memory. The first call must not run concurrently with
+    /// [`append`](Self::append).
     pub fn hold(&self, revision: i64, index: Index) {
         let appended = self.state.read().appended.applied_index;
         let mut hold = self.hold.lock();
@@ -62,7 +63,8 @@ impl Store {
         Some(hold.rows.range(start..).cloned().collect())
     }
 
-    /// The dead bytes in the segments that the hold keeps from being rewritten.
+    /// Bytes of compacted records that rewriting cannot free yet, because the archive still needs their
+    /// segments.
     pub fn held_bytes(&self) -> u64 {
         let sealed = self.state.read().sealed.clone();
         let revision = self.held_after();

@@ -1,9 +1,9 @@
 //! The file format of index checkpoints, which store the key index as of one revision and the position of
 //! each change in its segment.
 //!
-//! `docs/formats/store.md` describes it. The file is written and read in parts of bounded size, so neither
-//! needs memory for a second index. `index_schedule` decides when it is written, and `index_writer` writes
-//! it.
+//! `docs/formats/store.md` describes the format. The file is written and read in parts of bounded size, so
+//! neither writing nor reading needs memory for a second index. `index_schedule` decides when a checkpoint is
+//! due, and `index_writer` writes it.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -58,7 +58,7 @@ pub(crate) struct SegmentChanges {
     pub dead: Vec<u64>,
     #[prost(fixed32, tag = "10")]
     pub end: u32,
-    /// Bytes of the records that are not dead.
+    /// Bytes of the records that are not compacted.
     #[prost(uint64, tag = "11")]
     pub live_bytes: u64,
     #[prost(fixed64, repeated, tag = "12")]
@@ -101,7 +101,7 @@ pub(crate) struct KeysPart {
 }
 
 impl KeysPart {
-    /// Adds the next key. `changes` is not empty.
+    /// Adds the next key. `changes` must not be empty.
     pub(crate) fn push(&mut self, key: KeyParts<'_>, changes: &[RestoredChange]) {
         let KeysPart { bytes, last, key: buf, .. } = self;
         buf.clear();
@@ -141,8 +141,8 @@ impl KeysPart {
     }
 }
 
-/// Adds the keys of a part to an index. Returns their number, or `None` if they are not in the format and
-/// order in which [`KeysPart`] writes them.
+/// Adds the keys of `part` to `index`. Returns the number of keys, or `None` if their format or order differs
+/// from what [`KeysPart`] writes.
 fn restore_keys(mut part: &[u8], index: &mut IndexBuilder) -> Option<u64> {
     let number = |part: &mut &[u8]| decode_varint(part).ok();
     let (mut key, mut changes) = (vec![], vec![]);
@@ -188,7 +188,6 @@ fn restore_keys(mut part: &[u8], index: &mut IndexBuilder) -> Option<u64> {
     Some(keys)
 }
 
-/// The content of a checkpoint.
 pub(crate) struct IndexCheckpoint {
     pub index: KeyIndex,
     /// The index has all changes up to this main revision, and none after it.
@@ -239,7 +238,7 @@ impl IndexCheckpoint {
     }
 }
 
-/// Calls `take` with each part and its offset, until it returns false or the file ends.
+/// Calls `take` with each part and its offset, until `take` returns false or the file ends.
 fn read_parts(
     disk: &dyn Disk,
     path: &Path,

@@ -20,8 +20,8 @@ pub(crate) enum IndexAction {
     Discard,
 }
 
-/// The size of the dead tombstones that are kept for the index checkpoint. It is cached because counting is
-/// slow.
+/// Size of the compacted tombstones that rewriting keeps because the index checkpoint needs them. Cached,
+/// because counting is slow.
 #[derive(Clone, Copy)]
 pub(crate) struct KeptTombstones {
     /// [`Writer::tombstones_kept_after`] and [`Store::dead_marks`] at the time of the count.
@@ -33,11 +33,12 @@ impl Writer {
     pub(crate) fn next_index_action(&mut self, store: &Store) -> Result<IndexAction, SyncError> {
         let kept = self.kept_tombstone_bytes(store)?;
         let (bytes, negligible) = (self.index_coverage.bytes, store.options.segment_bytes_min);
-        // A change takes less space in a checkpoint than in its record. So a checkpoint this large consists
-        // mostly of changes that no longer exist.
+        // A change takes less space in a checkpoint than in its record. So a checkpoint of over twice the
+        // records' size consists mostly of changes that no longer exist.
         let is_oversized = bytes > negligible + 2 * store.plain_bytes();
         let frees_space = is_oversized || kept >= negligible;
-        // A new checkpoint is worth its cost if it frees about as much as it takes.
+        // A new checkpoint is worthwhile if it lets rewriting free about as much space as the checkpoint
+        // takes.
         let is_due = is_oversized
             || kept >= negligible.max(bytes.min(store.size_in_use()))
             || self.unread_bytes(store) >= self.index_checkpoint_interval(store);
@@ -51,7 +52,7 @@ impl Writer {
         })
     }
 
-    /// Bytes of the dead tombstones that rewriting has to keep.
+    /// Bytes of the compacted tombstones that rewriting has to keep for the index checkpoint.
     pub(crate) fn kept_tombstone_bytes(&mut self, store: &Store) -> Result<u64, SyncError> {
         let after = self.tombstones_kept_after();
         if after == i64::MAX {
@@ -61,7 +62,7 @@ impl Writer {
         if let Some(kept) = self.kept_tombstones.filter(|kept| kept.as_of == as_of) {
             return Ok(kept.bytes);
         }
-        // Sync first, because some tombstones may still be in memory only, and the count covers segments.
+        // Sync first: the count covers only segments, and some tombstones may still be only in memory.
         self.sync(store)?;
         let (sealed, open) = {
             let state = store.state.read();
@@ -73,8 +74,8 @@ impl Writer {
         Ok(bytes)
     }
 
-    /// Whether a new checkpoint would leave the disk reserve free. Its size is not known in advance, so each
-    /// failed attempt doubles the estimate, which keeps the number of attempts small.
+    /// Whether a new checkpoint would leave the disk reserve free. The checkpoint's size is not known in
+    /// advance, so each failed attempt doubles the estimate. This keeps the number of attempts small.
     fn has_room_for_checkpoint(&self, store: &Store) -> bool {
         let estimate = self.index_coverage.bytes.max(2 * self.abandoned_index_bytes);
         !store.is_below_reserve(store.free_bytes().saturating_sub(estimate))
@@ -89,8 +90,8 @@ impl Writer {
         unread.map(|segment| segment.len).sum::<u64>() + state.open.len
     }
 
-    /// Bytes of uncovered segments that make a new checkpoint due. This is at least the size of the current
-    /// checkpoint, so checkpoints at most double the bytes written.
+    /// A new checkpoint is due once the segments that the current one does not cover reach the returned size.
+    /// The result is at least the current checkpoint's size, so checkpoints at most double the bytes written.
     fn index_checkpoint_interval(&self, store: &Store) -> u64 {
         if self.index_coverage.is_unusable() {
             0

@@ -2,9 +2,11 @@
 //!
 //! First the keys are written, as of the revision at which the job began. The index is locked for only a few
 //! hundred keys at a time, so compactions may drop changes between two steps. That is harmless, because
-//! recovery compacts the index to the compact revision of the last durable commit. Next, for each sealed
-//! segment without changes after the job's revision, the positions and dead bits of its changes are written.
-//! Finally the manifest is switched from the old checkpoint file to the new one.
+//! recovery compacts the index to the compact revision of the last durable commit.
+//!
+//! Next, the job writes the positions and dead (compacted) bits of the changes in each sealed segment that
+//! ends at or before the job's revision. Finally the manifest is switched from the old checkpoint file to the
+//! new one.
 //!
 //! Recovery replays the later changes on top of the checkpoint, so rewriting must not drop the later
 //! tombstones: see [`Writer::tombstones_kept_after`].
@@ -31,8 +33,8 @@ const KEYS_PER_LOCK: usize = 250;
 /// A part with keys is written out once it reaches this size.
 const PART_BYTES: usize = 64 << 10;
 
-/// A large part is synced every this many bytes. Otherwise a sync of the raft log would have to wait until
-/// the whole part is on disk.
+/// Maximum bytes of a large part that are written between two syncs. Without this limit, a sync of the raft
+/// log would have to wait until the whole part is on disk.
 const UNSYNCED_BYTES_MAX: usize = 128 << 10;
 
 /// The part of the store that the current index checkpoint describes, and that recovery therefore does not
@@ -52,13 +54,13 @@ impl IndexCoverage {
         IndexCoverage { revision: i64::MAX, bytes: 0, segments: HashSet::new() }
     }
 
-    /// The coverage of a checkpoint that is wrong or could not be read. Unlike a missing checkpoint, it might
-    /// still be used by a later restart.
+    /// The coverage of a checkpoint that is wrong or could not be read. This differs from having no
+    /// checkpoint, because a later restart might still use the file.
     pub(crate) fn unusable() -> IndexCoverage {
         IndexCoverage { revision: 0, ..IndexCoverage::none() }
     }
 
-    /// Whether there is a checkpoint with the changes of this main revision.
+    /// Whether a checkpoint exists and includes the changes of main revision `main`.
     pub(crate) fn has(&self, main: i64) -> bool {
         self.bytes > 0 && main <= self.revision
     }
@@ -82,13 +84,13 @@ pub(crate) struct IndexJob {
 }
 
 impl Store {
-    /// If an index checkpoint is due or in progress, writes about `budget` bytes of it. Returns whether there
-    /// is more to write. Calls `pause` often, while the index is not locked. Abandons the checkpoint if the
-    /// disk is nearly full. After the last step, [`rewrite_step`](Self::rewrite_step) may be able to drop
+    /// Writes about `budget` bytes of an index checkpoint, if one is due or in progress. Returns whether
+    /// there is more to write. Calls `pause` often, while the index is not locked. Abandons the checkpoint if
+    /// the disk is nearly full. After the last step, [`rewrite_step`](Self::rewrite_step) may be able to drop
     /// more tombstones.
     ///
-    /// `mvcc` must belong to this store. All changes that compaction steps have dropped from its index must
-    /// have been passed to [`mark_dead`](Self::mark_dead) before.
+    /// `mvcc` must belong to this store. Before the call, pass every change that compaction has dropped from
+    /// the key index to [`mark_dead`](Self::mark_dead).
     pub fn checkpoint_step(&self, mvcc: &Mvcc, budget: u64, pause: &dyn Fn()) -> Result<bool, RewriteError> {
         let mut writer = self.writer()?;
         let result = writer.checkpoint(self, mvcc, budget, pause);
@@ -132,8 +134,8 @@ impl Writer {
         result
     }
 
-    /// Discards the index checkpoint, so that rewriting may drop all dead tombstones. Until a new checkpoint
-    /// is written, a restart reads every segment.
+    /// Discards the index checkpoint, so that rewriting may drop all compacted tombstones. Until a new
+    /// checkpoint is written, a restart reads every segment.
     pub(crate) fn discard_index_checkpoint(&mut self, store: &Store) -> Result<(), SyncError> {
         self.abandon_index_job(store);
         let mut manifest = self.manifest.clone();
@@ -150,8 +152,8 @@ impl Writer {
         }
     }
 
-    /// Tombstones after this main revision must stay in the files, even if they are dead. Otherwise a start
-    /// from an index checkpoint that has the key, but not its deletion, would bring the key back.
+    /// Returns the main revision after which tombstones must stay in the files, even if compacted. Otherwise
+    /// a restart from an index checkpoint that has the key, but not its deletion, would bring the key back.
     pub(crate) fn tombstones_kept_after(&self) -> i64 {
         let job = self.index_job.as_ref().map_or(i64::MAX, |job| job.revision);
         self.index_coverage.revision.min(job)
@@ -203,7 +205,8 @@ impl Writer {
         };
         job.write([end], &|| {})?;
         job.sync()?;
-        // A compaction whose effects are in the checkpoint must be durable first.
+        // Sync first: every compaction that the checkpoint reflects must be durable before the checkpoint
+        // takes effect.
         self.sync(store)?;
         let mut manifest = self.manifest.clone();
         manifest.index_checkpoint = job.name;
@@ -253,7 +256,7 @@ impl IndexJob {
         Ok(true)
     }
 
-    /// Writes one part, whose fields may be divided among several messages: a decoder merges them.
+    /// Writes `pieces` as one part of the file. A protobuf decoder merges the concatenated messages into one.
     fn write(
         &mut self,
         pieces: impl IntoIterator<Item = IndexPart>,

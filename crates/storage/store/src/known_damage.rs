@@ -1,7 +1,6 @@
 //! The damage that was found in one segment file, and the changes that were restored for it.
 //!
-//! This state is attached to the open file, so snapshots share it, and it disappears when the file is
-//! replaced.
+//! This state belongs to the open file: snapshots share the state, and replacing the file discards it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,10 +12,10 @@ use types::Revision;
 #[derive(Default)]
 pub(crate) struct KnownDamage {
     is_found: AtomicBool,
-    /// The `KeyValue`s that readers get in place of damaged records. They take at most as much memory as the
-    /// segment would without compression.
+    /// The `KeyValue`s that readers get in place of damaged records. At most the size of the uncompressed
+    /// segment.
     restored: RwLock<BTreeMap<Revision, Bytes>>,
-    /// Whether all live changes can be read again, and the segment waits for its rewrite.
+    /// Set once all live changes are readable again, until the rewrite of the segment begins.
     is_rewrite_due: AtomicBool,
 }
 
@@ -45,8 +44,8 @@ impl KnownDamage {
         self.is_rewrite_due.load(Ordering::Relaxed)
     }
 
-    /// Clears the rewrite request and returns whether it was set. If the rewrite fails, it has to be
-    /// requested again.
+    /// Clears the rewrite request and returns whether there was one. After a failed rewrite, the request has
+    /// to be made again.
     pub(crate) fn take_rewrite_request(&self) -> bool {
         self.is_rewrite_due.swap(false, Ordering::Relaxed)
     }

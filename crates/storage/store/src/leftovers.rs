@@ -12,8 +12,8 @@ use crate::files::{Manifest, parse_segment_name};
 use crate::segment::SEGMENT_HEADER;
 
 /// Returns the non-empty segments that the manifest does not list, except the output of an unfinished
-/// rewrite. File IDs of two stores can't be compared, so the result also includes the rare segment that this
-/// store had replaced but not yet removed when it crashed.
+/// rewrite. In rare cases the result includes a segment that this store had replaced but not yet removed when
+/// it crashed: file IDs of two stores can't be compared, so such a segment looks foreign.
 pub(crate) fn unlisted_segments(
     disk: &dyn Disk,
     dir: &Path,
@@ -31,8 +31,8 @@ pub(crate) fn unlisted_segments(
         }
         if may_be_rewrite(manifest, first, id) { rewrites.push(path) } else { others.push(path) }
     }
-    // If there are other unlisted segments, what looks like a rewrite may belong to another store too. List
-    // such files first: if only they were left after a partial cleanup, they would no longer be reported.
+    // If there are other unlisted segments, the apparent rewrite outputs may belong to another store too.
+    // List those outputs first: if a partial cleanup left only them, they would no longer be reported.
     Ok(if others.is_empty() { others } else { [rewrites, others].concat() })
 }
 

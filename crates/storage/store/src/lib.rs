@@ -15,19 +15,19 @@
 //! ```
 //!
 //! The key index (crate `mvcc`) maps a key to the revision of its value. This crate maps a revision to its
-//! bytes in a file, and rebuilds both after a restart. A batch can be read as soon as it is appended, and is
-//! durable after the next sync. A crash in between loses nothing, because the raft log still has the entries:
-//! it is released only up to [`Store::synced`]. `docs/formats/store.md` describes the files and recovery.
+//! bytes in a file, and rebuilds both maps after a restart. A batch can be read as soon as it is appended,
+//! and is durable after the next sync. A crash in between loses nothing, because the raft log keeps all
+//! entries after [`Store::synced`]. `docs/formats/store.md` describes the files and recovery.
 //!
 //! Invariants:
 //! * a batch and its applied index are in the same commit, and only complete commits count;
 //! * the revision ranges of the segments are disjoint and ascend; a revision is in exactly one of them;
-//! * batches are written as they are; only rewriting compresses records;
+//! * batches are written uncompressed; only rewriting compresses records;
 //! * sealed segments never change: rewriting creates a new file, and readers of the old one continue with it;
 //! * a damaged record is never returned; a verified copy from another member may take its place (`repair`);
 //! * the manifest names only files that are durable with all their content;
-//! * a rewrite drops a record only after the commit of the compaction that made it obsolete is durable, and
-//!   not while an archive needs it (`hold`).
+//! * a rewrite drops a record only after the compaction that made the record obsolete is durable, and never
+//!   while the archive needs the record (`hold`).
 //!
 //! There are two locks. The *state* lock protects what is in memory: the list of segments, their changes, and
 //! the newest batches. It is never held during I/O. The *writer* lock protects the files and is held for one

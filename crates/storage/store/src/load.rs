@@ -6,8 +6,8 @@
 //! during the replacement continues with the files that it has open. A load needs as much memory as a
 //! restart, plus one batch.
 //!
-//! Changes are compressed as they are written. Otherwise the new content could take several times the disk
-//! space and the quota that it takes on the other member.
+//! Changes are compressed as they are written. Otherwise the new content could use several times as much disk
+//! space and quota as on the other member.
 
 use std::io::IoSlice;
 use std::sync::atomic::Ordering;
@@ -30,11 +30,12 @@ use crate::verify::Verification;
 use crate::writer::remove_leftover;
 use crate::{Store, Tables};
 
-/// Minimum number of changes in a batch of [`Load::push_change`]: one to build a dictionary from, and one to
-/// test the dictionary on.
+/// Minimum number of changes in a batch of [`Load::push_change`]: one change to build a compression
+/// dictionary from, and one to test the dictionary on.
 const BATCH_CHANGES_MIN: usize = 2;
 
-/// New content that is being written. If it is dropped before [`Loaded::adopt`], its files are removed.
+/// Replacement content for the store that is being written. Dropping the load before [`Loaded::adopt`]
+/// removes its files.
 pub struct Load<'a> {
     sealed: Vec<ManifestSegment>,
     open: Segment,
@@ -54,8 +55,8 @@ pub struct Load<'a> {
 pub(crate) struct NewFiles<'a> {
     pub store: &'a Store,
     names: Vec<String>,
-    /// Held to block verification, which could otherwise correct the key index while it is being copied or
-    /// replaced.
+    /// Held to block background verification, which could otherwise modify the key index while the index is
+    /// being copied or replaced.
     verification: MutexGuard<'a, Verification>,
 }
 
@@ -85,7 +86,7 @@ impl NewFiles<'_> {
     }
 }
 
-/// New content that is complete and durable.
+/// Replacement content for the store that is complete and durable, but not in use yet.
 pub struct Loaded<'a> {
     pub(crate) files: NewFiles<'a>,
     pub(crate) manifest: Manifest,
@@ -94,12 +95,12 @@ pub struct Loaded<'a> {
 }
 
 impl Store {
-    /// Starts to write new content. Only one load may be in progress.
+    /// Starts to write content that will replace the store's. Only one load may be in progress.
     pub fn load(&self) -> Result<Load<'_>, LoadError> {
         self.load_after(Revision::FIRST)
     }
 
-    /// Like [`load`](Self::load), for content whose changes are all after this main revision.
+    /// Like [`load`](Self::load), for content whose changes are all after main revision `revision`.
     pub(crate) fn load_after(&self, revision: i64) -> Result<Load<'_>, LoadError> {
         let mut files = NewFiles { store: self, names: Vec::new(), verification: self.verification.lock() };
         let open = files.segment(revision + 1, vec![])?;
@@ -150,7 +151,8 @@ impl Load<'_> {
         self.write(&batch, &records)
     }
 
-    /// Returns the dictionary for a segment that begins with this batch; empty if it is not to be compressed.
+    /// Returns the compression dictionary for a segment that begins with `batch`. Empty if the segment is to
+    /// stay uncompressed.
     fn dictionary_for(&self, batch: &SealedBatch) -> Vec<u8> {
         let store = self.files.store;
         if !store.options.compression {
@@ -178,7 +180,7 @@ impl Load<'_> {
         self.open.len >= target || self.open.plain_bytes >= COMPRESSED_TOGETHER * target
     }
 
-    /// Writes the records of a batch, compressed or not.
+    /// Writes `records`, which are the records of `batch`, possibly compressed.
     fn write(&mut self, batch: &SealedBatch, records: &[u8]) -> Result<(), LoadError> {
         debug_assert!(batch.changes.iter().all(|change| change.rev.main > self.revision));
         let len = records.len() as u64;
@@ -192,7 +194,8 @@ impl Load<'_> {
         Ok(())
     }
 
-    /// Seals the open segment, and starts one with this dictionary.
+    /// Seals the open segment and starts a new one, which is compressed with `dictionary` unless that is
+    /// empty.
     fn seal(&mut self, dictionary: Vec<u8>) -> Result<(), LoadError> {
         self.sync()?;
         let compressor = (!dictionary.is_empty()).then(|| Compressor::new(&dictionary));
@@ -246,8 +249,9 @@ impl Loaded<'_> {
         self.kept_revision
     }
 
-    /// Replaces the store's content durably, and makes the new one visible to readers of `mvcc`, which must
-    /// belong to this store. Returns the small tables. Nothing may be appended meanwhile.
+    /// Replaces the store's content durably, and makes the new content visible to readers of `mvcc`, which
+    /// must belong to this store. Returns the new small tables (etcd's buckets other than `key`). Nothing may
+    /// be appended meanwhile.
     ///
     /// # Errors
     /// [`LoadError::Older`] if the store has a newer revision; then nothing has changed. After

@@ -1,15 +1,16 @@
 //! An LZ4 block compressor for many inputs that share one dictionary.
 //!
-//! The dictionary is hashed once. Crate `lz4_flex`, which decompresses these blocks, would hash it again for
-//! each input, and that takes several times longer than compressing a small input.
+//! The dictionary is hashed once. Crate `lz4_flex`, which decompresses these blocks, would hash the
+//! dictionary again for each input, and that takes several times longer than compressing a small input.
 
 use std::mem;
 
 /// Maximum distance from a position back to its match.
 const DISTANCE_MAX: usize = u16::MAX as usize;
-/// A match has at least this many bytes.
+/// Minimum length of an LZ4 match in bytes.
 const MATCH_MIN: usize = 4;
-/// A shorter match saves hardly any space, and takes longer to decompress than its literals.
+/// Minimum length of a match that is used. A shorter match saves hardly any space, and takes longer to
+/// decompress than literals.
 const MATCH_WORTHWHILE: usize = 8;
 /// The LZ4 format requires this many bytes at the end of a block to be literals.
 const LAST_LITERALS: usize = 5;
@@ -19,8 +20,8 @@ const LAST_WITHOUT_MATCH: usize = 12;
 const LONG: usize = 15;
 
 const HASH_BITS: u32 = 12;
-/// Only some positions of the dictionary are hashed, as in LZ4's own implementation. Matches are extended to
-/// both sides, so this hardly makes them shorter.
+/// Distance between the hashed positions of the dictionary, as in LZ4's own implementation. Matches are
+/// extended in both directions, so skipping positions hardly shortens them.
 const DICTIONARY_STEP: usize = 3;
 /// The search skips one more byte after each `1 << SKIP_BITS` positions without a match, so that little time
 /// is lost with data that does not compress.

@@ -12,11 +12,11 @@ use crate::{RewriteError, Rewriting, Store};
 /// Pause between two compression steps while no client writes. A step writes only a fraction of the bytes
 /// that it reads.
 const COMPRESSION_PAUSE: Duration = Duration::from_micros(2_500);
-/// While clients write, compression pauses for this many times as long as a step has taken. A step sleeps for
-/// two thirds of its time, so compression takes about a hundredth of a core.
+/// While clients write, the pause after a compression step is the step's duration times this factor. A step
+/// sleeps for two thirds of its duration, so compression takes about a hundredth of a core.
 const COMPRESSION_PAUSE_FACTOR: u32 = 35;
-/// Pause between two steps that verify segments. It limits background reads to some 50 MB/s, or 12 MB/s in
-/// small steps.
+/// Pause between two steps that verify segments. Limits background reads to about 50 MB/s, or 12 MB/s if the
+/// steps are small.
 const VERIFY_PAUSE: Duration = Duration::from_millis(5);
 
 /// How long maintenance waits when it has nothing to do.
@@ -24,7 +24,7 @@ const VERIFY_PAUSE: Duration = Duration::from_millis(5);
 pub struct Intervals {
     /// Time between two searches for segments to rewrite.
     pub rewriting: Duration,
-    /// Replaces `rewriting` while removed files still have readers, so that their space is freed soon.
+    /// Used instead of `rewriting` while removed files still have readers, so that their space is freed soon.
     pub removed_files: Duration,
     /// Time between two verifications of all segments.
     pub verification: Duration,
@@ -47,7 +47,7 @@ pub struct Pace {
     pub step_bytes: u64,
     /// Pause between two steps that write.
     pub step_pause: Duration,
-    /// Whether space is running out. If so, rewriting does not pause in favor of client requests.
+    /// Whether space is running out. If so, rewriting no longer pauses to give way to client requests.
     pub is_urgent: bool,
 }
 
@@ -59,13 +59,13 @@ pub trait Worker {
     fn pause(&self);
 }
 
-/// The errors and corrections of one step. Maintenance continues after each of them.
+/// The errors and corrections of one maintenance step. None of them stops maintenance.
 #[derive(Debug, Default)]
 pub struct Findings {
     pub failed_write: Option<RewriteError>,
     /// Damage that the verification has found.
     pub damage: Option<ReadError>,
-    /// Number of keys whose wrong version in the index was corrected.
+    /// Number of keys whose `version` was wrong in the key index and was corrected.
     pub corrected_keys: u64,
 }
 
@@ -102,7 +102,7 @@ impl Maintenance {
         self.write_at = Duration::ZERO;
     }
 
-    /// Does the steps that are due. `mvcc` must belong to the store.
+    /// Runs the steps that are due. `mvcc` must belong to `store`.
     pub fn step(&mut self, store: &Store, mvcc: &Mvcc, pace: Pace, worker: &dyn Worker) -> Findings {
         let mut findings = Findings::default();
         if self.write_at <= worker.now() {

@@ -13,7 +13,7 @@ pub(crate) struct Offsets {
 }
 
 impl Offsets {
-    /// Adds an offset that is not below the last one.
+    /// Appends `offset`, which must not be below the last offset.
     pub(crate) fn push(&mut self, offset: u64) {
         self.wraps.resize((offset >> 32) as usize, self.low.len() as u64);
         self.low.push(offset as u32);

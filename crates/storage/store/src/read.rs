@@ -12,7 +12,7 @@ use crate::segment::{RecordLocation, Segment, read_records};
 use crate::state::segment_of;
 use crate::tail::next_revision;
 
-/// Number of revisions looked up per acquisition of the state lock. This takes about 20 µs, which is the
+/// Number of revisions looked up per acquisition of the state lock. One chunk takes about 20 µs, which is the
 /// longest that an append waits.
 const LOOKUP_CHUNK: usize = 128;
 
@@ -82,7 +82,7 @@ impl Store {
         for revs in revs.chunks(LOOKUP_CHUNK) {
             let state = self.state.read();
             let cache = state.read_cache.read();
-            // Look up first and clone afterwards. Cloning is an atomic operation that stalls the CPU, which
+            // Do all lookups before any cloning. A clone is an atomic operation that stalls the CPU, and
             // would keep the lookups from overlapping.
             let find =
                 |rev: &Revision| state.tail.find(*rev).map(|change| &change.kv).or_else(|| cache.get(*rev));
@@ -103,8 +103,8 @@ impl Store {
 
     /// Calls `visit` with the segment of each change and the change's index in that segment.
     ///
-    /// A reader fixes its revision before it looks for changes. So a change that was not in memory is in a
-    /// segment and stays in one, unless a compaction above that revision has dropped it.
+    /// A reader picks its revision before it looks for changes. So a change that was not in memory must be in
+    /// a segment, unless a compaction above the reader's revision has dropped the change.
     fn find_in_segments(
         &self,
         missing: &[(Revision, usize)],
@@ -133,8 +133,8 @@ impl Store {
         Ok(())
     }
 
-    /// Decides what a scan returns: first `plan.locations`, which are read from files, then the returned
-    /// changes from memory.
+    /// Plans a scan: fills `plan.locations` with the changes to read from files, and returns the later
+    /// changes that are in memory.
     fn plan_scan(&self, plan: &mut Plan) -> Vec<Change> {
         loop {
             let sealed = Arc::clone(&self.state.read().sealed);
@@ -156,7 +156,8 @@ impl Store {
                     .cloned()
                     .collect();
             }
-            // A segment was sealed or rewritten in the meantime. Continue after the changes of the old list.
+            // A segment was sealed or rewritten meanwhile. Loop again with the new segment list, from
+            // `plan.next` on.
         }
     }
 }
@@ -172,7 +173,8 @@ struct Plan {
 }
 
 impl Plan {
-    /// Adds the next change to the scan. Returns false if it is beyond the limits.
+    /// Adds the change at `rev` to the scan. Returns false instead if the change would exceed the revision or
+    /// byte limit.
     fn take(&mut self, rev: Revision, len: u64) -> bool {
         if self.full || rev.main > self.upto_main {
             return false;

@@ -1,10 +1,11 @@
 //! Caches changes that were recently read from files. Overwritten keys are scattered over the files, so
 //! without the cache each would cost a system call and a checksum on every read.
 //!
-//! The cache is set-associative: a change's revision selects a small set, whose oldest entry it replaces. So
-//! there is no LRU list, and a hit writes nothing. A change is admitted only when it is read twice within a
-//! short time. So a large range scan, whole or paginated, neither pays for copies nor evicts the changes that
-//! other clients read often.
+//! The cache is set-associative: a change's revision selects a small set, and the change replaces that set's
+//! oldest entry. So there is no LRU list, and a hit writes nothing.
+//!
+//! A change is admitted only when it is read twice within a short time. So a large range scan, whole or
+//! paginated, neither pays for copies nor evicts the changes that other clients read often.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -26,8 +27,8 @@ const SUB_STRIDE: usize = 2531;
 /// Changes above this size are not cached. Reading them costs little more than copying them.
 const KV_BYTES_MAX: usize = 1 << 10;
 
-/// The cache is cleared after this many bytes were added. Entries share arena blocks, so one entry can keep
-/// the memory of evicted ones alive.
+/// The cache is cleared once the added bytes reach this limit. Entries share arena blocks, so one entry can
+/// keep the memory of evicted ones alive.
 const ADDED_BYTES_MAX: usize = 12 << 20;
 
 const SETS: usize = SLOTS / WAYS;
@@ -53,7 +54,7 @@ impl Default for ReadCache {
 struct Tags(u64);
 
 impl Tags {
-    /// Returns the tag of `rev`. It is never 0, which marks an empty slot.
+    /// Returns the tag of `rev`. Never 0, because 0 marks an empty slot.
     fn of(rev: Revision) -> u16 {
         const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
         let number = (rev.main as u64).wrapping_add(u64::from(rev.sub) << 40);

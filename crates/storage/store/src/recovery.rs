@@ -2,16 +2,18 @@
 //!
 //! The manifest lists the store's files; unlisted store files in the directory are leftovers. The index
 //! checkpoint describes most segments. The remaining segments are read from first to last, each record is
-//! checked, and the key index is completed (`replay`). Without the checkpoint, or if it is damaged, all
-//! segments are read. Only the last segment can end in the middle of a batch, because the others were synced
-//! before the manifest listed them as sealed. Everything after its last complete batch is cut off, and raft
-//! replays it. Nothing is written before all of this has succeeded.
+//! checked, and the key index is completed (`replay`). If the checkpoint is missing or damaged, all segments
+//! are read.
+//!
+//! Only the last segment can end in the middle of a batch, because the others were synced before the manifest
+//! listed them as sealed. Everything after the last complete batch is cut off, and raft replays the lost
+//! entries. Nothing is written before all checks have passed.
 //!
 //! Recovery need not know whether the data after the last complete batch is torn or damaged: either the raft
 //! log still has those entries, or the member refuses the store.
 //!
 //! Readable data may exist only in the page cache: the previous process may have exited before a sync, or
-//! because a sync failed. So recovery writes the batches that the last sync may have covered again.
+//! because a sync failed. So recovery writes again all batches that may have been part of the last sync.
 
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
@@ -42,13 +44,13 @@ use crate::verify::Verification;
 use crate::writer::Writer;
 use crate::{Options, Snapshot, Store, SyncError, Tables};
 
-/// What a store contained when it was opened.
+/// The content of a store at the time it was opened.
 pub struct Recovered {
     /// The key index of this store, at the revision and the compact revision of `commit`.
     pub mvcc: Arc<Mvcc>,
-    /// The last complete batch. Raft replays the entries after its applied index.
+    /// The commit of the last complete batch. Raft replays the entries after the commit's applied index.
     pub commit: Commit,
-    /// The small tables as of `commit`.
+    /// The small tables (etcd's buckets other than `key`) as of `commit`.
     pub tables: Tables,
     /// Set if the end of a segment was cut off.
     pub cut: Option<Cut>,
@@ -108,8 +110,8 @@ impl Store {
         load_manifest(disk, dir)?.map(read).transpose()
     }
 
-    /// Like [`last_commit`](Self::last_commit) for a store with damaged records. Reads only the state
-    /// checkpoint and the open segment, so the commit may be a little too old.
+    /// Like [`last_commit`](Self::last_commit), for a store with damaged records. Reads only the state
+    /// checkpoint and the open segment, so the result may be slightly older than the real last commit.
     pub fn read_intact_part(disk: &dyn Disk, dir: &Path) -> Result<Option<IntactPart>, OpenError> {
         let manifest = load_manifest(disk, dir)?.unwrap_or_default();
         let Some(entry) = manifest.segments.last() else {
@@ -132,13 +134,13 @@ impl Store {
 /// The commit and the tables that can still be read from a damaged store.
 pub struct IntactPart {
     pub commit: Commit,
-    /// The tables of the state checkpoint. `tables_index` is its applied index, or 0 if there is no
-    /// checkpoint.
+    /// The tables of the state checkpoint. `tables_index` is the checkpoint's applied index, or 0 if there is
+    /// no checkpoint.
     pub tables: Tables,
     pub tables_index: u64,
 }
 
-/// A store that is read and checked. Its files are unchanged.
+/// A store that has been read and checked, but whose files have not been modified yet.
 pub struct UnopenedStore {
     store: Arc<Store>,
     recovered: Recovered,
@@ -150,7 +152,7 @@ pub struct UnopenedStore {
 }
 
 impl UnopenedStore {
-    /// The last complete batch.
+    /// The commit of the last complete batch.
     pub fn commit(&self) -> &Commit {
         &self.recovered.commit
     }
@@ -159,7 +161,8 @@ impl UnopenedStore {
         self.store.snapshot()
     }
 
-    /// The error for a raft log that begins at `replay_from`, after the end of this store.
+    /// Builds the error for a raft log that begins at `replay_from`, too late to continue where this store
+    /// ends.
     pub fn gap(&self, replay_from: u64) -> OpenError {
         OpenError::Gap { damage: self.end.clone(), replay_from }
     }
@@ -178,8 +181,8 @@ impl UnopenedStore {
         if self.store.lock.get().is_none() {
             let _ = self.store.lock.set(lock(disk, dir)?);
         }
-        // Make the manifest durable before removing leftovers. Otherwise a crash could bring back the
-        // previous manifest, which may list them.
+        // Make the manifest durable before removing unlisted files. Otherwise a crash could bring back the
+        // previous manifest, which may list those files.
         disk.sync_dir(dir).map_err(DiskError::at("syncing", dir))?;
         self.recovered.cut = self.settle_end()?;
         let manifest = self.store.writer.lock().manifest.clone();
@@ -231,8 +234,8 @@ fn load_manifest(disk: &dyn Disk, dir: &Path) -> Result<Option<Manifest>, OpenEr
     if let Some(manifest) = Manifest::load(disk, dir)? {
         return Ok(Some(manifest));
     }
-    // A crash in `create` leaves at most a segment without records. If there is more, an existing store has
-    // lost its manifest.
+    // A crash in `create` leaves at most a segment without records. Any larger file means that an existing
+    // store has lost its manifest.
     for name in names.iter().filter(|name| is_store_file(name) && *name != MANIFEST_NEXT) {
         let path = dir.join(name);
         let len = disk.open(&path).and_then(|file| file.len()).map_err(DiskError::at("opening", &path))?;
@@ -248,7 +251,6 @@ fn load_manifest(disk: &dyn Disk, dir: &Path) -> Result<Option<Manifest>, OpenEr
     Ok(None)
 }
 
-/// Creates an empty store.
 fn create(disk: &dyn Disk, dir: &Path) -> Result<Manifest, OpenError> {
     let mut manifest =
         Manifest { next_id: 1, version: PLAIN_VERSION, complete_after: Some(0), ..Manifest::default() };
@@ -262,7 +264,7 @@ fn create(disk: &dyn Disk, dir: &Path) -> Result<Manifest, OpenError> {
 pub(crate) struct StoreFiles {
     sealed: Vec<Segment>,
     open: Segment,
-    /// Length of the open segment's file. What follows the last complete batch is not valid.
+    /// Length of the open segment's file, including any invalid bytes after the last complete batch.
     file_len: u64,
     synced_len: u64,
     /// The end of the last complete batch, and a description of the bytes after it.
@@ -271,14 +273,16 @@ pub(crate) struct StoreFiles {
     tables: Tables,
     index: KeyIndex,
     checkpoint: Option<StorePosition>,
-    /// Size of the state checkpoint. The next field counts the segment bytes written after it.
+    /// Size of the state checkpoint. `bytes_since_checkpoint` counts the bytes written to segments since
+    /// then.
     checkpoint_bytes: u64,
     bytes_since_checkpoint: u64,
     index_coverage: IndexCoverage,
     unusable_checkpoint: Option<OpenError>,
 }
 
-/// The older part of a store that is being extended. It is already in memory and is not read again.
+/// The existing part of a store that is being extended with newer changes. Its metadata is already in memory,
+/// so its files are not read again.
 #[derive(Default)]
 pub(crate) struct KeptContent {
     pub segments: Vec<Segment>,
@@ -291,7 +295,7 @@ impl StoreFiles {
         StoreFiles::read_after(KeptContent::default(), disk, dir, manifest)
     }
 
-    /// Like [`read`](Self::read), for a manifest that names only what follows `kept`.
+    /// Like [`read`](Self::read), for a manifest that lists only the segments after `kept`.
     pub(crate) fn read_after(
         kept: KeptContent,
         disk: &dyn Disk,
@@ -346,15 +350,15 @@ impl StoreFiles {
                 Ordering::Greater => 0,
             },
             dead: dead.remove(&manifest.segments[number].id).unwrap_or_default(),
-            // Read the segments from the state checkpoint on even if the index checkpoint describes them,
+            // Ignore the index checkpoint for the segments from the state checkpoint on. They must be read,
             // because their table records are needed.
             changes: changes.remove(&manifest.segments[number].id).filter(|_| number < start),
         };
         let limits: Vec<Limits> = (0..segments.len()).map(limits).collect();
         let bytes_since_checkpoint = limits.iter().map(Limits::bytes_after_checkpoint).sum();
 
-        // Just after a seal the open segment has no commit, and the state checkpoint may be older than the
-        // last rewrite. So fall back to the compact revision of that rewrite.
+        // If the open segment has no commit, as just after a seal, use the compact revision of the last
+        // rewrite. The state checkpoint may be older than that rewrite.
         let compacted = end.commit.as_ref().map_or(manifest.rewritten_at, |commit| commit.compact_revision);
         let mut replay = Replay::new(state, compacted, index, indexed).map_err(damaged)?;
         replay.segments = kept.segments;
@@ -382,7 +386,7 @@ impl StoreFiles {
         })
     }
 
-    /// Builds the in-memory `Store` from what was read, without changing any file.
+    /// Builds the in-memory `Store` from the recovered data, without changing any file.
     fn start(
         mut self,
         disk: Arc<dyn Disk>,
@@ -420,7 +424,7 @@ impl StoreFiles {
         UnopenedStore { store, recovered, end, file_len, synced_len }
     }
 
-    /// Converts what was read into the in-memory state of a store.
+    /// Converts the recovered data into the in-memory state of a store.
     pub(crate) fn into_parts(self, manifest: Manifest) -> StoreParts {
         let StoreFiles { sealed, open, commit, tables, index, .. } = self;
         let all = || sealed.iter().chain([&open]);
@@ -455,7 +459,6 @@ impl StoreFiles {
     }
 }
 
-/// The in-memory state of an open store.
 pub(crate) struct StoreParts {
     pub state: StoreState,
     pub writer: Writer,

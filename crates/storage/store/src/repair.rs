@@ -1,10 +1,10 @@
 //! Repairs a damaged segment of an open store with copies of its changes from other members.
 //!
 //! The position, revision and length of every change are in memory, so damage affects only the records that
-//! it hit. A [`Repair`] finds the live ones among them, and verifies the copies that other members offer. An
-//! accepted copy is served to readers at once, from memory. When no change is missing any more, the segment
-//! is rewritten like any other. The rewrite also gets rid of damaged parts that no other member could
-//! provide: dead changes, table records, commits, the dictionary and the header.
+//! it hit. A [`Repair`] finds the live (not compacted) ones among them, and verifies the copies that other
+//! members offer. An accepted copy is served to readers at once, from memory. When no change is missing any
+//! more, the segment is rewritten like any other. The rewrite also removes damaged parts that no other member
+//! could provide: compacted changes, table records, commits, the dictionary and the header.
 //!
 //! No file is changed in place, and a repair holds no lock between its calls. So compactions, rewrites and
 //! snapshot installations may go on, and the repair can be dropped at any time. After a crash the segment is
@@ -29,11 +29,11 @@ use crate::{ChangeSize, Rewriting, Store};
 /// File name suffix of a damaged segment that is kept after it was replaced.
 const SET_ASIDE: &str = ".set-aside.damaged";
 
-/// Number of damaged segments that are kept. Further ones are removed, so that a failing disk does not fill
-/// up as well. The store has all their live changes.
+/// Maximum number of damaged segments that are kept after their replacement. Further ones are removed, so
+/// that a failing disk does not fill up as well. The store has all their live changes.
 const SET_ASIDE_MAX: usize = 8;
 
-/// Number of records that are checked together. Only if that fails are they read one by one.
+/// Number of records that are checked in one read. They are read one by one only if that check fails.
 const CHECKED_TOGETHER: usize = 256;
 
 /// Number of keys visited per acquisition of the index lock, which takes about 50 µs.
@@ -44,7 +44,7 @@ pub struct Repair {
     segment: Arc<Segment>,
     /// The live changes that cannot be read, each with its index in the segment.
     missing: BTreeMap<Revision, usize>,
-    /// The main revision of the last dead tombstone that cannot be read.
+    /// The main revision of the last compacted tombstone that cannot be read.
     last_dead_tombstone: Option<i64>,
 }
 
@@ -52,7 +52,7 @@ pub struct Repair {
 #[derive(Clone, Debug, Default)]
 pub struct Copies {
     pub kvs: BTreeMap<Revision, Bytes>,
-    /// Whether the offering member is known to have the same history as this store.
+    /// Whether the offering member is known to descend from the same bootstrap or restore as this store.
     pub is_same_lineage: bool,
 }
 
@@ -61,7 +61,7 @@ pub struct Copies {
 pub struct LostChange {
     pub key: Bytes,
     pub rev: Revision,
-    /// Whether it is the last change of its key.
+    /// Whether this is the latest change of the key.
     pub is_current: bool,
 }
 
@@ -72,7 +72,6 @@ impl Store {
         !self.damaged_files().is_empty()
     }
 
-    /// The segments in use that are known to be damaged.
     pub fn damaged_files(&self) -> Vec<PathBuf> {
         let state = self.state.read();
         let files = state.segments().map(|segment| &segment.file);
@@ -105,13 +104,13 @@ impl Store {
         Some(Repair { segment, missing, last_dead_tombstone })
     }
 
-    /// Removes a segment that was replaced, or moves it aside if it is damaged.
+    /// Removes a replaced segment, or renames it to keep it if it is damaged.
     pub(crate) fn retire(&self, segment: &Segment) {
         let (path, names) = (&segment.file.path, || self.disk.list(&self.dir).unwrap_or_default());
         let is_kept = segment.file.damage.is_found()
             && names().iter().filter(|name| name.ends_with(SET_ASIDE)).count() < SET_ASIDE_MAX;
         if is_kept {
-            // If this fails, the next start finds a segment that the manifest does not name.
+            // If the rename fails, the next start finds a segment that the manifest does not list.
             let aside = disk::with_suffix(path, SET_ASIDE);
             drop(disk::rename(&*self.disk, path, &aside, disk::IfTaken::Replace))
         } else {
@@ -131,12 +130,12 @@ impl Repair {
         self.missing.iter().map(size).collect()
     }
 
-    /// Restores the missing changes for which a copy is verified. Returns their number. `mvcc` must belong to
-    /// the store.
+    /// Restores each missing change for which `offered` has a verified copy. Returns the number of restored
+    /// changes. `mvcc` must belong to the store.
     ///
-    /// A copy is accepted from any member if it matches the checksum or the body that is left of the damaged
-    /// record. Failing that, a copy is accepted if it is consistent with the key index and all members with
-    /// the same history that have the change agree on it.
+    /// A copy from any member is accepted if it matches the checksum or the body of the damaged record.
+    /// Otherwise the copy must be consistent with the key index, and equal on all members of this store's
+    /// lineage that have the change.
     pub fn restore(&mut self, mvcc: &Mvcc, offered: &[Copies]) -> usize {
         let dictionary = &self.segment.file.dictionary;
         let mut compressor = (!dictionary.is_empty()).then(|| Compressor::new(dictionary));
@@ -182,8 +181,8 @@ impl Repair {
     /// Replaces the segment by an intact one. Returns false if the damaged segment is still in use because
     /// changes are missing, the disk has no room, or a snapshot installation needs it.
     pub fn finish(&self, store: &Store) -> Result<bool, RewriteError> {
-        // Don't start a rewrite that may not fit: until it failed, it would take the last free bytes from the
-        // raft log.
+        // Don't start a rewrite that may not fit on the disk: it would use up the free space that the raft
+        // log needs.
         if !self.missing.is_empty() || store.free_bytes() / 2 < self.segment.live_bytes() {
             return Ok(false);
         }
@@ -192,8 +191,8 @@ impl Repair {
             if writer.keeps_segments {
                 return Ok(());
             }
-            // Only the index checkpoint needs an unreadable dead tombstone, and other members may have
-            // dropped theirs. So discard the checkpoint instead of fetching the tombstone.
+            // If the index checkpoint needs an unreadable compacted tombstone, discard the checkpoint.
+            // Nothing else needs that tombstone, and other members may have dropped their copies.
             if self.last_dead_tombstone > Some(writer.tombstones_kept_after()) {
                 writer.discard_index_checkpoint(store)?;
             }
@@ -215,7 +214,7 @@ impl Repair {
     }
 }
 
-/// Returns those of a segment's changes that cannot be read.
+/// Returns those of `numbers` (indexes of changes in `segment`) whose records cannot be read.
 fn unreadable(segment: &Segment, numbers: &[usize]) -> Vec<usize> {
     let is_intact = |numbers: &[usize]| {
         let locations: Vec<RecordLocation> = numbers.iter().map(|i| segment.location(*i)).collect();
@@ -246,8 +245,7 @@ fn agreed_copy(offered: &[Copies], rev: Revision) -> Option<&Bytes> {
     kvs.next().filter(|first| kvs.all(|kv| kv == *first))
 }
 
-/// Whether `kv` matches what the store knows about the change in memory: length, revision, key, and whether
-/// it has a lease.
+/// Whether `kv` matches the in-memory metadata of the change: length, revision, key, and presence of a lease.
 fn fits_index(mvcc: &Mvcc, location: &RecordLocation, kv: &[u8]) -> bool {
     let mod_rev = if location.tombstone { 0 } else { location.rev.main };
     kv.len() == location.kv_len as usize

@@ -27,8 +27,8 @@ use crate::segment::{SEGMENT_HEADER, Scanned, Scanner, Segment, SegmentFile};
 use crate::state::SYNC_BYTES;
 use crate::writer::apply_table_change;
 
-/// Number of segments that are read ahead of the index. One is enough to keep both threads busy. Each takes
-/// about as much memory as its keys.
+/// Number of segments that are read ahead of the index. One is enough to keep both threads busy. Each segment
+/// takes about as much memory as its keys.
 const READ_AHEAD: usize = 1;
 
 const UNKNOWN_COMMIT: &str = "the commit record has an unknown format";
@@ -81,7 +81,7 @@ pub(crate) struct Limits {
     pub next_first: i64,
     /// Table records and commits before this offset are in the state checkpoint.
     pub checkpoint_end: u64,
-    /// Changes that the dead checkpoint marks.
+    /// The changes that the dead checkpoint marks as compacted.
     pub dead: BitSet,
     /// The segment's changes from the index checkpoint. If present, the segment is not read.
     pub changes: Option<SegmentChanges>,
@@ -100,11 +100,11 @@ pub(crate) struct Replay {
     pub index: KeyIndex,
     pub tables: Tables,
     pub commit: Commit,
-    /// The index has all changes up to this main revision from the index checkpoint.
+    /// The index checkpoint supplied all changes up to this main revision.
     indexed: i64,
-    /// The segments that the index checkpoint describes.
+    /// IDs of the segments that were not read, because the index checkpoint describes them.
     pub unread: HashSet<u64>,
-    /// The revision to which the index is compacted while it is filled.
+    /// The compact revision that is applied while the index is filled.
     compacted: i64,
     /// Changes that are left out of the index because they are compacted.
     dropped: Vec<Revision>,
@@ -112,8 +112,8 @@ pub(crate) struct Replay {
 
 impl Replay {
     /// Starts from the state checkpoint, if there is one, and from an `index` that has all changes up to main
-    /// revision `indexed`. `compacted` is a compact revision of the store, and the segments must have all
-    /// changes after it, because the index counts key versions from there.
+    /// revision `indexed`. `compacted` is a compact revision of the store. The segments must have all changes
+    /// after `compacted`, because the index counts key versions from there.
     pub(crate) fn new(
         state: Option<StateFile>,
         compacted: i64,
@@ -180,7 +180,7 @@ impl Replay {
     }
 
     /// Compacts the index and counts live bytes as of the last commit. `rewritten_at` is the compact revision
-    /// that the last rewrite relied on. An error describes the data that is missing from the open segment.
+    /// at the last rewrite. An error describes the data that is missing from the open segment.
     pub(crate) fn finish(&mut self, rewritten_at: i64) -> Result<(), &'static str> {
         let Commit { revision, compact_revision, .. } = self.commit;
         let last = self.segments.iter().filter_map(|segment| segment.revisions.last()).next_back();
@@ -216,7 +216,6 @@ fn follows(commit: &Commit, before: &Commit) -> bool {
     commit.applied_index >= before.applied_index && commit.revision >= before.revision
 }
 
-/// A change of a key.
 struct KeyChange {
     /// The first 8 bytes of the key after the prefix that all keys share. Most comparisons need only these.
     head: u64,
@@ -225,7 +224,6 @@ struct KeyChange {
     change: RestoredChange,
 }
 
-/// What was read from a segment.
 struct SegmentContents {
     segment: Segment,
     /// Keys of the changes, back to back.
@@ -335,8 +333,8 @@ impl SegmentContents {
                 });
                 if limits.dead.contains(number) {
                     self.segment.mark_dead_at(number);
-                    // Skip dead puts, but replay dead tombstones: the index checkpoint may still contain the
-                    // deleted key.
+                    // Skip compacted puts, but replay compacted tombstones: the index checkpoint may still
+                    // contain the deleted key.
                     if !tombstone {
                         return Ok(());
                     }
@@ -372,12 +370,11 @@ impl SegmentContents {
     }
 }
 
-/// Length of the common prefix of two keys.
 fn shared_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
-/// The tables of a state checkpoint.
+/// Groups the rows of a state checkpoint by table.
 pub(crate) fn to_tables(entries: Vec<TableEntry>) -> Result<Tables, &'static str> {
     let mut tables = Tables::new();
     for TableEntry { table, key, value } in entries {

@@ -46,7 +46,7 @@ impl BitSet {
         self.0.iter().enumerate().filter(|(_, word)| **word != 0).flat_map(bits)
     }
 
-    /// Adds `i`. Returns false if it was there already.
+    /// Adds `i`. Returns false if `i` was already in the set.
     pub(crate) fn insert(&mut self, i: usize) -> bool {
         if self.0.len() <= i / 64 {
             self.0.resize(i / 64 + 1, 0);
@@ -62,27 +62,27 @@ impl BitSet {
 pub(crate) struct NewChange {
     pub rev: Revision,
     pub tombstone: bool,
-    /// Whether its `KeyValue` names a lease.
+    /// Whether the change's `KeyValue` has a lease.
     pub has_lease: bool,
     /// Offset of the record.
     pub start: u64,
     /// Size of the record.
     pub len: u32,
-    /// Size of its `KeyValue` before compression.
+    /// Size of the change's `KeyValue` before compression.
     pub kv_len: u32,
 }
 
 /// The changes of one segment, in revision order.
 #[derive(Clone, Debug)]
 pub(crate) struct RevisionIndex {
-    /// Pairs of a change's index and the base to add to `mains` from that change on. There is more than one
-    /// pair only if the revisions in a segment differ by more than fits in 32 bits.
+    /// Pairs `(i, base)`: from change `i` on, a main revision is `base` plus the value in `mains`. There are
+    /// several pairs only if the segment's revisions span more than 32 bits.
     bases: Vec<(usize, i64)>,
     mains: Vec<u32>,
     subs: Vec<u32>,
     starts: Offsets,
     gaps: Offsets,
-    /// Sizes of the `KeyValue`s before compression. Empty: nothing is compressed.
+    /// Sizes of the `KeyValue`s before compression. Empty if nothing is compressed.
     lengths: Vec<u32>,
     tombstones: BitSet,
     with_lease: BitSet,
@@ -90,7 +90,7 @@ pub(crate) struct RevisionIndex {
 }
 
 impl RevisionIndex {
-    /// An empty array, for a segment whose records begin at `start`.
+    /// An empty index, for a segment whose records begin at offset `start`.
     pub(crate) fn new(start: u32) -> Self {
         RevisionIndex {
             bases: Vec::new(),
@@ -105,8 +105,8 @@ impl RevisionIndex {
         }
     }
 
-    /// Restores what [`changes`](Self::changes) returned, for a segment whose records are between `start` and
-    /// `end`. Returns `None` if the data violates an invariant that lookups rely on.
+    /// Rebuilds the index from the output of [`changes`](Self::changes), for a segment whose records are
+    /// between `start` and `end`. Returns `None` if the data violates an invariant that lookups rely on.
     pub(crate) fn restore(changes: SegmentChanges, start: u64, end: u64) -> Option<RevisionIndex> {
         let SegmentChanges { bases, mains, subs, starts, gaps, lengths, tombstones, with_lease, .. } =
             changes;
@@ -189,7 +189,7 @@ impl RevisionIndex {
         std::iter::once(first).chain(starts.map(piece))
     }
 
-    /// Adds a change after all others: revisions and offsets ascend.
+    /// Appends a change. Revisions and offsets must ascend.
     pub(crate) fn push(&mut self, change: NewChange) {
         let NewChange { rev, start, len, kv_len, .. } = change;
         debug_assert!(start >= self.end && self.last().is_none_or(|last| last < rev));
@@ -300,8 +300,8 @@ impl RevisionIndex {
         low
     }
 
-    /// Estimates where `main` is between `low` and `high`. Revisions are mostly spread evenly, so the
-    /// estimate is good.
+    /// Estimates the index of `main` in `low..high` by interpolation. Revisions are mostly spread evenly, so
+    /// the estimate is good.
     fn guess(&self, main: i64, low: usize, high: usize) -> usize {
         let (first, last) = (i64::from(self.mains[low]), i64::from(self.mains[high - 1]));
         // Both factors fit in 32 bits, so the product can't overflow.
@@ -315,12 +315,11 @@ impl RevisionIndex {
         self.is_at(i, rev).then_some(i)
     }
 
-    /// Whether the `i`th change exists and has this revision.
+    /// Whether the `i`th change exists and has revision `rev`.
     pub(crate) fn is_at(&self, i: usize, rev: Revision) -> bool {
         i < self.len() && self.revision(i) == rev
     }
 
-    /// Frees unused capacity.
     pub(crate) fn shrink(&mut self) {
         self.mains.shrink_to_fit();
         self.subs.shrink_to_fit();
@@ -332,9 +331,8 @@ impl RevisionIndex {
     }
 }
 
-/// Narrows `low..high`, a range in which `before` is first true and then false, around the point where it
-/// changes. Searches from `guess` in steps that double. If the guess is good, this touches less memory than a
-/// binary search.
+/// Narrows `low..high` around the index at which `before` turns from true to false. Searches outward from
+/// `guess` in steps that double. With a good guess, this touches less memory than a binary search.
 fn bracket(guess: usize, low: usize, high: usize, before: impl Fn(usize) -> bool) -> (usize, usize) {
     let mut step = 1;
     if before(guess) {

@@ -1,20 +1,20 @@
-//! Rewrites segments to free the space of dead records, without blocking other work.
+//! Rewrites segments to free the space of dead (compacted) records, without blocking other work.
 //!
 //! A compaction only drops entries of the key index. When more than half of a sealed segment is dead, its
 //! live records are copied to a new segment, together with those of adjacent segments in the same state. Then
-//! the manifest is replaced and the old files are removed. There is one job at a time, and each step copies a
-//! part. With the budget of a step, the server controls how much of the disk's throughput this takes. Nothing
-//! changes until the manifest is replaced, so a job can be dropped at any moment, and a crash leaves at most
-//! a file that the manifest does not name.
+//! the manifest is replaced and the old files are removed.
+//!
+//! There is one job at a time, and each step copies a part. The server limits the disk throughput of
+//! rewriting through the byte budget of a step. Nothing changes until the manifest is replaced, so a job can
+//! be dropped at any moment, and a crash leaves at most a file that the manifest does not list.
 //!
 //! [`Store::mark_dead`] sets one bit per dead record. A job uses the bits as they were when it began.
 //! Records that die later are marked dead in the new segment.
 //!
-//! Recovery knows that a put is dead if it finds a later change of the key. But if a tombstone is dropped
-//! while an older put of the key remains, in an older segment that is not worth rewriting, recovery would
-//! bring the deleted key back. So a job that drops tombstones writes a *dead checkpoint* with the dead bits
-//! of all segments. The bits are captured atomically, so a checkpoint that marks a tombstone also marks the
-//! puts before it.
+//! A job that drops tombstones also writes a *dead checkpoint*: a file with the dead bits of all segments.
+//! Recovery otherwise knows that a put is dead only from a later change of the key. If the tombstone were
+//! gone while the put remained in an older segment, recovery would bring the deleted key back. The bits are
+//! captured atomically, so a checkpoint that marks a tombstone also marks the puts before it.
 //!
 //! When no segment has many dead records, uncompressed segments are rewritten just to compress them. The
 //! output gets a dictionary if samples of the records show that this saves enough. A job that frees dead
@@ -24,7 +24,7 @@
 //! A job that cannot read a live record fails. Later jobs skip that segment, so the others are still freed.
 //! Once the segment is [repaired](crate::Repair), it is rewritten before all others.
 //!
-//! The commit of a compaction is synced before rewritten segments replace those that it affected. Otherwise a
+//! A compaction's commit is synced before any segment that the compaction affected is replaced. Otherwise a
 //! crash could leave a store that is not compacted yet, but lacks records that it still needs.
 
 use std::collections::BTreeSet;
@@ -60,7 +60,8 @@ const PLAIN_COPY_BYTES: u64 = 8 << 20;
 /// Changes that are visited between two pauses, including the dead ones that are skipped.
 const COPY_CHANGES: usize = 8192;
 
-/// Bytes that a step of [`Store::rewrite_all`] copies before it unlocks the files for a sync.
+/// Bytes that a step of [`Store::rewrite_all`] copies before it releases the writer lock, so that a sync can
+/// run.
 pub(crate) const STEP_BYTES: u64 = 4 << 20;
 
 /// Bytes of replaced files that a step frees for each byte of its budget. Steps free more than they copy, so
@@ -69,7 +70,6 @@ const FREED_PER_COPIED: u64 = 4;
 /// Minimum number of bytes that a step frees, however small its budget is.
 const FREED_BYTES_MIN: u64 = 64 << 10;
 
-/// The result of [`Store::rewrite_step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rewriting {
     /// There is nothing to rewrite or to free.
@@ -91,39 +91,40 @@ pub(crate) struct Job {
     output: Segment,
     /// `None` if the output is not compressed.
     compressor: Option<Compressor>,
-    /// Live bytes of the inputs that are not copied yet. This is an overestimate if records died just before
-    /// the job began.
+    /// Live bytes of the inputs that are not copied yet. Too high if records were compacted just before the
+    /// job began.
     rest: u64,
     drops_tombstones: bool,
-    /// The main revision of the last change that was not copied.
+    /// The main revision of the last change that the job left out of its output.
     last_dropped: Option<i64>,
     /// Whether compression is the only reason for this job.
     only_compresses: bool,
-    /// Tombstones after this main revision are copied even if they are dead.
+    /// Tombstones after this main revision are copied even if compacted, because an index checkpoint needs
+    /// them.
     tombstones_kept_after: i64,
 }
 
 struct Input {
     segment: Arc<Segment>,
-    /// Changes that are not copied.
+    /// The changes that were already compacted when the job began.
     dead: BitSet,
 }
 
 impl Store {
-    /// Continues rewriting, and copies about `budget` bytes. Calls `pause` often, while no lock is held that
-    /// requests need.
+    /// Continues rewriting, and copies about `budget` bytes. Calls `pause` often, but never while holding a
+    /// lock that requests need.
     pub fn rewrite_step(&self, budget: u64, pause: &dyn Fn()) -> Result<Rewriting, RewriteError> {
         self.rewrite(budget, RewritePolicy::HalfDead, pause)
     }
 
-    /// The replaced files whose space is not freed yet. Each rewrite step frees some of it, and the caller
-    /// may free more.
+    /// The replaced files whose space is not freed yet. Each rewrite step frees some of that space, and the
+    /// caller may free more.
     pub fn removed_files(&self) -> &RemovedFiles {
         &self.removed
     }
 
-    /// Rewrites every segment that has more than a few dead bytes, in steps between which other work can run.
-    /// Records that die or are appended meanwhile are left for later.
+    /// Rewrites every segment that has more than a few dead (compacted) bytes, in steps between which other
+    /// work can run. Records that are compacted or appended meanwhile are left for later.
     ///
     /// After each step, `report` gets the number of bytes copied so far, and the total that was to be copied
     /// at the beginning. The first number never decreases and reaches the total at the end, even if another
@@ -261,8 +262,8 @@ impl Writer {
             _ => None,
         };
         let is_planned = planned.is_some();
-        // The open segment is mostly dead, and counts as full because the store has shrunk since the last
-        // write. Seal it here, because only a further write would make a sync seal it.
+        // Seal an open segment that is mostly compacted and is full only because the store, and with it the
+        // target size, has shrunk. A sync would seal the segment only after a further write.
         if !is_planned && open_len >= target && open_live < open_len / 2 {
             self.seal(store)?;
             return Ok(Begun::Sealed);
@@ -289,7 +290,7 @@ impl Writer {
         }
         let compressor = (!dictionary.is_empty()).then(|| Compressor::new(&dictionary));
         let output = Segment::create_with(&*store.disk, &store.dir, first, id, dictionary)?;
-        // Start recording the changes that die before copying the dead bits, so that none is missed.
+        // Start recording newly compacted changes before copying the dead bits, so that no change is missed.
         store.state.write().rewriting = Some(DroppedDuringRewrite { mains: first..next_first, dead: vec![] });
         let tombstones_kept_after = self.tombstones_kept_after();
         let input = |segment: &Arc<Segment>| Input {
@@ -312,8 +313,8 @@ impl Writer {
     }
 
     fn extents(&self, sealed: &[Arc<Segment>], store: &Store) -> Vec<Extent> {
-        // Don't hold segments up to `complete_after`: an archive that still needs such changes has a gap
-        // anyway.
+        // Don't keep segments up to `complete_after` for the archive. Some of those changes are already gone,
+        // so an archive that still needs them has a gap anyway.
         let held_after = store.held_after().max(self.manifest.complete_after.unwrap_or(0));
         let tombstones_kept_after = self.tombstones_kept_after();
         let extent = |segment: &Arc<Segment>| {
@@ -353,8 +354,8 @@ impl Writer {
             number(inputs[0].segment.id).expect("only a job removes segments, and there is one at a time");
         let range = start..start + inputs.len();
         let dead = job.drops_tombstones.then(|| {
-            // The lock is held so that no change dies meanwhile: a tombstone must not be marked without the
-            // puts before it, in whatever segment they are.
+            // Hold the state lock so that no change is marked dead meanwhile. The checkpoint must not mark a
+            // tombstone without the earlier puts of its key, which may be in any segment.
             let state = store.state.read();
             for rev in state.rewriting.iter().flat_map(|dropped| &dropped.dead) {
                 output.mark_dead(*rev);
@@ -366,8 +367,8 @@ impl Writer {
         });
         let dead =
             dead.filter(|segments: &Vec<_>| !segments.is_empty()).map(|segments| DeadFile { segments });
-        // The compactions that made these records dead have been appended. Sync them before the records
-        // disappear, as the module's documentation explains.
+        // Sync the compactions that dropped these records before the records disappear. Otherwise a crash
+        // could leave an uncompacted store that lacks records.
         self.sync(store)?;
         let (end, compacted) = {
             let state = store.state.read();
@@ -394,7 +395,7 @@ impl Writer {
             remove_leftover(store, &name);
         }
         let mut state = store.state.write();
-        // The number of live bytes changes if the records were compressed.
+        // Update the live bytes, which differ if the job compressed the records.
         let [before, after] = state.replace(range, output);
         store.live.fetch_add(after, Ordering::Relaxed);
         store.live.fetch_sub(before, Ordering::Relaxed);
@@ -421,7 +422,7 @@ impl Job {
         Ok(self.input == self.inputs.len())
     }
 
-    /// Copies the next live records of one input. Returns their size.
+    /// Copies the next live records of one input. Returns their size in the input.
     fn copy_some(&mut self, bytes_max: u64) -> Result<u64, RewriteError> {
         let Input { segment, dead } = &self.inputs[self.input];
         let (mut locations, mut are_dead) = (Vec::<RecordLocation>::new(), vec![]);
@@ -472,17 +473,16 @@ impl Job {
     }
 }
 
-/// The result of looking for segments to rewrite.
 enum Begun {
     Job(Box<Job>),
-    /// The segments were candidates for compression, but it would save too little.
+    /// Segments were sampled for compression, but compressing them would save too little.
     Incompressible,
     /// The open segment was sealed, so that the next job can rewrite it.
     Sealed,
     Nothing,
 }
 
-/// Reads some live records of these segments, spread evenly. Damaged ones are left out; copying reports them.
+/// Reads some live records of `segments`, spread evenly. Skips damaged records, which the copy reports later.
 fn samples(segments: &[Arc<Segment>]) -> Vec<Bytes> {
     let mut samples: Vec<Bytes> = vec![];
     for segment in segments {

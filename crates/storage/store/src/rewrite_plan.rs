@@ -1,5 +1,5 @@
-//! Decides which segments to rewrite: those with many dead records, several small ones, and those that are
-//! not compressed yet.
+//! Decides which segments to rewrite: those with many dead (compacted) records, runs of small ones, and those
+//! that are not compressed yet.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -7,29 +7,30 @@ use std::ops::Range;
 use crate::segment::Extent;
 
 /// Maximum uncompressed size of the segments that are merged into one. If compression is turned off later,
-/// the records must fit into a segment of less than 4 GiB again, the largest that older releases read.
+/// the records must fit into less than 4 GiB, the largest segment that older releases can read.
 const PLAIN_BYTES_MAX: u64 = 1 << 30;
 
-/// One compression job takes input of up to this many times the target segment size, so that its output is
-/// about the size of a full segment.
+/// Maximum input of one compression job, as a multiple of the target segment size. Chosen so that the output
+/// is about one full segment.
 pub(crate) const COMPRESSED_TOGETHER: u64 = 4;
 
-/// This many adjacent small segments are merged even if all their records are live, so that the number of
-/// files grows only with the logarithm of the bytes ever written. A segment counts as small below the target
-/// segment size divided by this number.
+/// Number of adjacent small segments that are merged even if all their records are live. Merging keeps the
+/// number of files logarithmic in the bytes ever written. A segment is small if it is below `1 / MERGE_RUN`
+/// of the target segment size.
 const MERGE_RUN: usize = 8;
 
 /// When a segment is worth rewriting.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RewritePolicy {
-    /// Rewrite a segment if more than half of it is dead: copying then costs no more than it frees.
+    /// Rewrite a segment if more than half of it is dead (compacted): the job then copies no more than it
+    /// frees.
     HalfDead,
     /// Rewrite a segment if more than a few of its bytes are dead. Only segments with an ID below
     /// `created_before` qualify, so that the rewriting terminates.
     Thorough { created_before: u64 },
 }
 
-/// A thorough rewrite leaves a segment alone if at most one byte in this many is dead.
+/// A thorough rewrite skips a segment if at most `1 / THOROUGH_DEAD_PART` of its bytes are compacted.
 pub(crate) const THOROUGH_DEAD_PART: u64 = 20;
 
 impl Extent {
@@ -67,8 +68,8 @@ pub(crate) fn plan(segments: &[Extent], target: u64, policy: RewritePolicy) -> O
     first_worthwhile(segments, target, policy).or_else(|| first_merge(segments, target, policy))
 }
 
-/// Like [`plan`], for a disk that is nearly full. Each job frees space for the next one, so they start with
-/// the single segment that has the least to copy.
+/// Like [`plan`], for a disk that is nearly full. Picks the single segment that has the least to copy,
+/// because each job frees space for the next.
 pub(crate) fn plan_for_full_disk(
     segments: &[Extent],
     target: u64,
@@ -124,7 +125,8 @@ pub(crate) fn first_compressible(
     Some(start..run.end.max(start + 1))
 }
 
-/// Returns the longest range from `start` on that fits into one segment.
+/// Returns the longest run of segments from `start` on that satisfy `belongs` and fit into one output
+/// segment.
 fn longest_run(
     segments: &[Extent],
     start: usize,

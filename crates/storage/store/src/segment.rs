@@ -1,4 +1,4 @@
-//! One segment: a file of records, and what is known about it in memory.
+//! One segment: a file of records, and its in-memory metadata.
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -26,15 +26,14 @@ pub(crate) const SEGMENT_HEADER: u32 = 32;
 
 const MAGIC: &[u8; 8] = b"KEELSEG\n";
 
-/// Two records are read with one call if at most this many bytes lie between them: the kernel reads as much
-/// anyway.
+/// Maximum gap between two records that are read with one call. The kernel reads this much anyway.
 const READ_GAP: u64 = 4 << 10;
 
-/// Largest size of one read. Records from the same read share its buffer, so each of them can keep this much
-/// in memory.
+/// Maximum size of one read. Records from the same read share a buffer, so a single record can keep a buffer
+/// of this size in memory.
 const READ_MAX: u64 = 1 << 20;
 
-/// An open segment file. It can be read even after it was removed from the directory.
+/// An open segment file. Remains readable after its removal from the directory.
 pub(crate) struct SegmentFile {
     pub path: PathBuf,
     pub file: Arc<dyn File>,
@@ -44,7 +43,7 @@ pub(crate) struct SegmentFile {
 }
 
 impl SegmentFile {
-    /// Notes damage at this offset, and returns the error for the reader.
+    /// Marks the file as damaged, and returns the reader's error for the damage at `offset`.
     fn damaged(&self, offset: u64, what: impl std::fmt::Display) -> ReadError {
         self.damage.note();
         ReadError::Damaged(Damage::new(&self.path, offset, what).to_string())
@@ -59,7 +58,7 @@ impl SegmentFile {
     }
 }
 
-/// A segment, and where its changes are. Once it is sealed, only `liveness` still changes.
+/// A segment file and the positions of its changes. In a sealed segment, only `liveness` still changes.
 pub(crate) struct Segment {
     pub id: u64,
     /// Lower bound of the main revisions in the segment.
@@ -73,7 +72,7 @@ pub(crate) struct Segment {
     pub liveness: Mutex<Liveness>,
 }
 
-/// The changes that the key index has dropped.
+/// Tracks which changes of a segment are dead, that is, dropped from the key index by a compaction.
 #[derive(Clone, Default)]
 pub(crate) struct Liveness {
     pub dead: BitSet,
@@ -81,7 +80,7 @@ pub(crate) struct Liveness {
     pub live_bytes: u64,
 }
 
-/// The size of a segment, and how much of it is live.
+/// The size of a segment, and how much of it is live (not compacted).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Extent {
     pub id: u64,
@@ -100,13 +99,13 @@ pub(crate) struct Extent {
 }
 
 impl Segment {
-    /// Creates the file of a segment that is not compressed, with its header, and syncs it. The caller has to
-    /// sync the directory.
+    /// Creates an uncompressed segment, writes its header, and syncs the file. The caller has to sync the
+    /// directory.
     pub(crate) fn create(disk: &dyn Disk, dir: &Path, first: i64, id: u64) -> Result<Segment, DiskError> {
         Segment::create_with(disk, dir, first, id, vec![])
     }
 
-    /// Like [`create`](Self::create), for records that are compressed with this dictionary.
+    /// Like [`create`](Self::create), for records that are compressed with `dictionary`.
     pub(crate) fn create_with(
         disk: &dyn Disk,
         dir: &Path,
@@ -126,7 +125,7 @@ impl Segment {
             file.sync_data()
         };
         if let Err(error) = write() {
-            // If this fails too, the next start removes the file.
+            // If the removal fails too, the next start removes the file.
             let _ = disk.remove(&path);
             return Err(DiskError::at("writing", &path)(error));
         }
@@ -172,7 +171,7 @@ impl Segment {
         }
     }
 
-    /// Reads the header from the file again and returns whether it is as expected.
+    /// Whether the header, read again from the file, is still correct.
     pub(crate) fn has_intact_header(&self) -> bool {
         let mut found = [0; SEGMENT_HEADER as usize];
         self.file.file.read_exact_at(&mut found, 0).is_ok()
@@ -186,7 +185,7 @@ impl Segment {
         self.revisions.push(change);
     }
 
-    /// Marks a change as dropped by the key index. Returns how many bytes this makes dead.
+    /// Marks the change at `rev` as dead (compacted). Returns the number of newly dead bytes.
     pub(crate) fn mark_dead(&self, rev: Revision) -> u64 {
         self.revisions.find(rev).map_or(0, |i| self.mark_dead_at(i))
     }
@@ -213,12 +212,12 @@ impl Segment {
         }
     }
 
-    /// The segment's entry in the manifest while it is open.
+    /// The manifest entry that lists this segment as open.
     pub(crate) fn open_entry(&self) -> ManifestSegment {
         ManifestSegment { length: 0, ..self.entry() }
     }
 
-    /// The segment's entry in the manifest once it is sealed.
+    /// The manifest entry that lists this segment as sealed.
     pub(crate) fn entry(&self) -> ManifestSegment {
         ManifestSegment {
             id: self.id,
@@ -228,12 +227,11 @@ impl Segment {
         }
     }
 
-    /// Bytes of the live changes.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.liveness.lock().live_bytes
     }
 
-    /// The dead changes, if there are any.
+    /// The dead (compacted) changes, or `None` if there are none.
     pub(crate) fn dead_changes(&self) -> Option<DeadChanges> {
         let liveness = self.liveness.lock();
         let bits = liveness.dead.words();
@@ -253,7 +251,7 @@ impl Segment {
         std::iter::once(first).chain(self.revisions.changes(PIECE_CHANGES))
     }
 
-    /// Restores what [`changes`](Self::changes) returned, for a sealed segment of `len` bytes. Returns false,
+    /// Rebuilds a sealed segment of `len` bytes from the output of [`changes`](Self::changes). Returns false,
     /// and changes nothing, if the data is inconsistent.
     pub(crate) fn restore(&mut self, mut changes: SegmentChanges, len: u64) -> bool {
         let dead = BitSet::from_words(std::mem::take(&mut changes.dead));
@@ -273,12 +271,12 @@ impl Segment {
     }
 
     /// Whether the `i`th change is a tombstone after main revision `tombstones_after`. The index checkpoint
-    /// needs such a tombstone even if it is dead.
+    /// needs such a tombstone even after its compaction.
     pub(crate) fn is_kept(&self, i: usize, tombstones_after: i64) -> bool {
         self.revisions.tombstone(i) && self.revisions.revision(i).main > tombstones_after
     }
 
-    /// Bytes of the dead tombstones after main revision `tombstones_after`.
+    /// Bytes of the compacted tombstones after main revision `tombstones_after`.
     pub(crate) fn kept_tombstone_bytes(&self, tombstones_after: i64) -> u64 {
         if self.revisions.last().is_none_or(|last| last.main <= tombstones_after) {
             return 0;
@@ -289,11 +287,11 @@ impl Segment {
         kept.map(|i| self.revisions.record_len(i)).sum()
     }
 
-    /// Returns the sizes of the segment. Dead tombstones after main revision `tombstones_after` count as
+    /// Returns the sizes of the segment. Compacted tombstones after main revision `tombstones_after` count as
     /// live, because rewriting keeps them.
     pub(crate) fn extent(&self, tombstones_after: i64) -> Extent {
-        // Count the dead tombstones before the live bytes, so that a tombstone that dies in between is not
-        // counted twice.
+        // Count the kept tombstones before the live bytes, so that a tombstone that is compacted in between
+        // is not counted twice.
         let live = self.kept_tombstone_bytes(tombstones_after) + self.live_bytes();
         Extent {
             id: self.id,
@@ -306,7 +304,7 @@ impl Segment {
         }
     }
 
-    /// Checks the invariants.
+    /// Panics if an invariant is violated.
     pub(crate) fn check(&self) {
         let liveness = self.liveness.lock();
         let live_bytes = self.revisions.bytes_without(&liveness.dead);
@@ -353,7 +351,7 @@ fn header(id: u64, first: i64, is_compressed: bool) -> [u8; SEGMENT_HEADER as us
     header
 }
 
-/// The checksum of a header. It covers all other bytes of the header.
+/// Computes the checksum over all bytes of `header` except the checksum field.
 fn header_crc(header: &[u8; SEGMENT_HEADER as usize]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&header[..12]), &header[16..])
 }
@@ -363,7 +361,7 @@ fn header_crc(header: &[u8; SEGMENT_HEADER as usize]) -> u32 {
 pub(crate) struct RecordLocation {
     pub file: Arc<SegmentFile>,
     pub bytes: Range<u64>,
-    /// Size of its `KeyValue` before compression.
+    /// Size of the change's `KeyValue` before compression.
     pub kv_len: u32,
     pub rev: Revision,
     pub tombstone: bool,
@@ -399,8 +397,8 @@ pub(crate) fn read_records(
         let decompressed_len =
             if is_compressed { locations[run.clone()].iter().map(|it| it.kv_len as usize).sum() } else { 0 };
         let mut room = BytesMut::zeroed(decompressed_len);
-        // A response keeps its records alive until the client has read it. If they fill only a small part of
-        // the buffer, copy them, so that they don't keep the whole buffer in memory.
+        // Copy the records if they fill only a small part of the buffer. Otherwise a response would keep the
+        // whole buffer in memory until the client has read the response.
         let used: u64 = locations[run.clone()].iter().map(|it| it.bytes.end - it.bytes.start).sum();
         let is_sparse = !is_compressed && end - base > used + used / 2;
         for i in run.clone() {
@@ -423,7 +421,7 @@ pub(crate) fn read_records(
     Ok(())
 }
 
-/// Returns how many of the records, from the first on, are read with one call.
+/// Returns how many records at the start of `locations` can be read with one call.
 fn run_len(locations: &[RecordLocation]) -> usize {
     let first = &locations[0];
     let together = |(a, b): (&RecordLocation, &RecordLocation)| {
@@ -456,7 +454,7 @@ fn read_range(from: &SegmentFile, range: Range<u64>, wait: Wait) -> Result<Bytes
 }
 
 impl RecordLocation {
-    /// Verifies that these bytes are the record that was written here.
+    /// Verifies that `record` is intact and is the record that was written at this location.
     fn verify<'a>(&self, record: &'a [u8]) -> Result<Frame<'a>, ReadError> {
         let frame = Frame::decode(record).map_err(|error| self.damaged(error))?;
         let kind = if self.tombstone { RecordKind::Tombstone } else { RecordKind::Put };
@@ -478,7 +476,6 @@ impl RecordLocation {
         Ok(StoredRecord { kv, plain: None })
     }
 
-    /// Builds the `Change` for a record that was read from this location.
     pub(crate) fn change(&self, record: StoredRecord<'_>) -> Change {
         Change { rev: self.rev, tombstone: self.tombstone, kv: record.kv, offset: self.bytes.start }
     }
@@ -502,7 +499,7 @@ pub(crate) struct Scanner {
 pub(crate) enum Scanned<'a> {
     /// An intact record.
     Record {
-        /// Its offset in the file.
+        /// The record's offset in the file.
         at: u64,
         frame: Frame<'a>,
         /// Header and body.
@@ -546,7 +543,7 @@ impl Scanner {
         &self.window[(self.at - self.window_at) as usize..]
     }
 
-    /// Reads on until the window holds the next `needed` bytes, or the file ends.
+    /// Reads until the window holds the next `needed` bytes, or the file ends.
     fn fill(&mut self, needed: u64) -> Result<(), DiskError> {
         if self.rest().len() as u64 >= needed {
             return Ok(());

@@ -1,9 +1,9 @@
 //! The whole store as of one commit, without a copy of the data.
 //!
-//! A snapshot holds an `Arc` of each segment and a copy of its dead bits. Appending, compacting and rewriting
-//! continue and do not affect the snapshot, because they never overwrite records. Its memory use is one bit
-//! per change, plus the positions of the changes in the open segment, the unsynced batches and the small
-//! tables.
+//! A snapshot holds an `Arc` of each segment and a copy of the segment's dead (compacted) bits. Appending,
+//! compacting and rewriting continue and do not affect the snapshot, because they never overwrite records. A
+//! snapshot's memory use is one bit per change, plus the positions of the changes in the open segment, the
+//! unsynced batches and the small tables (etcd's buckets other than `key`).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -43,12 +43,12 @@ struct Frozen {
     dead: BitSet,
 }
 
-/// What is known about a change without reading its record.
+/// The metadata of a change, which is available without reading its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeSize {
     pub rev: Revision,
     pub tombstone: bool,
-    /// Size of its `KeyValue` in bytes.
+    /// Size of the change's `KeyValue` in bytes.
     pub kv_len: usize,
 }
 
@@ -98,7 +98,6 @@ impl Snapshot {
         Snapshot { pause: Box::new(pause), ..self }
     }
 
-    /// The commit at which the snapshot was taken.
     pub fn commit(&self) -> &Commit {
         &self.commit
     }
@@ -126,10 +125,10 @@ impl Snapshot {
         synced.chain(self.tail_changes(false).map(ChangeSize::from))
     }
 
-    /// The changes that belong to the history, in revision order. They are read in parts. The iterator ends
-    /// after an error.
+    /// Iterates over the changes that are not compacted, in revision order, reading them in chunks. The
+    /// iterator ends after an error.
     ///
-    /// If a compaction is in progress, changes that it has yet to drop are included.
+    /// If a compaction is in progress, the changes that it has not dropped yet are included.
     pub fn changes(&self) -> Changes<'_> {
         self.changes_from(Revision::default())
     }
@@ -140,12 +139,12 @@ impl Snapshot {
         self.changes_with_lease_from(Revision::default())
     }
 
-    /// Like [`changes_with_lease`](Self::changes_with_lease), but only those at or after a revision.
+    /// Like [`changes_with_lease`](Self::changes_with_lease), but only the changes at or after `from`.
     pub fn changes_with_lease_from(&self, from: Revision) -> Changes<'_> {
         Changes { only_with_lease: true, ..self.changes_from(from) }
     }
 
-    /// Like [`changes`](Self::changes), but only those at or after a revision.
+    /// Like [`changes`](Self::changes), but only the changes at or after `from`.
     pub fn changes_from(&self, from: Revision) -> Changes<'_> {
         let before = |frozen: &Frozen| frozen.segment.revisions.last().is_none_or(|last| last < from);
         let segment = self.segments.iter().take_while(|frozen| before(frozen)).count();
@@ -162,8 +161,8 @@ impl Snapshot {
         }
     }
 
-    /// Returns all changes from `from` on, including those that a compaction has marked dead. Returns `None`
-    /// if some of them are no longer in the segments.
+    /// Returns all changes at or after `from`, including compacted ones. Returns `None` if rewriting has
+    /// already removed some of them.
     pub fn all_changes_from(&self, from: Revision) -> Option<Changes<'_>> {
         (from.main > self.complete_after).then(|| Changes { with_dead: true, ..self.changes_from(from) })
     }

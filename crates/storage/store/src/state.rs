@@ -12,12 +12,12 @@ use crate::revision_index::NewChange;
 use crate::segment::{Segment, SegmentFile};
 use crate::tail::Tail;
 
-/// All batches of one sync begin within this many bytes. This limits how much recovery has to write again.
+/// Maximum distance between the starts of the first and the last batch of one sync. Limits how much recovery
+/// has to write again.
 pub(crate) const SYNC_BYTES: u64 = 4 << 20;
 
 pub(crate) struct StoreState {
-    /// In revision order. The list is replaced as a whole, so a reader can continue with the one it has
-    /// cloned.
+    /// In revision order. The list is replaced as a whole, so a reader can keep using its clone.
     pub sealed: Arc<Vec<Arc<Segment>>>,
     /// The segment being written. It includes only synced batches.
     pub open: Segment,
@@ -53,7 +53,6 @@ pub(crate) struct PendingWrite {
     pub batches: Vec<Arc<SealedBatch>>,
 }
 
-/// Whether the `KeyValue` of a change names a lease.
 pub(crate) fn has_lease(change: &Change) -> bool {
     KvRef::parse(&change.kv).is_ok_and(|kv| kv.fields.lease != 0)
 }
@@ -85,8 +84,8 @@ impl StoreState {
         (!idle).then(|| PendingWrite { file: Arc::clone(&self.open.file), at: self.open.len, batches })
     }
 
-    /// Marks `batch`, the oldest unsynced one, as durable. `keep`: bytes of synced batches to keep in memory
-    /// for readers.
+    /// Marks `batch`, the oldest unsynced one, as durable. Up to `keep` bytes of synced batches stay in
+    /// memory for readers.
     pub(crate) fn mark_synced(&mut self, batch: &SealedBatch, keep: u64) {
         let start = self.open.len;
         for change in &batch.changes {
@@ -114,7 +113,7 @@ impl StoreState {
         Arc::make_mut(&mut self.sealed).push(Arc::new(full));
     }
 
-    /// Replaces a range of sealed segments by the one that their live records were copied to, or by nothing.
+    /// Replaces the sealed segments in `range` by `output`, the copy of their live records, if there is one.
     /// Returns the live bytes before and after.
     pub(crate) fn replace(&mut self, range: Range<usize>, output: Option<Segment>) -> [u64; 2] {
         let dead = self.rewriting.take().map_or(vec![], |rewriting| rewriting.dead);
@@ -126,7 +125,7 @@ impl StoreState {
         [replaced.map(|segment| segment.live_bytes()).sum(), after]
     }
 
-    /// Marks a change as dropped by the key index. Returns how many bytes this makes dead.
+    /// Marks the change at `rev` as dead (compacted). Returns the number of newly dead bytes.
     pub(crate) fn mark_dead(&mut self, rev: Revision) -> u64 {
         if let Some(rewriting) =
             self.rewriting.as_mut().filter(|rewriting| rewriting.mains.contains(&rev.main))

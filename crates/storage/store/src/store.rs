@@ -19,8 +19,8 @@ use crate::state::StoreState;
 use crate::verify::Verification;
 use crate::writer::Writer;
 
-/// Limit for unsynced bytes. When it is reached, nothing should be appended until a sync has caught up. A
-/// disk with 100 MB/s writes this much in half a second or so; a higher limit would only take more memory.
+/// Limit for unsynced bytes. At the limit, nothing should be appended until a sync has caught up. A disk with
+/// 100 MB/s writes this amount in about half a second; a higher limit would only take more memory.
 pub const UNSYNCED_BYTES_MAX: u64 = 64 << 20;
 
 /// Number of revisions marked as dead per acquisition of the state lock.
@@ -34,13 +34,13 @@ pub type Tables = BTreeMap<Table, BTreeMap<Bytes, Bytes>>;
 pub struct Options {
     /// Size at which a segment is sealed while the store is small, in bytes.
     pub segment_bytes_min: u64,
-    /// Size at which a segment is sealed once the store is [`SEGMENTS`] times as large.
+    /// Upper limit for the size at which a segment is sealed. Applies once the store is [`SEGMENTS`] times
+    /// this size.
     pub segment_bytes_max: u64,
-    /// An index checkpoint is written only once a restart would have to read at least this many bytes of
-    /// segments.
+    /// Minimum bytes of segments that a restart would have to read before an index checkpoint is written.
     pub index_checkpoint_min: u64,
-    /// Whether sealed segments are compressed in the background. If not, those that are compressed are
-    /// rewritten without compression, so that older releases can open the store.
+    /// Whether sealed segments are compressed in the background. If false, compressed segments are rewritten
+    /// without compression, so that older releases can open the store.
     pub compression: bool,
     /// Memory for batches that are already synced, so that reading recent changes needs no file access. Older
     /// changes are read from the files, usually from the page cache.
@@ -51,8 +51,8 @@ pub struct Options {
     pub disk_reserve: u64,
 }
 
-/// A segment is sealed when it reaches the store's size divided by this number. So small stores free dead
-/// bytes in small steps, and large ones do not consist of too many files.
+/// A segment is sealed when it reaches the store's size divided by this number. So small stores free
+/// compacted data in small steps, and large stores do not have too many files.
 pub const SEGMENTS: u64 = 16;
 
 impl Default for Options {
@@ -81,7 +81,7 @@ impl Backlog {
     }
 }
 
-/// An open store. The crate documentation says which thread calls what.
+/// An open store. The crate documentation says which thread calls which method.
 pub struct Store {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
@@ -89,13 +89,14 @@ pub struct Store {
     pub(crate) state: RwLock<StoreState>,
     pub(crate) writer: Mutex<Writer>,
     pub(crate) verification: Mutex<Verification>,
-    /// No other lock is taken while this one is held.
+    /// Tracks the changes that are retained for the archive. No other lock may be taken while this one is
+    /// held.
     pub(crate) hold: Mutex<Option<Hold>>,
     /// Bytes of all segments and unsynced batches. `live` counts only the live records.
     pub(crate) size: AtomicU64,
     pub(crate) live: AtomicU64,
-    /// Number of completed calls of [`mark_dead`](Self::mark_dead). A change invalidates the cached size of
-    /// the kept tombstones.
+    /// Number of completed calls of [`mark_dead`](Self::mark_dead). Each increment invalidates the cached
+    /// `KeptTombstones`.
     pub(crate) dead_marks: AtomicU64,
     /// Segments that begin before this revision have been considered for compression: each is either
     /// compressed or was skipped.
@@ -103,13 +104,14 @@ pub struct Store {
     /// Cloned by each snapshot, so that the reference count is the number of snapshots plus one.
     pub(crate) snapshots: Arc<()>,
     pub(crate) removed: RemovedFiles,
-    /// Locks the directory as long as the store exists. It is set when the store is open.
+    /// The lock file, which keeps the directory locked as long as the store exists. Always set once the store
+    /// is open.
     pub(crate) lock: OnceLock<Arc<dyn File>>,
 }
 
 impl Store {
-    /// Appends a batch in memory only. When this returns, the batch can be read. It is durable after the next
-    /// [`sync_step`](Self::sync_step). One thread appends all batches, in order.
+    /// Appends a batch in memory only. The batch is readable at once, and durable after the next
+    /// [`sync_step`](Self::sync_step). One thread must append all batches, in order.
     pub fn append(&self, batch: SealedBatch) -> Backlog {
         let live: u64 = batch.changes.iter().map(|change| u64::from(change.len())).sum();
         self.size.fetch_add(batch.bytes.len() as u64, Ordering::Relaxed);
@@ -146,13 +148,13 @@ impl Store {
         self.write(|writer| writer.sync(self))
     }
 
-    /// Makes everything appended so far durable, and writes a state checkpoint of it.
+    /// Makes everything appended so far durable, and writes a state checkpoint.
     pub fn close(&self) -> Result<(), SyncError> {
         self.write(|writer| writer.close(self))
     }
 
-    /// Marks changes as dead that a compaction has dropped from the key index. The batch with the compaction
-    /// must have been appended before. Dead changes are not copied when their segment is rewritten.
+    /// Marks the changes that a compaction has dropped from the key index as dead, so that rewriting does not
+    /// copy them. The batch with the compaction must already be appended.
     pub fn mark_dead(&self, dropped: &[Revision]) {
         // Oldest first: a tombstone must not be marked dead before the puts that it deleted, see `rewrite`.
         let mut dropped = dropped.to_vec();
@@ -165,7 +167,7 @@ impl Store {
         self.dead_marks.fetch_add(1, Ordering::Release);
     }
 
-    /// Bytes of the segment files, including what the next sync will add.
+    /// Bytes of the segment files, plus the unsynced batches.
     pub fn size(&self) -> u64 {
         self.size.load(Ordering::Relaxed)
     }
@@ -196,16 +198,15 @@ impl Store {
                 waiting += segment.len;
             }
         }
-        // Count the unsealed data too once it exceeds a full segment: syncing may lag behind, and under heavy
-        // load it seals late.
+        // Count the unsealed data too once it exceeds a full segment: syncing may lag behind, and seals
+        // segments late under heavy load.
         if state.open.first <= revision && unsealed > self.segment_target() {
             waiting += unsealed;
         }
         waiting
     }
 
-    /// Number of snapshots in use. Each keeps the files that it was taken from, even if they were rewritten
-    /// since.
+    /// Number of snapshots in use. A snapshot keeps its segment files open, even after they were rewritten.
     pub fn open_snapshots(&self) -> usize {
         Arc::strong_count(&self.snapshots) - 1
     }
@@ -223,8 +224,8 @@ impl Store {
         assert_eq!(self.live.load(Ordering::Relaxed), live);
     }
 
-    /// Removes a file that the store no longer uses. Readers may still have its handle. If this fails, the
-    /// next start removes the file.
+    /// Removes a file that the store no longer uses, although readers may still have it open. If the removal
+    /// fails, the next start removes the file.
     pub(crate) fn remove_gradually(&self, name: &str, read_handle: Option<&Arc<dyn File>>) {
         let _ = self.removed.remove(&*self.disk, &self.dir.join(name), read_handle);
     }

@@ -6,9 +6,9 @@
 //!   on disk, kept for readers    the next sync writes these
 //! ```
 //!
-//! A batch is added at the back and can be read at once. When it is written and synced, its changes are added
-//! to the open segment. The batch stays here for a while, because readers and watchers mostly need recent
-//! changes. It is removed when the synced batches exceed their limit.
+//! A batch is added at the back and can be read at once. After the batch is synced, its changes are added to
+//! the open segment. The batch stays in memory for a while, because readers and watchers mostly need recent
+//! changes. The oldest batch is removed when the synced batches exceed their memory limit.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -40,7 +40,8 @@ struct Recent {
 
 impl Recent {
     /// Guesses the index of `rev` in the batch, assuming that all transactions have as many changes as the
-    /// last one. That is common, and it avoids a binary search with a cache miss at each step.
+    /// last one. The assumption often holds, and a correct guess avoids a binary search with a cache miss at
+    /// each step.
     fn guess(&self, rev: Revision) -> usize {
         let changes_of_txn = self.last.sub as usize + 1;
         let txns_from_end = (self.last.main - rev.main) as usize + 1;
@@ -74,13 +75,13 @@ impl Tail {
         self.batches.range(self.synced..).map(|recent| &recent.batch)
     }
 
-    /// Dead changes in unsynced batches.
+    /// The compacted changes in unsynced batches.
     pub(crate) fn dead(&self) -> &BTreeSet<Revision> {
         &self.dead
     }
 
-    /// Marks the oldest unsynced batch as synced, and removes old synced batches until they take at most
-    /// `keep` bytes of memory. Returns the revisions in the batch that are already dead.
+    /// Marks the oldest unsynced batch as synced, and returns its revisions that are already compacted.
+    /// Removes old synced batches until the rest take at most `keep` bytes of memory.
     pub(crate) fn mark_synced(&mut self, keep: u64) -> BTreeSet<Revision> {
         let Some(Recent { batch, last }) = self.batches.get(self.synced) else {
             return BTreeSet::new();
@@ -130,8 +131,8 @@ impl Tail {
         changes.skip_while(move |change| change.rev < rev)
     }
 
-    /// Marks a change as dropped by the key index, if it is in an unsynced batch. Returns how many bytes this
-    /// makes dead.
+    /// Marks the change at `rev` as dead (compacted), if it is in an unsynced batch. Returns the number of
+    /// newly dead bytes.
     pub(crate) fn mark_dead(&mut self, rev: Revision) -> u64 {
         let at = self.batches.partition_point(|recent| recent.last < rev);
         let Some(change) = (at >= self.synced).then(|| self.find(rev)).flatten() else {
@@ -142,8 +143,7 @@ impl Tail {
     }
 }
 
-/// Approximate memory of a batch in bytes. For a small transaction it is several times the size of its
-/// records.
+/// Approximate memory of a batch in bytes. A small transaction takes several times the size of its records.
 fn memory(batch: &SealedBatch) -> u64 {
     let changes = size_of::<Change>() * batch.changes.len();
     let tables = size_of::<TableChange>() * batch.tables.len();

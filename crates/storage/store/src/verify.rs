@@ -1,11 +1,11 @@
 //! Verifies, in the background, the segments that recovery skipped because of an index checkpoint.
 //!
 //! A start that uses an index checkpoint reads only the newest segments. Damage in the others would only be
-//! found when a record is read, which may be years later. So they are read once in the background after each
-//! start, and the server verifies all segments again from time to time.
+//! found when a record is read, which may be years later. So the skipped segments are read once in the
+//! background after each start, and the server verifies all segments again from time to time.
 //!
-//! The versions in the key index are compared with the records, too. Older releases could count them wrongly
-//! after a crash, and each checkpoint passes them on to the next.
+//! The key versions in the index are compared with the records, too. Older releases could miscount versions
+//! after a crash, and each checkpoint passes a wrong version on to the next.
 
 use std::sync::Arc;
 
@@ -21,11 +21,10 @@ use crate::revision_index::BitSet;
 use crate::segment::{SEGMENT_HEADER, Scanned, Scanner, Segment};
 use crate::state::{StoreState, segment_of};
 
-/// The result of [`Store::verify_step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Verified {
     pub has_more: bool,
-    /// Number of keys whose wrong version in the index was corrected.
+    /// Number of keys whose `version` was wrong in the key index and was corrected.
     pub corrected_keys: u64,
 }
 
@@ -35,7 +34,7 @@ pub(crate) struct Verification {
     /// IDs and first revisions of the remaining segments, in reverse order.
     segments: Vec<(u64, i64)>,
     current: Option<Current>,
-    /// ID of the segment whose check began last, so that the output of a merge is not checked twice.
+    /// ID of the segment whose check began last. Prevents a merged segment from being checked once per input.
     begun: Option<u64>,
 }
 
@@ -49,7 +48,7 @@ struct Current {
 }
 
 impl Verification {
-    /// Starts with the segments that the index checkpoint describes, or from which it has changes.
+    /// Starts a verification of the segments that the index checkpoint describes or has changes from.
     pub(crate) fn new(state: &StoreState, coverage: &IndexCoverage) -> Verification {
         let all = state.segments();
         let covered =
@@ -83,12 +82,12 @@ impl Store {
         *verification = Verification { segments: segments.collect(), ..Verification::default() };
     }
 
-    /// Checks about `budget` bytes of the segments that the index checkpoint covered when the store was
-    /// opened. `mvcc` must belong to this store. Damage is reported once, with file and offset; the next call
-    /// continues with the next segment.
+    /// Checks about `budget` bytes of the segments that await verification: those that the index checkpoint
+    /// covered at startup, or all of them after `verify_all`. `mvcc` must belong to this store. Damage is
+    /// reported once, with file and offset; the next call continues with the next segment.
     pub fn verify_step(&self, mvcc: &Mvcc, budget: u64) -> Result<Verified, ReadError> {
         let mut verified = Verified { has_more: true, corrected_keys: 0 };
-        // A load holds this lock until it ends, so skip the step instead of waiting.
+        // Skip the step instead of waiting, because a `Load` holds this lock for its whole duration.
         let Some(mut verification) = self.verification.try_lock() else {
             return Ok(verified);
         };
@@ -121,7 +120,7 @@ impl Current {
         }
     }
 
-    /// Reads about `budget` bytes. Returns whether there are more.
+    /// Reads and checks about `budget` bytes. Returns whether the segment has more.
     fn read(&mut self, mvcc: &Mvcc, budget: u64, corrected_keys: &mut u64) -> Result<bool, Damage> {
         let Current { segment, dead, scanner, changes } = self;
         let damaged = |at, what: &dyn std::fmt::Display| Damage::new(&segment.file.path, at, what);

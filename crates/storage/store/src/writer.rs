@@ -22,35 +22,37 @@ use crate::segment::{Segment, SegmentFile};
 use crate::state::{PendingWrite, StorePosition};
 use crate::{Store, Tables};
 
-/// Sealing takes a dozen disk operations, and a small store that grows quickly would do it in nearly every
-/// sync. So a sync of at least `BUSY_SYNC_BYTES` seals no segment below `BUSY_SEGMENT_BYTES`.
+/// A sync of at least `BUSY_SYNC_BYTES` seals no segment below `BUSY_SEGMENT_BYTES`. Sealing takes a dozen
+/// disk operations, and a small store that grows quickly would otherwise seal in nearly every sync.
 const BUSY_SYNC_BYTES: u64 = 256 << 10;
 const BUSY_SEGMENT_BYTES: u64 = 8 << 20;
 
 /// The state of the store's files. It is protected by the writer lock.
 pub(crate) struct Writer {
-    /// The current manifest.
     pub manifest: Manifest,
-    /// The small tables as of the last synced commit. If a snapshot shares them, the next change copies them
-    /// first.
+    /// The small tables (etcd's buckets other than `key`) as of the last synced commit. Copied on write while
+    /// a snapshot shares them.
     pub tables: Arc<Tables>,
     /// The end of the records that the state checkpoint includes, if there is a checkpoint.
     pub checkpoint: Option<StorePosition>,
-    /// Size of the state checkpoint. The next field counts the bytes written to segments since then.
+    /// Size of the state checkpoint. `bytes_since_checkpoint` counts the bytes written to segments since
+    /// then.
     pub checkpoint_bytes: u64,
     pub bytes_since_checkpoint: u64,
     pub index_coverage: IndexCoverage,
     pub kept_tombstones: Option<KeptTombstones>,
-    /// IDs of segments that are not compressed because it would save too little.
+    /// IDs of segments that stay uncompressed because compression would save too little.
     pub incompressible: HashSet<u64>,
-    /// IDs of segments in which a job could not read a live record, and their live bytes at that time. Such a
-    /// segment is retried once more of its records have died, because the damaged record may be one of them.
+    /// IDs of segments in which a rewrite could not read a live record, and their live bytes at that time.
+    /// Such a segment is retried once more of its records are compacted, because the damaged record may be
+    /// one of them.
     pub damaged: HashMap<u64, u64>,
     /// The rewrite that is in progress.
     pub job: Option<Job>,
     /// The index checkpoint that is being written.
     pub index_job: Option<IndexJob>,
-    /// Size of the last index checkpoint that was abandoned for lack of space; 0 after a complete one.
+    /// Size of the last index checkpoint that was abandoned for lack of space. Reset to 0 when a checkpoint
+    /// is completed.
     pub abandoned_index_bytes: u64,
     /// Set while an `Extension` is being written. No segment may be rewritten then, because the new manifest
     /// will list the current segments.
@@ -64,7 +66,7 @@ pub(crate) struct Edit {
     pub manifest: Manifest,
     /// If set, write a state checkpoint as of the last synced commit, which ends at this position.
     pub state: Option<StorePosition>,
-    /// Write this dead checkpoint.
+    /// If set, write a dead checkpoint, which marks the compacted changes.
     pub dead: Option<DeadFile>,
 }
 
@@ -164,7 +166,7 @@ impl Writer {
         self.publish(store, staged)
     }
 
-    /// Writes everything that an edit needs before it takes effect. After an error the store is unchanged.
+    /// Writes the files of `edit` without putting them into effect. After an error the store is unchanged.
     pub(crate) fn stage(&self, store: &Store, edit: Edit) -> Result<Staged, DiskError> {
         let (disk, dir) = (&*store.disk, &store.dir);
         let Edit { mut manifest, state, dead } = edit;
@@ -209,7 +211,7 @@ impl Writer {
     }
 }
 
-/// Removes a file that the store no longer uses. If that fails, the next start removes it.
+/// Removes a file that the store no longer uses. If the removal fails, the next start removes the file.
 pub(crate) fn remove_leftover(store: &Store, name: &str) {
     let _ = store.disk.remove(&store.dir.join(name));
 }

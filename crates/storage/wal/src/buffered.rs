@@ -1,4 +1,4 @@
-//! Buffered reading of a file. It needs only as much memory as the largest record, not the whole file.
+//! Buffered reading of a file, with only as much memory as the largest record needs.
 
 use std::io;
 use std::ops::Range;
@@ -10,7 +10,6 @@ use crate::frame;
 /// Bytes read at a time, unless a record is larger.
 const BUFFER_BYTES: u64 = 128 << 10;
 
-/// A file, and the part of it that is in memory.
 pub(crate) struct BufferedFile<'a> {
     file: &'a dyn File,
     len: u64,

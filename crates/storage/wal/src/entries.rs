@@ -21,11 +21,11 @@ impl DataLimit<'static> {
 pub(crate) struct Entries<'a> {
     limit: DataLimit<'a>,
     all: Vec<Entry>,
-    /// Position in `all` where the newest entries begin, whose data together fits into the limit.
+    /// Start in `all` of the newest entries whose data together fits into the limit.
     recent: usize,
     /// Size of the data from `recent` on.
     recent_bytes: usize,
-    /// Entries after this index all still have their data.
+    /// All entries after this index still have their data.
     dropped: Index,
 }
 

@@ -33,7 +33,7 @@ pub enum OpenError {
         /// The snapshot's term.
         term: Term,
     },
-    /// Data that had been synced has changed since.
+    /// Data that was once synced has been corrupted since.
     #[error(
         "{file} is damaged at offset {offset}: {what}; entries that this member acknowledged may be lost, so \
          it must not continue with this log: move its data directory and any --wal-dir aside, and run \
@@ -75,18 +75,19 @@ pub enum Damage {
         /// The first entry after the gap.
         index: Index,
     },
-    /// Terms of entries and of hard states never decrease.
+    /// A term decreased, which must never happen between entries or between hard states.
     #[error("the term decreases from {from} to {to}")]
     Term { from: Term, to: Term },
     #[error("the log ends at entry {last}, but entries up to {commit} are committed")]
     Commit { commit: Index, last: Index },
 }
 
-/// Why a write to the log failed. Only what an earlier [`Wal::sync`](crate::Wal::sync) confirmed is durable.
+/// Why a write to the log failed. After a failure, only the data that an earlier
+/// [`Wal::sync`](crate::Wal::sync) confirmed is durable.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
-    /// The disk returned an error. This is returned once; the process must then exit and recover from the
-    /// disk.
+    /// The disk returned an error. Only the first failure is reported this way; the process must then exit
+    /// and recover at its restart.
     #[error("{0}")]
     Io(#[from] io::Error),
     /// An earlier write failed, and the log accepts no more.

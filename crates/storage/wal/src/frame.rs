@@ -10,11 +10,11 @@ pub(crate) const LENGTH_BYTES: usize = 8;
 /// The bits of the length field that hold the size of the record.
 const SIZE_MASK: u64 = (1 << 56) - 1;
 
-/// Size of the file offset in a sync mark, the record that is written first after each sync. Enough for files
-/// of 256 TiB.
+/// Size of the file offset in a sync mark (the first record written after each sync). Six bytes are enough
+/// for files of 256 TiB.
 const SYNC_MARK_DATA_BYTES: usize = 6;
 
-/// Upper limit for the size of a sync mark's frame.
+/// Maximum frame size of a sync mark, the first record written after each sync.
 pub(crate) const SYNC_MARK_FRAME_MAX_BYTES: u64 = 32;
 
 /// The types of `walpb.Record`.
@@ -50,8 +50,8 @@ pub(crate) struct Record<'a> {
 }
 
 impl Record<'_> {
-    /// Verifies the record's checksum and returns it. `before` is the running checksum of all earlier
-    /// records.
+    /// Verifies the record's checksum, and returns that checksum. `before` is the running checksum of all
+    /// earlier records.
     pub(crate) fn verify(&self, before: u32) -> Result<u32, Damage> {
         let computed = match self.kind {
             WalRecordType::Checksum => before,
@@ -99,8 +99,9 @@ pub(crate) fn len(rest: &[u8]) -> u64 {
     LENGTH_BYTES as u64 + record_size(length)
 }
 
-/// Whether `bytes` start with a complete record whose checksum continues `before`. This does not use the
-/// length field, which may be damaged. `is_first`: whether the record is the first of its segment.
+/// Whether `bytes` start with a complete record whose checksum continues the running checksum `before`.
+/// Ignores the length field, which may be damaged. `is_first` says whether the record is the first of its
+/// segment.
 pub(crate) fn starts_with_valid_record(bytes: &[u8], before: u32, is_first: bool) -> bool {
     let mut fields = Fields(bytes);
     let (Some((1, Value::Varint(kind))), Some((2, Value::Varint(crc)))) = (fields.next(), fields.next())
@@ -113,8 +114,8 @@ pub(crate) fn starts_with_valid_record(bytes: &[u8], before: u32, is_first: bool
         {
             b""
         }
-        // A checksum record after the first is a sync mark and contains its offset. Without the offset, the
-        // mark is torn.
+        // Any checksum record but the segment's first is a sync mark, and must contain its own offset. A mark
+        // without the offset is torn.
         (Some(WalRecordType::Checksum), _) if is_first => b"",
         (Some(WalRecordType::Checksum), _) => return false,
         (Some(_), Some((3, Value::Bytes(data)))) => data,
@@ -123,8 +124,8 @@ pub(crate) fn starts_with_valid_record(bytes: &[u8], before: u32, is_first: bool
     u64::from(crc32c::crc32c_append(before, data)) == crc
 }
 
-/// Whether `rest`, which is at offset `at` of the file, starts with a sync mark: a checksum record that
-/// contains this same offset.
+/// Whether `rest`, which is at offset `at` of the file, starts with a sync mark: a checksum record whose data
+/// is `at`.
 pub(crate) fn is_sync_mark(rest: &[u8], at: u64) -> bool {
     match read(rest) {
         Frame::Record(Record { kind: WalRecordType::Checksum, data, .. }, _) => data == sync_mark_data(at),
@@ -166,13 +167,13 @@ fn parse(record: &[u8]) -> Option<Record<'_>> {
     whole.then_some(record)
 }
 
-/// A field of a protobuf message.
+/// The value of a protobuf field.
 pub(crate) enum Value<'a> {
     Varint(u64),
     Bytes(&'a [u8]),
 }
 
-/// Iterates over the fields of a protobuf message, in the order written. It stops at the first bytes that are
+/// Iterates over the fields of a protobuf message, in the order written. Stops at the first bytes that are
 /// not a varint or length-delimited field, and leaves the unread bytes in `self.0`.
 pub(crate) struct Fields<'a>(pub &'a [u8]);
 
@@ -234,7 +235,7 @@ impl Encoder {
         self.bytes.resize(self.bytes.len() + size.next_multiple_of(8) - size, 0);
     }
 
-    /// Appends a sync mark, which shows recovery that everything before it was synced. `offset` is the
+    /// Appends a sync mark, which proves to recovery that all earlier records were synced. `offset` is the
     /// position of the buffer in the file.
     pub(crate) fn push_sync_mark(&mut self, offset: u64) {
         let own = offset + self.bytes.len() as u64;

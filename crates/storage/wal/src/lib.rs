@@ -5,14 +5,14 @@
 //! `docs/formats/snap.md` describe the formats and recovery. The modules:
 //!
 //! * `frame`: encodes and decodes records and the frames around them, without I/O;
-//! * `segment`: reads one file through the buffer in `buffered`, finds its end, and decides whether a torn
-//!   write or damage follows the last record;
-//! * `replay`: computes the member's state from the records, and collects its `entries`;
+//! * `segment`: reads one file through the buffer in `buffered`, finds the last intact record, and decides
+//!   whether a torn write or damage follows;
+//! * `replay`: computes the member's state from the records, and collects the log entries in `entries`;
 //! * `log`: [`Wal`], the only part that writes segments;
 //! * `snap`: [`SnapDir`], the snapshot files.
 //!
-//! One thread owns the [`Wal`]. It appends everything that is pending, syncs once, and only then sends the
-//! messages that depend on it:
+//! One thread owns the [`Wal`]. That thread appends all pending records, syncs once, and only then sends the
+//! messages that depend on the records:
 //!
 //! ```
 //! # use std::{path::Path, sync::Arc};
@@ -39,8 +39,8 @@
 //! and offset of the damage. No file content makes this crate panic, or allocate more memory than the size of
 //! the file. Reading a healthy log needs as much memory as its entries, or less with a [`DataLimit`].
 //!
-//! Deliberately missing: compression and encryption, because etcd's format has neither, and repair of
-//! anything but a torn write at the end, because that needs data from other members.
+//! Deliberately missing: compression and encryption, because etcd's format has neither. Only a torn write at
+//! the end is repaired, because any other repair needs data from other members.
 
 mod buffered;
 mod entries;

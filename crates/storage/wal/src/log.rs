@@ -22,20 +22,19 @@ use crate::{
     segment::{self, Name, ReadError, RecordBoundary},
 };
 
-/// Capacity of the write buffer that is kept for the next batch. Memory beyond it is freed after a large
-/// batch.
+/// Capacity of the write buffer that is kept for the next batch. Any excess is freed after a large batch.
 const BUFFER_KEPT_BYTES: usize = 1 << 20;
 
-/// On a full disk, a segment is ended early once its unused space is below its size divided by this number: 8
-/// MB by default.
+/// On a full disk, a segment is ended early once its unused space is below `segment_bytes` divided by this
+/// number. With the default segment size, that is 8 MB.
 const FULL_DISK_MARGIN_PART: u64 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
     /// A new segment is started when the current one reaches this size.
     pub segment_bytes: u64,
-    /// Segments that are no longer needed are removed, oldest first, until this many segments are left:
-    /// etcd's `--max-wals`. 0: none is ever removed.
+    /// etcd's `--max-wals`: segments that are no longer needed are removed, oldest first, until at most
+    /// `files_max` segments are left. With 0, none is ever removed.
     pub files_max: usize,
 }
 
@@ -46,7 +45,6 @@ impl Default for Options {
     }
 }
 
-/// The result of [`Wal::sync`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Synced {
     /// Bytes written.
@@ -59,17 +57,18 @@ pub struct Synced {
 /// The raft log of one member, open for appending. One thread owns it.
 ///
 /// [`append`](Self::append) and [`save_snapshot`](Self::save_snapshot) only encode into memory;
-/// [`sync`](Self::sync) does one write and one fdatasync for all of it.
+/// [`sync`](Self::sync) does one write and one fdatasync for all encoded records.
 ///
-/// Invariant: all segments before the last one are durable, and so is everything before a sync mark.
+/// Invariant: all segments before the last one are durable, and so is everything before a sync mark (the
+/// first record written after a sync).
 pub struct Wal {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     options: Options,
     metadata: Bytes,
-    /// Oldest first. The last one receives the next write, unless `next` is set.
+    /// Oldest first. The last segment receives the next write, unless `next` is set.
     segments: VecDeque<Segment>,
-    /// Set if the write buffer starts a new segment: the name that this segment will get.
+    /// The name of the new segment, if the write buffer starts one.
     next: Option<Name>,
     /// Offset in the segment at which the buffer will be written.
     end: u64,
@@ -84,10 +83,10 @@ pub struct Wal {
     /// Whether something was appended since the last write.
     dirty: bool,
     must_sync: bool,
-    /// Whether the next record is the first after a sync. It is then preceded by a sync mark, which shows
-    /// recovery that everything before it is durable.
+    /// Whether the next record is the first after a sync. If so, a sync mark is written before it, to prove
+    /// to recovery that all earlier records are durable.
     sync_mark_due: bool,
-    /// Whether the last write was not synced.
+    /// Whether the last write was left unsynced.
     unsynced: bool,
     stopped: bool,
     preparer: Preparer,
@@ -101,16 +100,17 @@ struct Segment {
 }
 
 impl Wal {
-    /// Creates an empty log in `dir`, which must not contain one. `metadata` identifies the member and the
-    /// cluster.
+    /// Creates an empty log in `dir`, which must not contain a log yet. `metadata` identifies the member and
+    /// the cluster.
     ///
-    /// Other files in the directory are kept: it may be the root of a file system, with its `lost+found`.
+    /// Other files in `dir` are kept, because `dir` may be the root of a file system, with a `lost+found`.
     pub fn create(disk: Arc<dyn Disk>, dir: &Path, metadata: &[u8], options: Options) -> io::Result<Wal> {
         Wal::create_with(disk, dir, metadata, &[], None, options)
     }
 
-    /// Creates a log with its first entries. After a crash there is either no log or one with all of them. So
-    /// an empty log always belongs to a member that joins a cluster, never to one that bootstraps it.
+    /// Creates a log with its first entries, atomically: after a crash there is either no log, or a log with
+    /// all of `entries`. So an empty log always belongs to a member that joins a cluster, never to a member
+    /// that bootstraps one.
     pub fn create_with(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -147,7 +147,8 @@ impl Wal {
         Ok(snapshots.usable())
     }
 
-    /// Opens the log in `dir` and returns what follows the snapshot `start`; (0, 0) returns all of it.
+    /// Opens the log in `dir` and returns the content after the snapshot `start`. A `start` with index 0 and
+    /// term 0 returns the whole log.
     ///
     /// A torn write at the end is cut off. Everything returned is durable.
     pub fn open(
@@ -234,7 +235,8 @@ impl Wal {
         }
     }
 
-    /// Appends entries, followed by the hard state if it has changed. In memory only.
+    /// Appends entries, followed by the hard state if it has changed. The records are only buffered in
+    /// memory.
     pub fn append(&mut self, entries: &[raftpb::Entry], hard_state: Option<&raftpb::HardState>) {
         let mut head = Vec::new();
         for entry in entries {
@@ -252,7 +254,7 @@ impl Wal {
         }
     }
 
-    /// Appends the record of a snapshot that has been written to the disk. In memory only.
+    /// Appends the record of a snapshot whose file is already on disk. The record is only buffered in memory.
     ///
     /// A snapshot contains only committed entries, so this also appends a hard state that commits the
     /// snapshot's index. Otherwise a torn write could leave later entries behind a snapshot that recovery
@@ -265,8 +267,8 @@ impl Wal {
         if snapshot.index > commit {
             let hard_state = raftpb::HardState {
                 term: term.max(snapshot.term),
-                // Clear the vote if the snapshot raises the term. This member can't have voted in that term,
-                // or the log would already contain it.
+                // Clear the vote if the snapshot raises the term. This member can't have voted in the new
+                // term, or the log would already have that term.
                 vote: if snapshot.term > term { 0 } else { vote },
                 commit: snapshot.index,
             };
@@ -275,7 +277,7 @@ impl Wal {
     }
 
     /// Whether something was appended that must be durable before the member acts on it: entries, a term, a
-    /// vote or a snapshot. A commit index need not be durable, because the member learns it again.
+    /// vote or a snapshot. A commit index need not be durable, because the member can learn it again.
     pub fn must_sync(&self) -> bool {
         self.must_sync
     }
@@ -283,7 +285,7 @@ impl Wal {
     /// Writes everything that was appended, and syncs it if [necessary](Self::must_sync).
     ///
     /// # Errors
-    /// The first error is fatal: the content of the disk is unknown after it, and later calls fail without
+    /// The first error is fatal: the content of the disk is then unknown, and later calls fail without
     /// writing.
     pub fn sync(&mut self) -> Result<Synced, WriteError> {
         if self.stopped {
@@ -298,10 +300,12 @@ impl Wal {
         })
     }
 
-    /// Releases the segments whose entries are all at or below `index`, the index of a snapshot whose record
-    /// in the log is synced. Released files are unlocked, and removed, oldest first, until
-    /// [`Options::files_max`] segments are left. If the disk has no room for the next segment, all released
-    /// files are removed. Returns how many were removed. Their space is freed by [`removed`](Self::removed).
+    /// Releases the segments whose entries are all at or below `index`, and returns how many files were
+    /// removed. `index` must be that of a snapshot whose record in the log is synced.
+    ///
+    /// Released files are unlocked, and removed, oldest first, until [`Options::files_max`] segments are
+    /// left. If the disk has no room for the next segment, all released files are removed. Their space is
+    /// freed through [`removed`](Self::removed).
     ///
     /// # Errors
     /// Not fatal: the next call tries again.
@@ -321,7 +325,7 @@ impl Wal {
             let path = self.dir.join(self.segments[0].name.file_name());
             self.removed.remove(&*self.disk, &path, None)?;
             self.segments.pop_front();
-            // Each removal is synced, so that a crash does not leave a gap.
+            // Sync each removal, so that a crash does not leave a gap in the sequence of segments.
             self.disk.sync_dir(&self.dir)?;
             removed += 1;
         }
@@ -333,8 +337,8 @@ impl Wal {
         self.preparer.clone()
     }
 
-    /// Returns the removed segments. Another thread should free their space, because that takes longer than a
-    /// sync.
+    /// Returns the removed segments. Another thread should free their space, because freeing takes longer
+    /// than a sync.
     pub fn removed(&self) -> Arc<RemovedFiles> {
         self.removed.clone()
     }
@@ -385,21 +389,21 @@ impl Wal {
         Ok(Synced { bytes, durable })
     }
 
-    /// Whether to move on to the next segment. The last write of a segment usually exceeds its reserved
-    /// space, which would fail on a full disk. In that case the log switches to the prepared segment early.
+    /// Whether to move on to the next segment. On a full disk the log switches to the prepared segment early,
+    /// because a segment's last write usually exceeds the reserved space and would fail.
     fn is_segment_complete(&self) -> bool {
         let (rest, margin) = (self.rest_of_segment(), self.options.segment_bytes / FULL_DISK_MARGIN_PART);
         rest == 0 || rest < margin && self.preparer.is_ready() && self.disk.free_bytes(&self.dir) < margin
     }
 
-    /// The reserved space after the records of the last segment.
+    /// Bytes of reserved space left in the last segment.
     fn rest_of_segment(&self) -> u64 {
         self.options.segment_bytes.saturating_sub(self.end)
     }
 
-    /// Returns the zeros to write after records that end at offset `end`. The first write to a reserved block
-    /// changes the file's metadata, which doubles the time of its sync. If the segment was not zero-filled in
-    /// advance, writing zeros ahead pays that cost once for many blocks.
+    /// Returns the zeros to write after records that end at offset `end`, if the segment was not zero-filled
+    /// in advance. The first write to a reserved block changes the file's metadata, which doubles the sync
+    /// time. Writing zeros ahead pays that cost once for many blocks.
     fn zeros_after(&self, end: u64) -> &'static [u8] {
         let reserved = self.options.segment_bytes.saturating_sub(end);
         if end > self.filled && self.preparer.needs_zeros() { preparer::zeros(reserved) } else { &[] }
@@ -414,7 +418,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Begins a new segment in the buffer with its header.
+    /// Begins a new segment by encoding its header records into the write buffer.
     fn begin_segment(&mut self, name: Name) {
         self.next = Some(name);
         self.end = 0;
@@ -432,10 +436,11 @@ impl Wal {
     }
 }
 
-/// A log that is read and locked. Its files are unchanged.
+/// A log that has been locked and read, but whose files have not been modified yet.
 pub struct UnopenedWal {
     pub replay: Replay,
-    /// Entries up to this index may lack their data, because of a [`DataLimit`]. 0 if none does.
+    /// Entries up to this index may lack their data, because of a [`DataLimit`]. 0 if all entries have their
+    /// data.
     pub dropped: Index,
     start: walpb::Snapshot,
     /// Index of the last entry or snapshot.
@@ -469,8 +474,8 @@ impl UnopenedWal {
         written.map_err(io_error(&tail.path))?;
 
         let RecordBoundary { at, crc } = tail.end.position;
-        // Assume that the segment is already zero-filled unless it is the log's first, which is never
-        // prepared in advance. A wrong guess only costs time.
+        // Assume that the segment is already zero-filled, unless it is the log's first segment, which is
+        // never prepared in advance. A wrong guess only costs time.
         let is_first = segments.back().is_some_and(|last| last.name.sequence == 0);
         let mut wal = Wal::new(disk, &dir, options, replay.metadata.clone());
         wal.segments = segments;
@@ -493,9 +498,9 @@ struct Tail {
 }
 
 impl Tail {
-    /// Cuts off a torn write at the end, after copying it for later inspection. If the copy fails, nothing is
-    /// cut, because a zeroed sector in acknowledged records looks the same as a torn write. The cut is not
-    /// synced.
+    /// Cuts off a torn write at the end, after saving a copy for later inspection. If the copy fails, nothing
+    /// is cut: the bytes may be acknowledged records with a zeroed sector, which looks the same as a torn
+    /// write. The cut is not synced.
     fn repair(&self, disk: &dyn Disk) -> io::Result<Option<Repaired>> {
         if !self.end.torn {
             return Ok(None);
@@ -552,7 +557,7 @@ fn list_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<Name>, OpenError> {
     Ok(segment::newest_segments(&disk.list(dir).map_err(io_error(dir))?))
 }
 
-/// Returns the segments in a directory, which may be missing.
+/// Returns the segments in `dir`, or none if `dir` does not exist.
 fn list_segments_if_any(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<Name>> {
     match disk.list(dir) {
         Ok(files) => Ok(segment::newest_segments(&files)),

@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use disk::{Disk, File, IfTaken};
 use parking_lot::Mutex;
 
-/// Maximum number of zero bytes written per sync. It is small so that appends do not wait for long.
+/// Maximum number of zero bytes written per sync. Kept small, so that appends do not wait long.
 const ZEROS_BYTES: usize = 256 << 10;
 static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
 
-/// Segments are not zero-filled while synced writes average at least this many bytes. Filling would double
-/// the disk load, and large writes gain little from it.
+/// Segments are not zero-filled while the average synced write is at least this size. Filling would double
+/// the disk load, and hardly speeds up large writes.
 const LARGE_WRITE_BYTES: u64 = 16 << 10;
-/// The moving average of write sizes covers about this many writes.
+/// Approximate number of writes that the moving average of write sizes covers.
 const AVERAGED_WRITES: u64 = 16;
 
 /// Returns the zeros to write with one sync, at most `room` bytes.
@@ -23,8 +23,8 @@ pub(crate) fn zeros(room: u64) -> &'static [u8] {
     &ZEROS[..room.min(ZEROS_BYTES as u64) as usize]
 }
 
-/// Creates the file of the next segment ahead of time, so that no append has to wait for it. All clones share
-/// the prepared file. Only one thread at a time may [prepare](Self::prepare) it.
+/// Creates the file of the next segment ahead of time, so that no append has to wait for the creation. All
+/// clones share the prepared file. Only one thread at a time may call [prepare](Self::prepare).
 #[derive(Clone)]
 pub struct Preparer(Arc<PreparerState>);
 
@@ -33,10 +33,10 @@ struct PreparerState {
     dir: PathBuf,
     segment_bytes: u64,
     ready: Mutex<Option<Prepared>>,
-    /// Held while the prepared file is created, zero-filled by one step, or taken by the log. Lock it before
-    /// `ready`.
+    /// Held while the prepared file is created, zero-filled by one step, or taken by the log. Must be locked
+    /// before `ready`.
     turn: Mutex<()>,
-    /// Number of files created so far, which is part of the name of the next one.
+    /// Number of files created so far. Used to name the next file.
     files_created: AtomicU64,
     /// Moving average of the size of synced writes.
     write_bytes: AtomicU64,
@@ -81,7 +81,7 @@ impl Preparer {
         reserved.saturating_add(free - free % self.0.segment_bytes)
     }
 
-    /// Adds a synced write to the moving average. Its size is capped, so that a single huge write does not
+    /// Adds a synced write to the moving average. `bytes` is capped, so that a single huge write does not
     /// make the average large.
     pub(crate) fn count_write(&self, bytes: u64) {
         let earlier = self.0.write_bytes.load(Ordering::Relaxed) * (AVERAGED_WRITES - 1);
@@ -103,21 +103,22 @@ impl Preparer {
         self.0.disk.free_bytes(&self.0.dir) >= self.0.segment_bytes
     }
 
-    /// Creates a file if none is prepared. Its space is reserved. Unless the log's writes are large, it is
-    /// also filled with zeros, so that syncing them does not have to update the file's metadata.
+    /// Creates the next segment's file and reserves its space, unless a file is already prepared. If the
+    /// log's writes are small, also fills the file with zeros, so that syncing those writes does not have to
+    /// update the file's metadata.
     ///
     /// Calls `next_step` before each write of zeros. The callback may sleep, to leave the disk to other work,
     /// and returns the maximum size of the write.
     ///
     /// # Errors
-    /// Not fatal: the log creates the file itself when it needs one.
+    /// Not fatal: the log creates the file itself when it needs a new segment.
     pub fn prepare(&self, mut next_step: impl FnMut() -> u64) -> io::Result<()> {
         let turn = self.0.turn.lock();
         if self.is_ready() {
             return Ok(());
         }
-        // Offer the file to the log before it is zero-filled: on a full disk, the log could not create a
-        // second one.
+        // Offer the file to the log before zero-filling it: on a full disk, the log could not create a second
+        // file.
         let prepared = self.make()?;
         let (path, file, mut filled) = (prepared.path.clone(), prepared.file.clone(), 0);
         *self.0.ready.lock() = Some(prepared);
@@ -149,7 +150,7 @@ impl Preparer {
         let _ = self.0.disk.remove(path);
     }
 
-    /// Creates a file with reserved space. Removes it again if that fails.
+    /// Creates a file and reserves its space. Removes the file if the reservation fails.
     fn make(&self) -> io::Result<Prepared> {
         let number = self.0.files_created.fetch_add(1, Ordering::Relaxed);
         let path = self.0.dir.join(format!("next-{number}.tmp"));
@@ -161,8 +162,8 @@ impl Preparer {
         Ok(Prepared { path, file, filled: 0 })
     }
 
-    /// Writes `content` to the prepared file, or to a new one, and makes it the segment at `path`. The file
-    /// gets this name only when its content is durable. Also returns how many bytes were filled with zeros.
+    /// Writes `content` to the prepared file, or to a new file, and renames the file to `path` once the
+    /// content is durable. Returns the file and the number of zero-filled bytes.
     pub(crate) fn finish(&self, path: &Path, content: &[IoSlice<'_>]) -> io::Result<(Arc<dyn File>, u64)> {
         let _turn = self.0.turn.lock();
         let ready = self.0.ready.lock().take();

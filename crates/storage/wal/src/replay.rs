@@ -17,11 +17,11 @@ use crate::{
 /// The content of a log, as a member reads it at its start.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Replay {
-    /// The metadata that [`Wal::create`](crate::Wal::create) was given: it identifies the member and the
+    /// The metadata given to [`Wal::create`](crate::Wal::create), which identifies the member and the
     /// cluster.
     pub metadata: Bytes,
-    /// The newest term, vote and commit index. After a torn write the term may be lower than that of the last
-    /// entry; that entry was then never acknowledged.
+    /// The newest term, vote and commit index. After a torn write the term may be lower than the last
+    /// entry's. Such an entry was never acknowledged.
     pub hard_state: raftpb::HardState,
     /// The entries after the snapshot, without gaps.
     pub entries: Vec<raftpb::Entry>,
@@ -32,11 +32,11 @@ pub struct Replay {
 /// A torn write that was cut off. Nothing in it was ever acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repaired {
-    /// The segment.
+    /// The segment that was cut.
     pub file: PathBuf,
     /// Offset in bytes of the cut.
     pub offset: u64,
-    /// A file with the bytes that were cut off, at their offsets.
+    /// A sparse file that holds the removed bytes at their original offsets.
     pub copy: PathBuf,
 }
 
@@ -46,7 +46,7 @@ pub struct Repaired {
 /// decrease.
 pub(crate) struct Replayer<'a> {
     start: walpb::Snapshot,
-    /// The result, except for its entries.
+    /// The result so far. Its entries are collected separately, in `entries`.
     replay: Replay,
     entries: Entries<'a>,
     /// Index of the last entry or snapshot read, even if it is not in `entries`.
@@ -54,10 +54,10 @@ pub(crate) struct Replayer<'a> {
     /// Whether the record of the snapshot `start` has been read.
     pub found_start: bool,
     /// Set if the log ends in entries that follow a snapshot other than `start`. This happens if a member
-    /// receives a snapshot and loses power before the log records it as committed. None of these entries was
-    /// ever acknowledged.
+    /// receives a snapshot and loses power before the log records the snapshot as committed. None of these
+    /// entries was ever acknowledged.
     pub orphans: Option<Orphans>,
-    /// Index of the last snapshot in the log, until the log records it as committed.
+    /// Index of the last snapshot in the log, as long as no hard state has committed that index.
     uncommitted: Option<Index>,
     has_metadata: bool,
 }
@@ -89,7 +89,8 @@ impl<'a> Replayer<'a> {
         if let Some(Orphans { index, .. }) = self.orphans {
             return match record.kind {
                 WalRecordType::Entry => entry(record.data).map(drop),
-                // The orphaned entries are not the end of the log, so entries before them are missing.
+                // Orphaned entries are tolerated only at the end of the log. Here another record follows, so
+                // the gap is damage.
                 _ => Err(Damage::Gap { index }),
             };
         }
@@ -107,7 +108,7 @@ impl<'a> Replayer<'a> {
         }
     }
 
-    /// Adds an entry. It replaces the one at its index and all later ones.
+    /// Adds an entry, replacing any entries at its index or later.
     fn entry(&mut self, entry: raftpb::Entry, position: RecordBoundary) -> Result<(), Damage> {
         let last = std::mem::replace(&mut self.last, entry.index);
         let Some(behind) = entry.index.checked_sub(self.start.index).filter(|behind| *behind > 0) else {
@@ -149,7 +150,7 @@ impl<'a> Replayer<'a> {
         Ok(())
     }
 
-    /// Checks that the log has all committed entries. Call this after the last record.
+    /// Checks that the log has all committed entries. Must be called after the last record.
     pub(crate) fn check(&self) -> Result<(), Damage> {
         let commit = self.replay.hard_state.commit;
         let last = self.entries.last().map_or(self.start.index, |entry| entry.index);
@@ -180,8 +181,8 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Returns the snapshots that a member may start from. A snapshot above the commit index is left out,
-    /// because the write that recorded it was cut short before its hard state.
+    /// Returns the snapshots that a member may start from. A snapshot above the commit index is left out: the
+    /// write that recorded the snapshot was cut short before the hard state that commits it.
     pub(crate) fn usable(mut self) -> Vec<walpb::Snapshot> {
         self.found.retain(|snapshot| snapshot.index <= self.commit);
         self.found

@@ -1,7 +1,7 @@
 //! Segment files: their names, reading one, and finding where its records end.
 //!
 //! Each segment except the last was synced before the next one got its name, so it is either intact or
-//! damaged. The last one may end in a write that a power loss cut short. A member may discard such a torn
+//! damaged. The last segment may end in a write that a power loss cut short. A member may discard such a torn
 //! write and start, but must not start with a damaged log. [`classify_tail`] distinguishes the two: anything
 //! that a torn write cannot explain counts as damage.
 
@@ -21,7 +21,7 @@ const SECTOR: u64 = disk::SECTOR as u64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Name {
-    /// Counts segments from 0.
+    /// The segment's number in the log, starting at 0.
     pub sequence: u64,
     /// Index of the first entry appended to the segment.
     pub first: Index,
@@ -49,8 +49,8 @@ impl Name {
     }
 }
 
-/// Returns the newest segments of a directory that follow each other without a gap, oldest first. Segments
-/// before a gap are leftovers of a removal.
+/// Returns the newest run of consecutively numbered segments among `files`, oldest first. Segments before a
+/// gap in the numbers are leftovers of a removal.
 pub(crate) fn newest_segments(files: &[String]) -> Vec<Name> {
     let mut names: Vec<Name> = files.iter().filter_map(|file| Name::parse(file)).collect();
     names.sort_unstable();
@@ -72,19 +72,19 @@ pub(crate) struct Context {
 pub(crate) struct RecordBoundary {
     /// Offset in the file.
     pub at: u64,
-    /// The running checksum of all records before it.
+    /// The running checksum of all records before this boundary.
     pub crc: u32,
 }
 
 /// The end of a segment's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentEnd {
-    /// After the last intact record.
+    /// The boundary after the last intact record.
     pub position: RecordBoundary,
     /// Whether a torn write follows.
     pub torn: bool,
-    /// Position of the last sync mark, or the end of the header if there is none. Only the records before it
-    /// are known to be durable.
+    /// Position of the last sync mark (the first record written after a sync), or the end of the header if
+    /// there is no mark. Only the records before this position are known to be durable.
     pub synced: RecordBoundary,
 }
 
@@ -159,8 +159,8 @@ fn read_frame<'a>(segment: &'a mut BufferedFile<'_>, at: u64) -> io::Result<Fram
     Ok(frame::read(segment.get(at, size)?))
 }
 
-/// Reads the two records that every segment begins with. They were synced before the file got its name, so a
-/// torn write cannot have changed them.
+/// Reads the two records that every segment begins with: checksum and metadata. They were synced before the
+/// file got its name, so a torn write cannot have changed them.
 fn read_header(
     segment: &mut BufferedFile<'_>,
     previous_crc: Option<u32>,
@@ -176,7 +176,7 @@ fn read_header(
     Ok(RecordBoundary { at: at + size, crc: after })
 }
 
-/// Returns the record in a frame and the size of the frame in bytes, if the record is of this kind.
+/// Returns the record in `frame` and the frame's size in bytes. Fails unless the record is of type `kind`.
 fn expect_kind(frame: Frame<'_>, kind: WalRecordType) -> Result<(Record<'_>, u64), Damage> {
     match frame {
         Frame::Record(record, size) if record.kind == kind => Ok((record, size)),
@@ -195,11 +195,11 @@ enum Tail {
     Damaged(Damage),
 }
 
-/// Classifies what follows the last intact record. `wrong` is the reason why the next frame cannot be read,
-/// or `None` if its length is zero.
+/// Classifies the bytes after the last intact record. `wrong` is the reason why the next frame cannot be
+/// read, or `None` if that frame's length is zero.
 ///
-/// A torn write loses whole sectors, which read as zeros. So each sector has either all of its part of the
-/// write or none of it. No sync mark can follow a torn write, because a mark is written only after a sync.
+/// A torn write loses whole sectors, which read as zeros. So each sector has either all of its share of the
+/// write or none. No sync mark can follow a torn write, because a mark is written only after a sync.
 fn classify_tail(
     segment: &mut BufferedFile<'_>,
     position: RecordBoundary,
@@ -234,7 +234,8 @@ fn classify_tail(
     })
 }
 
-/// Whether the record at `at` has lost a sector: its part in some sector after the first is all zeros.
+/// Whether the record at `at` has lost a sector, that is, whether the record's bytes are all zeros in any
+/// sector after its first.
 fn has_lost_sector(segment: &mut BufferedFile<'_>, at: u64) -> io::Result<bool> {
     let end = at + frame::len(segment.get(at, LENGTH_BYTES as u64)?);
     let mut sector = (at + 1).next_multiple_of(SECTOR);

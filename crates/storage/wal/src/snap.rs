@@ -1,5 +1,5 @@
-//! Snapshot files. A member whose log does not reach back to the first entry starts from the membership that
-//! is stored in one of them. The format is etcd's and is described in `docs/formats/snap.md`.
+//! Snapshot files. If a member's log no longer begins with the first entry, the member starts from the
+//! membership stored in a snapshot file. The format is etcd's and is described in `docs/formats/snap.md`.
 
 use std::{
     io::{self, IoSlice},
@@ -18,10 +18,10 @@ pub struct SnapDir {
     dir: PathBuf,
 }
 
-/// What [`SnapDir::load_newest`] found.
+/// The result of [`SnapDir::load_newest`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Loaded {
-    /// The snapshot to start from; `None`: start from the beginning of the log.
+    /// The snapshot to start from, or `None` to start from the beginning of the log.
     pub snapshot: Option<raftpb::Snapshot>,
     /// Damaged files that are newer than `snapshot`.
     pub broken: Vec<PathBuf>,
@@ -43,7 +43,7 @@ impl SnapFile {
 }
 
 impl SnapDir {
-    /// Opens the directory, creates it if it is missing, and removes unfinished files.
+    /// Opens the directory, creating it if needed, and removes unfinished files.
     ///
     /// # Errors
     /// Any I/O error, prefixed with the path, as in the other methods.
@@ -57,8 +57,8 @@ impl SnapDir {
         Ok(SnapDir { disk, dir: dir.to_owned() })
     }
 
-    /// Writes a snapshot and syncs it. A member can start from it once the log has a record of it, see
-    /// [`Wal::save_snapshot`](crate::Wal::save_snapshot).
+    /// Writes and syncs a snapshot file. A member can start from the snapshot only once the log records it,
+    /// see [`Wal::save_snapshot`](crate::Wal::save_snapshot).
     pub fn save(&self, snapshot: &raftpb::Snapshot) -> io::Result<()> {
         self.write(&SnapFile::new(snapshot))
     }
@@ -107,10 +107,10 @@ impl SnapDir {
         Ok(loaded)
     }
 
-    /// Removes the oldest snapshots until `keep` are left, or one if `keep` is 0, and returns how many were
-    /// removed. `recorded` is the newest snapshot that is durably recorded in the log. Newer files are
-    /// neither counted nor removed, because their log records may be lost in a crash. So `recorded` itself
-    /// always stays.
+    /// Removes the oldest snapshots until `keep` are left (at least one), and returns how many were removed.
+    ///
+    /// `recorded` is the newest snapshot that is durably recorded in the log, and always stays. Newer files
+    /// are neither counted nor removed, because their log records may be lost in a crash.
     pub fn purge(&self, recorded: &raftpb::SnapshotMetadata, keep: usize) -> io::Result<usize> {
         let mut files = files(&*self.disk, &self.dir)?;
         let recorded = file_name(recorded.index, recorded.term);
@@ -138,7 +138,7 @@ fn index_and_term(snapshot: &raftpb::Snapshot) -> (types::Index, types::Term) {
     snapshot.metadata.as_ref().map_or((0, 0), |metadata| (metadata.index, metadata.term))
 }
 
-/// The name of the file with the snapshot at this entry. Names sort by term, then index.
+/// The file name of the snapshot at `index` and `term`. Names sort by term, then index.
 pub fn file_name(index: types::Index, term: types::Term) -> String {
     format!("{term:016x}-{index:016x}.snap")
 }

@@ -32,8 +32,7 @@ fn with_plain_switches(command: Command) -> Command {
     command.mut_args(switch).mut_subcommands(with_plain_switches)
 }
 
-/// Lets zsh complete flags after positional arguments. The `*::` in clap's script prevents that, so it
-/// becomes `*:`.
+/// Lets zsh complete flags after positional arguments, by replacing `*::` in clap's script with `*:`.
 fn with_flags_after_words(script: Vec<u8>) -> Vec<u8> {
     let script = String::from_utf8(script).expect("a script is text");
     script.replace("'*::", "'*:").into_bytes()

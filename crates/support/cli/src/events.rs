@@ -3,9 +3,9 @@
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-/// From now on, calls `print` for each event of this process that `is_wanted`.
+/// Installs a global subscriber that calls `print` for each event that `is_wanted` accepts.
 pub fn print(is_wanted: fn(&Metadata<'_>) -> bool, print: fn(&Event<'_>)) {
-    // This fails only if a subscriber has been set before, and there is none.
+    // Ignore the error: it only means that a subscriber is already set, and the tools set no other.
     let _ = tracing::subscriber::set_global_default(Printer { is_wanted, print });
 }
 

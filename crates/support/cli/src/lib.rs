@@ -7,9 +7,9 @@
 //! * a switch may be given as `--flag=false`, the value of a flag may begin with a dash, and the last of
 //!   several flags wins ([`with_go_flags`]).
 //!
-//! [`parse`] applies all of them. [`surplus`] handles arguments that a command does not need. [`completion`]
-//! generates shell completion scripts. [`signals`] lets SIGINT and SIGTERM end a program as they end a Go
-//! program. [`output`], [`progress`] and [`terminal`] format the tools' output.
+//! [`parse`] applies all these rules. [`surplus`] handles arguments that a command does not need.
+//! [`completion`] generates shell completion scripts. [`signals`] lets SIGINT and SIGTERM end a program as
+//! they end a Go program. [`output`], [`progress`] and [`terminal`] format the tools' output.
 
 pub mod completion;
 pub mod events;
@@ -34,8 +34,10 @@ pub fn parse<T: CommandFactory + FromArgMatches>(
     T::from_arg_matches(&matches(with_go_flags(T::command()), added, words)?)
 }
 
-/// Parses a command line with a command tree from [`with_go_flags`]. If the tree prints its help when there
-/// are no arguments, a command group without a subcommand prints its help too, even if flags were given.
+/// Parses a command line with a command tree from [`with_go_flags`].
+///
+/// If the tree has `arg_required_else_help` set, a command group without a subcommand prints its help, even
+/// if flags were given.
 pub fn matches(
     mut tree: Command,
     added: &[&str],
@@ -94,14 +96,14 @@ fn boolean(text: &str) -> Result<bool, String> {
 }
 
 /// Moves the command and its subcommands to the front of the command line, where clap looks for them, and
-/// expands their abbreviations.
+/// expands abbreviated command names.
 ///
 /// As in cobra, the command is the first word that is neither a flag nor a flag's value, and the flags before
-/// it may belong to that command. A flag that is not yet known at that point takes the next word as its
-/// value, unless it has a value after `=`. If that rule finds no command, unknown flags are treated as
-/// switches, so that `etcdctl --prefix get a` works too.
+/// the command may belong to it. An unknown flag without `=` takes the next word as its value. If no command
+/// is found that way, unknown flags are treated as switches, so that `etcdctl --prefix get a` works too.
 ///
-/// An abbreviation selects a command in `added` only if it matches no other command.
+/// An abbreviation selects one of Keelson's own commands, listed in `added`, only if it matches no other
+/// command.
 pub fn commands_first(
     tree: &Command,
     added: &[&str],
@@ -129,8 +131,8 @@ pub fn commands_first(
 struct Search<'a, 'b> {
     path: &'b [&'a Command],
     added: &'b [&'b str],
-    /// Whether an unknown flag takes the next word as its value. If this is false, abbreviated commands are
-    /// not recognized either.
+    /// Whether an unknown flag takes the next word as its value. When false, commands must also be spelled
+    /// out in full.
     unknown_takes_value: bool,
 }
 
@@ -143,7 +145,7 @@ impl<'a, 'b> Search<'a, 'b> {
         Self { unknown_takes_value: false, ..Self::as_cobra(path, added) }
     }
 
-    /// The next command and its index in `words`.
+    /// Returns the index and definition of the first subcommand in `words`.
     fn next(&self, words: &[OsString]) -> Option<(usize, &'a Command)> {
         let mut at = 0;
         loop {

@@ -1,5 +1,5 @@
-//! Shows the progress of a long job on standard error: as a bar if that is a terminal, else as a line every
-//! few seconds.
+//! Shows the progress of a long job on standard error: as a bar on a terminal, else as a line every few
+//! seconds.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -17,7 +17,6 @@ pub enum Unit {
     Seconds,
 }
 
-/// The progress of a job.
 pub struct Progress {
     name: String,
     unit: Unit,
@@ -52,12 +51,10 @@ impl Progress {
         }
     }
 
-    /// Updates how much is done.
     pub fn set_done(&mut self, done: u64) {
         self.update(done, self.total);
     }
 
-    /// Updates how much is done, and the total.
     pub fn update(&mut self, done: u64, total: Option<u64>) {
         self.done = done;
         self.bar.iter().for_each(|bar| bar.set_position(done));
@@ -104,16 +101,17 @@ impl Drop for Progress {
     }
 }
 
-/// The progress of jobs that run one after the other, in bytes.
+/// Shows the progress, in bytes, of jobs that run one after another.
 #[derive(Default)]
 pub struct Steps {
     current: Option<Progress>,
 }
 
 impl Steps {
-    /// Updates how many bytes of a job are done. A new name begins a new job.
+    /// Updates how many bytes of the job `name` are done. A different `name` than in the last call starts a
+    /// new job.
     pub fn update(&mut self, name: &str, done: u64, total: u64) {
-        // The old bar is removed before the new one is drawn.
+        // Remove the old bar before drawing the new one.
         self.current.take_if(|current| current.name != name);
         let current = self.current.get_or_insert_with(|| Progress::new(name, Unit::Bytes, total));
         current.update(done, Some(total));

@@ -1,8 +1,8 @@
-//! Lets SIGINT and SIGTERM end the program at any time, except while some part of the program handles them
+//! Lets SIGINT and SIGTERM end the program at any time, except while the program handles these signals
 //! itself.
 //!
-//! The signals' default action is not enough, for two reasons: the kernel does not apply it to process 1 of a
-//! container, and it never returns once a handler has been installed.
+//! The signals' default action is not enough, for two reasons. The kernel does not apply the default action
+//! to process 1 of a container. And once a handler has been installed, the default action is never restored.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, LazyLock};
@@ -27,15 +27,17 @@ static ARE_FATAL: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
 /// The number of existing [`Handled`] values.
 static HANDLERS: Mutex<usize> = Mutex::new(0);
 
-/// Lets SIGINT and SIGTERM end the program if it is process 1. Call this first in `main`. Any other process
-/// keeps the signal actions that it inherited, because a shell makes its background jobs ignore SIGINT.
+/// Lets SIGINT and SIGTERM end the program if it runs as process 1. Call this first in `main`.
+///
+/// With any other process ID, the inherited signal actions are kept, because a shell makes its background
+/// jobs ignore SIGINT.
 pub fn end_as_process_1() {
     if std::process::id() == 1 {
         LazyLock::force(&ARE_FATAL);
     }
 }
 
-/// Lets a signal end the process if the condition is true when it arrives.
+/// Makes `signal` end the process if `condition` is true when the signal arrives.
 pub fn end_if(signal: i32, condition: Arc<AtomicBool>) -> std::io::Result<()> {
     if std::process::id() == 1 {
         flag::register_conditional_shutdown(signal, STATUS_BASE + signal, condition).map(drop)

@@ -5,9 +5,9 @@ use clap::Command;
 /// A command is suggested only if it is within this edit distance of the unknown word.
 const DISTANCE_MAX: usize = 2;
 
-/// Returns the commands under `group` that `word` most likely means. In order of preference: subcommands of
-/// that name one level further down, commands that begin with `word`, commands with the smallest edit
-/// distance.
+/// Returns the commands under `group` that the user most likely meant by `word`. In order of preference:
+/// commands named `word` one level further down, commands that begin with `word`, commands with the smallest
+/// edit distance.
 pub fn commands(group: &Command, word: &str) -> Vec<String> {
     let parents = group.get_subcommands().filter(|parent| parent.find_subcommand(word).is_some());
     let nested: Vec<_> = parents.map(|parent| format!("{} {word}", parent.get_name())).collect();

@@ -1,7 +1,7 @@
 //! Arguments that a command does not need.
 //!
-//! In cobra, a command that takes no arguments ignores any that it gets. Scripts unknowingly rely on that:
-//! they pass an empty `"$FLAGS"`, write `--cluster true`, or end their lines with a carriage return.
+//! In cobra, a command that takes no arguments ignores any arguments it receives. Scripts unknowingly rely on
+//! this: they pass an empty `"$FLAGS"`, write `--cluster true`, or end their lines with a carriage return.
 
 use std::ffi::OsString;
 
@@ -9,8 +9,8 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 const ID: &str = "surplus";
 
-/// Makes each command without positional arguments accept and ignore any. The commands in `added`, which
-/// etcd's tool lacks, stay strict.
+/// Makes commands that take no positional arguments accept and ignore such arguments. The commands in
+/// `added`, which etcd's tool lacks, stay strict.
 pub fn accept(command: Command, added: &[&str]) -> Command {
     if command.has_subcommands() {
         return command.mut_subcommands(|below| {
@@ -24,7 +24,7 @@ pub fn accept(command: Command, added: &[&str]) -> Command {
     command.arg(surplus.value_parser(value_parser!(OsString)))
 }
 
-/// A warning for each argument that is ignored because of [`accept`], unless it is blank.
+/// Returns a warning for each non-blank argument that is ignored because of [`accept`].
 pub fn warnings(mut matches: &ArgMatches) -> Vec<String> {
     while let Some((_, below)) = matches.subcommand() {
         matches = below;
@@ -33,8 +33,8 @@ pub fn warnings(mut matches: &ArgMatches) -> Vec<String> {
     surplus.into_iter().flatten().filter(|word| !is_blank(word)).map(warning).collect()
 }
 
-/// Returns the warning for an ignored argument. It quotes only `true` and `false`, because any other word may
-/// be part of a password.
+/// Returns the warning for an ignored argument. The argument is shown only if it is `true` or `false`,
+/// because any other word may be part of a password.
 pub fn warning(word: &OsString) -> String {
     match word.to_str().map(str::trim) {
         Some(word @ ("true" | "false")) => {
@@ -44,7 +44,6 @@ pub fn warning(word: &OsString) -> String {
     }
 }
 
-/// Whether a word is empty or has only white space.
 pub fn is_blank(word: &OsString) -> bool {
     word.as_encoded_bytes().trim_ascii().is_empty()
 }

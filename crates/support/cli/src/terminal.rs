@@ -1,7 +1,7 @@
 //! Terminal support: size and colors, reading single keys, and a full screen that is redrawn frame by frame.
 //!
-//! [`RawMode`] and [`FullScreen`] restore the terminal when they are dropped. A program that uses them must
-//! therefore handle the signals that would end it, and return instead.
+//! [`RawMode`] and [`FullScreen`] restore the terminal only when they are dropped. A program that uses them
+//! must therefore catch terminating signals and return normally.
 
 mod keys;
 mod line;
@@ -44,14 +44,14 @@ pub fn is_interactive() -> bool {
     stdout().is_terminal() && stdin().is_terminal() && !is_dumb
 }
 
-/// Whether the output may have colors. Users switch them off with `NO_COLOR`.
+/// Whether the output may have colors. Users turn colors off with `NO_COLOR`.
 pub fn has_color() -> bool {
     let is_dumb = env::var_os("TERM").is_some_and(|term| term == "dumb");
     stdout().is_terminal() && !is_dumb && env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// Returns the columns and rows of standard output. This bypasses crossterm, which reports the terminal's
-/// size even if the output is a pipe.
+/// Returns the columns and rows of standard output. Does not use crossterm, which reports the terminal's size
+/// even if the output is a pipe.
 pub fn size() -> (usize, usize) {
     match tcgetwinsize(stdout()) {
         Ok(size) if size.ws_col > 0 && size.ws_row > 0 => (size.ws_col.into(), size.ws_row.into()),

@@ -20,7 +20,7 @@ const CHANGES_MAX: usize = 200;
 pub struct Value {
     key: String,
     value: String,
-    /// The value as YAML, if it is a Kubernetes object. The data of a Secret is masked in this field.
+    /// The value as YAML, if it is a Kubernetes object. A Kubernetes Secret's data is masked in this field.
     yaml: Option<String>,
     create_revision: i64,
     mod_revision: i64,
@@ -50,9 +50,9 @@ pub struct Version {
 
 #[derive(Serialize)]
 pub struct Changes {
-    /// In revision order.
+    /// The changes, oldest first.
     changes: VecDeque<Change>,
-    /// The next request continues after this revision.
+    /// The revision up to which changes were collected. The next request continues after it.
     pub revision: i64,
     /// Whether changes up to `revision` may be missing from the list.
     pub is_partial: bool,
@@ -87,9 +87,9 @@ pub struct Written {
     pub is_written: bool,
 }
 
-/// Builds a transaction that puts `value`, or deletes the key if `value` is `None`. It takes effect only if
-/// the key's mod revision is still `seen_revision`, which the user last saw. 0 means that the key must not
-/// exist.
+/// Builds a transaction that puts `value`, or deletes the key if `value` is `None`. The transaction takes
+/// effect only if the key's mod revision is still `seen_revision`, the one that the user last saw. A
+/// `seen_revision` of 0 means that the key must not exist.
 pub fn guarded_write(key: Vec<u8>, seen_revision: i64, value: Option<Bytes>) -> TxnRequest {
     let key = Bytes::from(key);
     let unchanged = Compare {

@@ -1,9 +1,9 @@
-//! The console's web page, and the requests that it sends. A member serves it on its metrics port, and
-//! `etcdctl console` on a loopback address.
+//! The web console's page, and the requests that the page sends. A member serves the console on its metrics
+//! port, and `etcdctl console` serves it on a loopback address.
 //!
 //! The page, in the directory `web`, is plain HTML, CSS and JavaScript, and loads nothing from other servers.
-//! It inserts all names and values as text, and the content security policy forbids any scripts but its own
-//! files. All its paths are relative.
+//! It inserts all names and values as text, never as HTML, and the content security policy forbids any
+//! scripts but the page's own files. All its paths are relative.
 //!
 //! | path | response |
 //! |---|---|

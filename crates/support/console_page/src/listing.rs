@@ -32,8 +32,8 @@ pub struct Page {
     revision: i64,
 }
 
-/// Builds a page. The caller reads the first keys of the range that [`wanted`](Self::wanted) returns and
-/// passes them to [`add`](Self::add), until `wanted` returns `None`.
+/// Builds one page of a key listing. Until [`wanted`](Self::wanted) returns `None`, the caller reads the
+/// first keys of the range that `wanted` returns, and passes them to [`add`](Self::add).
 pub struct Listing {
     prefix: Vec<u8>,
     /// The substring to search for in keys, ignoring case. Empty when listing a directory.
@@ -67,8 +67,8 @@ impl Listing {
         &self.ranges
     }
 
-    /// Whether this is a search, which must examine every key. A directory listing skips each subdirectory
-    /// after its first key, so it gains less from large reads.
+    /// Whether the listing is a search, which must examine every key. A directory listing skips each
+    /// subdirectory after its first key, so it gains less from large reads.
     pub fn is_search(&self) -> bool {
         !self.search.is_empty()
     }
@@ -79,8 +79,8 @@ impl Listing {
         (!self.is_full).then(|| span(start, end_of(range)))
     }
 
-    /// Adds the first keys, in order, of the range that `wanted` returned. No keys means that the range is
-    /// empty.
+    /// Adds the first keys, in order, of the range that `wanted` returned. Passing no keys means that the
+    /// range is empty.
     pub fn add<'a>(&mut self, keys: impl IntoIterator<Item = &'a [u8]>) {
         let mut keys = keys.into_iter().peekable();
         if keys.peek().is_none() {

@@ -19,7 +19,7 @@ impl Query {
         value.unwrap_or_default()
     }
 
-    /// Decodes a parameter in Base64.
+    /// Returns the Base64-decoded value of the parameter `name`.
     pub fn bytes(&self, name: &str) -> Result<Vec<u8>, ErrorKind> {
         STANDARD.decode(self.text(name)).map_err(|_| ErrorKind::KeyNotFound)
     }

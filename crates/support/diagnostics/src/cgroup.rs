@@ -8,7 +8,7 @@
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-/// Values from here on mean no limit, for which cgroup v1 shows a number near 2^63.
+/// A limit of at least this value means "no limit", which cgroup v1 reports as a number near 2^63.
 const UNLIMITED_MIN: u64 = 1 << 62;
 
 /// Returns the memory limit in bytes, or `None` if there is no limit or it can't be read.

@@ -19,7 +19,6 @@ use thiserror::Error;
 const FREQUENCY: i32 = 100;
 const PERIOD_NANOS: i64 = 1_000_000_000 / FREQUENCY as i64;
 
-/// Why a CPU profile could not be taken.
 #[derive(Debug, Error)]
 pub enum ProfileError {
     /// Another profile is being taken, or the system does not allow profiling.
@@ -32,7 +31,7 @@ pub enum ProfileError {
 /// Sets the directory for the profiler's temporary file. The directory must stay accessible after the process
 /// has restricted its own file access.
 pub fn set_profiler_directory(directory: &Path) {
-    // This fails only on a second call, and the process makes just one.
+    // Overriding the directory fails only on a second call, and the process makes just one.
     let _ = tempfile::env::override_temp_dir(directory);
 }
 
@@ -56,7 +55,7 @@ pub async fn cpu(duration: Duration) -> Result<Vec<u8>, ProfileError> {
 /// signal interrupted `malloc`.
 fn prepare_unwinder() {
     static FIRST_SAMPLE: Once = Once::new();
-    // This fails only for an invalid signal.
+    // `raise` fails only for an invalid signal.
     FIRST_SAMPLE.call_once(|| raise(Signal::SIGPROF).unwrap_or_default());
 }
 

@@ -19,7 +19,7 @@ const PROFILE_MAX: Duration = Duration::from_secs(600);
 /// Profiles of Go's runtime, which do not exist here.
 const GO_PROFILES: [&str; 7] = ["allocs", "block", "goroutine", "heap", "mutex", "threadcreate", "trace"];
 
-/// The response to GET for the page with this name under `/debug/pprof/`.
+/// Returns the response to `GET /debug/pprof/NAME?QUERY`.
 pub async fn page(name: &str, query: &str) -> Page {
     match name {
         "" => typed(StatusCode::OK, "text/html; charset=utf-8", index()),
@@ -95,7 +95,8 @@ async fn profile(query: &str) -> Page {
     }
 }
 
-/// Duration of the profile. An invalid value is ignored, as in Go.
+/// Parses the profile's duration from the query parameter `seconds`. An invalid value means the default, as
+/// in Go.
 fn seconds(query: &str) -> Duration {
     let seconds = form_urlencoded::parse(query.as_bytes())
         .find(|(name, _)| name == "seconds")

@@ -64,7 +64,7 @@ pub fn resident_bytes() -> Option<u64> {
     Some(Stat::read()?.resident_bytes as u64)
 }
 
-/// Number of files that this process has open, and how many it may have.
+/// Returns the number of files that this process has open, and the limit on that number.
 pub fn open_files_and_limit() -> (Option<u64>, Option<u64>) {
     (open_files(), getrlimit(Resource::Nofile).current)
 }

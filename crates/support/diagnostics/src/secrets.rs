@@ -17,16 +17,16 @@ pub fn masked(name: &str, value: &str) -> String {
         _ if !name.ends_with("token") && is_encoded(value) => MASK.into(),
         Some((user, _)) => format!("{user}:{MASK}"),
         None if name.ends_with("-password") && !value.is_empty() => MASK.into(),
-        // An archive URL with a query or fragment is refused, but only after the command line has been
-        // logged.
+        // Mask a query or fragment, which may hold a secret. Such an archive URL is refused, but only after
+        // the command line has been logged.
         None if name.ends_with("archive-url") && value.contains(['?', '#']) => MASK.into(),
         None if value.contains("://") || name.ends_with("endpoints") => without_user(value),
         None => value.to_owned(),
     }
 }
 
-/// Returns `value`, unless the flag expects a file name and was given a secret key itself, either plain or
-/// encoded (for example in base64). Then it returns a placeholder that error messages can safely show.
+/// Returns `value`, or a placeholder if `flag` expects a file name but was given the secret key itself,
+/// either plain or encoded (for example in base64). Error messages can safely show the result.
 pub fn file_name_without_key<'a>(flag: &str, value: &'a str) -> &'a str {
     let names_file = flag.ends_with("file") || flag.ends_with("key");
     let is_key = || has_secret_key(value) || is_encoded(value) && !std::path::Path::new(value).exists();
@@ -47,7 +47,7 @@ fn is_encoded(text: &str) -> bool {
     !text.starts_with('/') && !text.contains(['.', ':']) && words.any(|it| it.len() > WORD_LEN_MAX)
 }
 
-/// A command line without passwords.
+/// Returns `arguments` with passwords and secret keys masked.
 pub fn command_line(arguments: impl IntoIterator<Item = String>) -> Vec<String> {
     let mut shown = Vec::new();
     let mut flag = String::new();

@@ -17,7 +17,7 @@ pub enum Action {
     /// The function with the failpoint returns this error.
     Return(String),
     Sleep(Duration),
-    /// The process ends.
+    /// The process exits with code 2, like a Go process after a panic.
     Panic,
     /// The failpoint's name is printed.
     Print,
@@ -41,7 +41,7 @@ pub struct Actions {
 }
 
 impl Actions {
-    /// Parses a chain of terms.
+    /// Parses a chain of terms such as `2*sleep("1s")->10%panic`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let terms = text.split("->").map(|term| {
             parse_term(term).ok_or_else(|| {

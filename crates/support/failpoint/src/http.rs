@@ -15,14 +15,14 @@ const REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// Timeout for each read from a client.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Listens on this address, and serves requests on a separate thread.
+/// Listens on `address`, and serves requests on a separate thread.
 pub fn serve(address: &str) -> Result<(), String> {
     let at: SocketAddr =
         address.parse().map_err(|_| format!("GOFAIL_HTTP={address}: expected an IP address with a port"))?;
     let listener = TcpListener::bind(at).map_err(|error| format!("GOFAIL_HTTP={address}: {error}"))?;
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            // If the client has disconnected, the response is not needed.
+            // Ignore I/O errors: a client that has disconnected needs no response.
             let _ = serve_request(stream);
         }
     });

@@ -64,14 +64,14 @@ pub const NAMES: &[&str] = &[
     "walBeforeSync",
 ];
 
-/// Marks a failpoint: sleeps or ends the process here if a test has configured that. `name` is one of
-/// [`NAMES`].
+/// Marks a failpoint: sleeps or ends the process here if a test has configured the failpoint to do so. `name`
+/// is one of [`NAMES`].
 #[inline(always)]
 pub fn hit(name: &'static str) {
     let _ = error(name);
 }
 
-/// Like [`hit`], for async code: while it sleeps, its thread can run other tasks.
+/// Like [`hit`], for async code: a sleep does not block the thread.
 #[inline(always)]
 pub async fn hit_async(name: &'static str) {
     #[cfg(feature = "enabled")]

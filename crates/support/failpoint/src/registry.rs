@@ -49,7 +49,7 @@ pub fn clear(name: &str) -> Result<(), String> {
     }
 }
 
-/// The actions of a failpoint as text, and how many have been carried out.
+/// Returns a failpoint's actions as text, and the number of times that one was carried out.
 pub fn status(name: &str) -> Result<(String, u64), String> {
     let name = known(name)?;
     let actions = lock(&ACTIONS);

@@ -70,8 +70,8 @@ impl<'a> TimeParts<'a> {
             return self.add_digits(word);
         }
         if let Some(offset) = offset(&lower) {
-            // Go prints the zone name after the offset, and that name may be the same offset again. So allow
-            // a repeat.
+            // Allow the same offset twice: Go prints the zone name after the offset, and that name may be the
+            // offset again.
             return (*self.offset.get_or_insert(offset) == offset).then_some(());
         }
         if let Some(month) = position(MONTHS, &lower) {
@@ -98,7 +98,6 @@ impl<'a> TimeParts<'a> {
         }
     }
 
-    /// Adds a word that begins with a digit.
     fn add_digits(&mut self, word: &'a str) -> Option<()> {
         if is_number(word) {
             return match word.len() {
@@ -193,8 +192,8 @@ impl<'a> TimeParts<'a> {
         }
     }
 
-    /// Converts a wall-clock time in `zone` to a timestamp. Most abbreviations are shared by several zones,
-    /// so an abbreviation is accepted only if `zone` uses it at that time.
+    /// Converts a wall-clock time in `zone` to a timestamp. A zone abbreviation such as `CST` is accepted
+    /// only if `zone` uses it at that time, because most abbreviations are shared by several zones.
     fn in_zone(&self, civil: DateTime, zone: &TimeZone) -> Result<Timestamp, String> {
         let offsets = match zone.to_ambiguous_timestamp(civil).offset() {
             AmbiguousOffset::Unambiguous { offset } => vec![offset],
@@ -214,7 +213,7 @@ impl<'a> TimeParts<'a> {
     }
 }
 
-/// Sets a part of the time. Returns `None` if that part was already set.
+/// Sets `part` to `value`. Returns `None` if `part` was already set.
 fn set<T>(part: &mut Option<T>, value: T) -> Option<()> {
     part.replace(value).is_none().then_some(())
 }
@@ -249,8 +248,8 @@ fn offset(word: &str) -> Option<Offset> {
     Offset::from_seconds(sign * (3600 * hours + 60 * minutes + secs)).ok()
 }
 
-/// Returns the index of the name in the space-separated `names` that begins with `word`. `word` needs at
-/// least three letters.
+/// Returns the index of the first name in the space-separated `names` that begins with `word`. `word` needs
+/// at least three letters.
 fn position(names: &str, word: &str) -> Option<i8> {
     names.split(' ').position(|name| word.len() >= 3 && name.starts_with(word)).map(|it| it as i8)
 }

@@ -18,7 +18,7 @@ use absolute::TimeParts;
 const FORMS: &str = "write 2026-12-26T14:05:00Z, '2026-12-26 14:05', 14:05 or '10m ago'";
 const DAY_SECS: u64 = 24 * 3600;
 
-/// Whole seconds since 1970.
+/// Converts `time` to whole seconds since 1970.
 pub fn secs(time: SystemTime) -> i64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64)
 }
@@ -41,7 +41,7 @@ pub fn age(secs: i64, now: i64) -> String {
     format!("{} {unit}{} ago", age / length, if age == 1 { "" } else { "s" })
 }
 
-/// Whether a text has the form of a time, even one that [`parse`] refuses because of its zone.
+/// Whether `text` has the form of a time, even if [`parse`] would refuse it because of its zone.
 pub fn is_time(text: &str) -> bool {
     relative::parse(text).is_some() || TimeParts::parse(text).is_some()
 }
@@ -85,7 +85,8 @@ impl Zone {
         secs.map_err(|why| format!("invalid time {text:?}: {why}"))
     }
 
-    /// The time with its offset, in a form that [`parse`] accepts. It is in UTC if the zone is not known.
+    /// Formats `secs` with the zone's offset, in a form that [`parse`] accepts. Uses UTC if the zone is not
+    /// known.
     pub fn format(&self, secs: i64) -> String {
         match Timestamp::from_second(secs) {
             Ok(time) => time

@@ -5,7 +5,8 @@
 //! lagging, a revision's time is known only as the interval between the surrounding marks. Times are never
 //! interpolated.
 //!
-//! Invariant: seconds ascend strictly, and revisions and indexes never descend.
+//! Invariant: from one mark to the next, the second strictly increases, and the revision and index never
+//! decrease.
 
 pub mod file;
 
@@ -16,7 +17,7 @@ use std::ops::RangeInclusive;
 /// oldest mark is dropped.
 const MARKS_MAX: usize = 1 << 18;
 
-/// At the start of this second, the cluster was at this revision and log index.
+/// The cluster's revision and log index at the start of second `secs`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
     /// Seconds since 1970.
@@ -36,8 +37,8 @@ pub struct Nearest {
 pub struct Timeline(VecDeque<Mark>);
 
 impl Timeline {
-    /// Appends a mark, and drops earlier marks that contradict it. That happens if the clock was set back, or
-    /// if a crash undid entries that are now applied again.
+    /// Appends `mark`, and drops earlier marks that contradict it. Marks contradict each other if the clock
+    /// was set back, or if a crash undid entries that are now applied again.
     pub fn push(&mut self, mark: Mark) {
         let contradicts =
             |last: &Mark| last.secs >= mark.secs || last.revision > mark.revision || last.index > mark.index;
@@ -78,8 +79,8 @@ impl Timeline {
         }
     }
 
-    /// Returns the range of seconds within which `revision` was created, or `None` if it has no mark on one
-    /// side.
+    /// Returns the range of seconds within which `revision` was created, or `None` unless there are marks
+    /// both before and after its creation.
     pub fn time_of(&self, revision: i64) -> Option<RangeInclusive<i64>> {
         let (before, after) = self.around(self.0.partition_point(|mark| mark.revision < revision));
         Some(before?.secs..=after?.secs - 1)

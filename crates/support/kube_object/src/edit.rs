@@ -9,8 +9,7 @@ use serde_json::{Map, Value};
 use crate::fields::{decode, fields};
 use crate::object::{PROTOBUF, Unknown, envelope};
 
-/// Whether two versions of an object differ in their status or generation, and in nothing that a person has
-/// set.
+/// Whether two versions of an object differ only in their status or generation. False if they are equal.
 pub fn differ_only_in_status(key: &[u8], values: [&[u8]; 2]) -> bool {
     let split = |value| {
         let mut object = crate::shown_fields(key, value)?;
@@ -20,9 +19,9 @@ pub fn differ_only_in_status(key: &[u8], values: [&[u8]; 2]) -> bool {
     matches!(values.map(split), [Some(a), Some(b)] if a.0 != b.0 && a.1 == b.1)
 }
 
-/// Returns the `earlier` version of an object with the status of the `present` version, or `None` if the
-/// status is the same. The result also gets the next generation, because a controller may ignore a generation
-/// that the status shows as already observed.
+/// Returns the `earlier` version of an object with the status of the `present` version, or `None` if both
+/// have the same status. The result also gets the present generation plus one, because a controller may
+/// ignore a generation that the status shows as already observed.
 pub fn with_status_of(earlier: &[u8], present: &[u8]) -> Option<Vec<u8>> {
     let (before, now) = (fields(earlier)?, fields(present)?);
     let status = now.get("status").filter(|it| **it != before["status"])?;

@@ -22,8 +22,8 @@ static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
         .expect("the descriptors are valid")
 });
 
-/// Decodes a stored object into JSON. A field that the descriptors lack, because it or its kind is newer, is
-/// named by its protobuf number, as in `field 7`.
+/// Decodes a stored object into JSON. A field that is missing from the descriptors, because the field or the
+/// object's kind is newer, is named by its protobuf number, as in `field 7`.
 pub fn fields(value: &[u8]) -> Option<Value> {
     let Some(unknown) = envelope(value) else {
         return serde_json::from_slice(value).ok();

@@ -27,8 +27,8 @@ pub fn as_yaml(key: &[u8], value: &[u8], secrets: Secrets) -> Option<String> {
     text
 }
 
-/// Like [`as_yaml`], for an earlier and a later version of a value. Masked Secret data in the later version
-/// is marked if it has changed.
+/// Like [`as_yaml`], for an earlier and a later version of a value. In the later version, a masked Secret
+/// value that has changed is shown as `(masked, changed)`.
 pub fn both_as_yaml(key: &[u8], values: [&[u8]; 2], secrets: Secrets) -> [Option<String>; 2] {
     let [mut earlier, mut later] = values.map(|value| shown_fields(key, value));
     if secrets == Secrets::Masked {

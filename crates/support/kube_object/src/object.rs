@@ -49,8 +49,8 @@ pub(crate) struct TypeMeta {
 
 #[derive(Deserialize, Message)]
 struct Resource {
-    /// Read only from JSON. Protobuf objects have their kind in [`Unknown`], and the tag is a placeholder
-    /// that no object uses.
+    /// Filled only from JSON; a protobuf object has its kind in [`Unknown`]. The tag is a placeholder that no
+    /// object uses.
     #[prost(string, tag = "1000")]
     kind: String,
     #[prost(message, required, tag = "1")]
@@ -80,9 +80,9 @@ fn text_as_bytes<'de, D: serde::Deserializer<'de>>(json: D) -> Result<Option<Vec
 }
 
 impl Object {
-    /// Decodes a stored value. Returns `None` if it is encrypted or not a Kubernetes object. Other programs
-    /// store manifests too, so JSON is accepted only if the key ends with the object's namespace and name, as
-    /// the API server's keys do.
+    /// Decodes a stored value. Returns `None` if the value is encrypted or not a Kubernetes object. JSON is
+    /// accepted only if `key` ends with the object's namespace and name, as the API server's keys do, because
+    /// other programs store manifests too.
     pub fn stored(key: &[u8], value: &[u8]) -> Option<Object> {
         let Resource { kind, metadata } = match envelope(value) {
             Some(unknown) => Resource { kind: unknown.type_meta.kind, ..Resource::decode(unknown.raw).ok()? },

@@ -59,7 +59,7 @@ fn is_block(text: &str) -> bool {
         && text.chars().all(|it| matches!(it, '\n' | '\t') || is_printable(it))
 }
 
-/// Quotes a text if YAML might read it as something else.
+/// Quotes `text` if YAML might read it as anything but that string.
 fn scalar(text: &str) -> String {
     const WORDS: [&str; 9] = ["true", "false", "yes", "no", "on", "off", "y", "n", "null"];
     let is_number_or_time = text.chars().all(|it| it.is_ascii_digit() || "+-.:_eETZ ".contains(it))

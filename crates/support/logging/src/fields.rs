@@ -1,8 +1,8 @@
 //! Values for the fields of log lines.
 //!
-//! A value is a number, a boolean or a text, or any serializable value in [`json`]. Some field names have a
-//! special meaning: `level`, `logger` and `caller` replace these parts of the line, and the members of an
-//! object named `fields` become fields of the line.
+//! A value is a number, a boolean or a string, or any serializable value wrapped in [`json`]. Some field
+//! names have a special meaning: `level`, `logger` and `caller` override the line's parts of the same name,
+//! and the members of an object named `fields` become fields of the line.
 //!
 //! ```
 //! use logging::fields::json;

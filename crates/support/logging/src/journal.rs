@@ -2,8 +2,8 @@
 //! filter by.
 //!
 //! A field is `NAME=value` and a newline. If the value itself contains newlines, a newline and the length of
-//! the value replace the `=`. A line that is too long for a datagram is refused here, and the caller writes
-//! it to standard error, which systemd reads too.
+//! the value replace the `=`. Sending fails for a line that is too long for a datagram. The caller then
+//! writes the line to standard error, which systemd reads too.
 
 use std::io;
 use std::os::unix::net::UnixDatagram;

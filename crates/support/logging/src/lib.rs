@@ -14,7 +14,7 @@
 //! Events from third-party libraries are written only at `warn` and above. See [`fields`] for values that are
 //! not plain text, and for field names with a special meaning.
 //!
-//! The audit log has the same outputs and rotation, behind a [`QueuedLog`].
+//! The audit log supports the same outputs and rotation, but writes through a [`QueuedLog`].
 
 pub mod fields;
 mod journal;

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// The minimum time between two lines of the same kind for one limit. An attacker can hit most limits
-/// thousands of times per second.
+/// The minimum time between two log lines about the same limit, counted separately for refusals and delays.
+/// An attacker can hit most limits thousands of times per second.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// The names of the limits that this process has logged.
@@ -35,7 +35,8 @@ impl State {
 }
 
 impl Limit {
-    /// `name` has to match a row of the table of limits in `docs/reference/limits.md`.
+    /// Creates a limit. `name` must match a row of the table in `docs/reference/limits.md`, and `cure` is the
+    /// advice for the operator.
     pub const fn new(name: &'static str, cure: &'static str) -> Self {
         Limit { name, cure, refusals: Mutex::new(State::NEW), waits: Mutex::new(State::NEW) }
     }
@@ -61,7 +62,7 @@ impl Limit {
         }
     }
 
-    /// Whether this process has ever logged the limit with this name. Tests use this instead of reading the
+    /// Whether this process has ever logged the limit `name`. Tests call this function instead of reading the
     /// log, because all tests in a process share the log and its rate limit.
     pub fn was_logged(name: &str) -> bool {
         LOGGED.lock().contains(name)

@@ -17,7 +17,6 @@ pub fn source_location(file: &str, line: u32) -> String {
     format!("{}:{line}", last.join("/"))
 }
 
-/// The content of a log line.
 #[derive(Default)]
 pub struct Line {
     /// The value of the event's `level` field, which overrides the event's `tracing` level.
@@ -148,8 +147,8 @@ fn quoted(text: &str) -> String {
     harmless_json(&text)
 }
 
-/// Encodes a value as JSON. It also escapes characters that JSON allows in strings, but that terminals
-/// interpret or that some readers treat as line breaks.
+/// Encodes `value` as JSON, and additionally escapes characters that JSON allows in strings but that
+/// terminals interpret or some readers treat as line breaks.
 pub fn harmless_json(value: &impl serde::Serialize) -> String {
     let json = serde_json::to_string(value).unwrap_or_default();
     let is_special =

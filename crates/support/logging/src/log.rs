@@ -44,7 +44,7 @@ struct Sink {
 #[derive(Default)]
 struct Recent {
     second: u64,
-    /// Lines written in this second.
+    /// The number of lines written during `second`.
     written: u64,
     /// Lines omitted since the last one written.
     left_out: u64,
@@ -92,7 +92,8 @@ impl LogSetup {
         })
     }
 
-    /// Returns the destination of the audit log, if there is one. The server opens it itself.
+    /// Returns the destination of the audit log, if there is one. The server opens that destination, not
+    /// `open`.
     pub fn audit_log(&self) -> Option<Destination> {
         self.audit_log.clone()
     }
@@ -102,7 +103,7 @@ impl LogSetup {
         self.destinations.iter().chain(&self.audit_log).filter_map(Destination::rotated_file).collect()
     }
 
-    /// Checks that the outputs can probably be opened. It creates no files, because `check-config` must not
+    /// Checks that the outputs can probably be opened. Creates no files, because `check-config` must not
     /// create any.
     pub fn check(&self) -> Result<(), String> {
         self.destinations.iter().try_for_each(Destination::check)?;
@@ -112,7 +113,7 @@ impl LogSetup {
             .map_err(|problem| format!("cannot write the file of --audit-log: {problem}"))
     }
 
-    /// Logs warnings about the settings of rotation. Call it once the log is started.
+    /// Logs warnings about the rotation settings. Call this after the log has been started.
     pub fn advise(&self) {
         self.destinations
             .iter()
@@ -151,10 +152,11 @@ impl Log {
         Log { min_severity, format, sink: Mutex::new(Sink { outputs, recent: HashMap::new() }) }
     }
 
-    /// Installs this log for the whole process. From then on, a panic is logged as one line and ends the
-    /// process, because a server that has lost one of its threads must not continue. Threads whose names
-    /// begin with `archive-` are an exception: they change none of the member's data, and their owner reports
-    /// the panic.
+    /// Installs this log for the whole process.
+    ///
+    /// From then on, a panic is logged as one line and ends the process, because a server that has lost one
+    /// of its threads must not continue. Threads named `archive-*` are an exception: they change none of the
+    /// member's data, and their owner reports the panic.
     pub fn start(self) {
         // If a global subscriber is already installed, it stays in place.
         let _ = tracing::subscriber::set_global_default(self);
@@ -167,8 +169,9 @@ impl Log {
         }));
     }
 
-    /// Whether this log statement's level is enabled. Libraries need at least `warn`. They are recognized by
-    /// their absolute source paths, since the workspace's own files are compiled with relative paths.
+    /// Whether a log statement's level is enabled. Statements in third-party libraries need at least `warn`.
+    /// They are recognized by their absolute source paths, since the workspace's own files are compiled with
+    /// relative paths.
     fn admits(&self, metadata: &Metadata<'_>) -> bool {
         let is_own = metadata.file().is_some_and(|file| Path::new(file).is_relative());
         let min_severity = if is_own { self.min_severity } else { self.min_severity.max(Severity::Warn) };

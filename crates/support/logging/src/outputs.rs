@@ -56,8 +56,8 @@ impl Destination {
         Ok(destinations)
     }
 
-    /// Returns the destination of the audit log, if there is one. `others` are the main log's destinations,
-    /// which it must not share.
+    /// Returns the destination of the audit log, if there is one. Fails if the audit log would share one of
+    /// `others`, the main log's destinations.
     pub(crate) fn of_audit_log(options: &Options, others: &[Self]) -> Result<Option<Self>, String> {
         let name = match options.audit_log.as_str() {
             "" => return Ok(None),
@@ -73,8 +73,8 @@ impl Destination {
         if path.is_some() && others.iter().any(|other| other.absolute_path() == path) {
             return Err(format!("--audit-log and --log-outputs both name {name}; use two files"));
         }
-        // On a shared stream, a reader that falls behind the audit log would block the main log, and thereby
-        // requests.
+        // Refuse a shared stream: a reader that falls behind the audit log would block the main log, and
+        // thereby requests.
         let shares_stream = |other: &Self| {
             matches!(
                 (other, &destination),
@@ -183,7 +183,6 @@ fn may_write(path: &Path, creates_directories: bool) -> io::Result<()> {
     }
 }
 
-/// An open output.
 pub(crate) enum Output {
     Stream(Box<dyn Write + Send>),
     File(File),
@@ -192,9 +191,8 @@ pub(crate) enum Output {
 }
 
 impl Output {
-    /// Reopens the destination if its path no longer leads to the open file. If reopening fails and the old
-    /// file was only moved, the old file stays in use. If the old file was deleted, this returns an error,
-    /// because its lines could never be read.
+    /// Reopens `destination` if the open file was moved or deleted. If reopening fails, a moved file stays in
+    /// use, but a deleted file causes an error, because lines written to it could never be read.
     pub(crate) fn follow(&mut self, destination: &Destination, mode: u32) -> io::Result<()> {
         let (open, path) = match (&*self, destination) {
             (Output::File(file), Destination::File(path)) => (file.metadata()?, path),

@@ -1,7 +1,7 @@
 //! An output with a queue and a thread of its own, so that adding a line never waits for a disk or a pipe.
 //!
-//! A line is dropped if the queue is full or the write fails. Dropped lines are counted, and their number is
-//! written to the output as soon as it accepts writes again, so that a reader sees the gap.
+//! A line is dropped if the queue is full or the write fails. As soon as the output accepts writes again, the
+//! number of dropped lines is written there, so that a reader sees the gap.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -40,7 +40,7 @@ struct Queue {
 }
 
 impl QueuedLog {
-    /// Opens the output. Lines wait until [`start`](Self::start) is called.
+    /// Opens the output. Lines stay queued until [`start`](Self::start) is called.
     pub fn open(destination: &Destination) -> Result<Arc<Self>, String> {
         Ok(QueuedLog::to(destination.clone(), destination.open(FILE_MODE)?))
     }
@@ -68,7 +68,7 @@ impl QueuedLog {
         thread.spawn(move || writer.run()).map(drop)
     }
 
-    /// Adds a line, which ends with a line feed.
+    /// Queues `line`, which must end with a line feed. Drops the line if the queue is full.
     pub fn add(&self, line: String) {
         let mut queue = self.queue.lock();
         if queue.bytes + line.len() > QUEUE_BYTES_MAX {
@@ -83,7 +83,7 @@ impl QueuedLog {
         queue.lines.push(line);
     }
 
-    /// Waits until the queue is empty, at most for this time.
+    /// Waits up to `timeout` until the queue is empty.
     pub fn flush(&self, timeout: Duration) {
         self.emptied.wait_while_for(&mut self.queue.lock(), |queue| queue.bytes > 0, timeout);
     }
@@ -130,7 +130,7 @@ impl Writer {
                 );
                 self.gap += overflow;
                 if has_file {
-                    // If writing the gap marker fails, it is retried before the next line.
+                    // If writing the count of dropped lines fails, it is retried before the next line.
                     let _ = self.report_gap();
                 }
             }

@@ -3,9 +3,9 @@
 //! to `etcd-2026-11-22T09-36-14.893.log.gz` if that is configured, and removed once it is too old or there
 //! are too many.
 //!
-//! A separate thread compresses and removes old files, so that logging does not wait for that. Each rotation
-//! starts a new thread, because a long-lived thread that started before the process restricted its own file
-//! access would escape the restriction.
+//! A separate thread compresses and removes old files, so that logging does not wait. Each rotation starts a
+//! new thread, because a long-lived thread that started before the process restricted its own file access
+//! would escape the restriction.
 //!
 //! If a rotation fails, logging continues in the current file, so no line is lost. The next attempt follows
 //! after another `maxsize` of output.
@@ -28,14 +28,13 @@ use tracing::warn;
 
 /// Format of the time in the names of old files.
 const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3f";
-/// Suffix of compressed files.
 const COMPRESSED: &str = ".gz";
 /// The size in MiB at which a file is rotated, if `maxsize` is 0 or missing.
 const MAX_SIZE_DEFAULT: u64 = 100;
 /// The upper bound for `maxage`: a thousand years.
 const DAYS_MAX: u64 = 365_000;
-/// If the name for a rotated file is taken, its timestamp is advanced by a millisecond. At most this many
-/// names are tried.
+/// The maximum number of names to try for a rotated file. If a name is taken, its timestamp is advanced by a
+/// millisecond.
 const NAMES_MAX: i64 = 1000;
 
 /// Advice appended to error messages about invalid rotation settings.
@@ -94,7 +93,7 @@ impl Rotation {
             "maxbackups" => self.maxbackups = count(value)? as usize,
             "localtime" => self.localtime = serde_json::from_value(value)?,
             "compress" => self.compress = serde_json::from_value(value)?,
-            // etcd knows this key, but uses the path of --log-outputs.
+            // etcd accepts this key, but takes the path from `--log-outputs`.
             "filename" => {}
             _ => self.unknown.push(key.to_owned()),
         }
@@ -139,7 +138,7 @@ impl Rotated {
         })?;
         let file = open_to_append(&path, 0o600)?;
         let zone = if rotation.localtime {
-            // Read now, because the process may later lose access to the time zone files.
+            // Load the time zone now, because the process may later lose access to the time zone files.
             TimeZone::system()
         } else {
             TimeZone::UTC
@@ -159,7 +158,7 @@ impl Rotated {
         &self.file
     }
 
-    /// Writes a line, to a new file if the current one would get too long.
+    /// Writes a line. Rotates the file first if the line would make it too long.
     pub(crate) fn write_line(&mut self, line: &[u8]) -> io::Result<()> {
         if self.length > 0 && self.length + line.len() as u64 > self.max_bytes {
             // Reset the length even if the rotation fails, so that the next attempt waits for another
@@ -212,7 +211,8 @@ fn directory(path: &Path) -> &Path {
     path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// The parts of an old file's name before and after the time.
+/// Returns the parts of a rotated file's name before and after the timestamp: `etcd-` and `.log` for
+/// `etcd.log`.
 fn name_parts(path: &Path) -> (String, String) {
     let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
     let after = match path.extension() {
@@ -222,7 +222,7 @@ fn name_parts(path: &Path) -> (String, String) {
     (format!("{}-", text(path.file_stem())), after)
 }
 
-/// An old log file.
+/// A log file that rotation has renamed.
 struct OldFile {
     time: DateTime,
     name: String,

@@ -3,7 +3,8 @@
 use tracing::Level;
 use tracing::level_filters::LevelFilter;
 
-/// The severity of a line. `tracing` has no levels above error, so it uses `ERROR` for the last three too.
+/// The severity of a line. `tracing` has no levels above `ERROR`, so `DPanic`, `Panic` and `Fatal` map to
+/// `ERROR` too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Severity {
     Debug,

@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 thread_local! {
-    /// Set by [`wake_eagerly`] for a single wake-up.
+    /// Whether the wake-up in progress on this thread should poll its task directly. Set by [`wake_eagerly`].
     static IS_EAGER: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -47,7 +47,7 @@ struct Task {
     /// The future to run. `None` once it has completed or been dropped.
     work: Mutex<Option<Work>>,
     runtime: Handle,
-    /// Wakes the future of [`eager`].
+    /// Wakes the tokio task that awaits [`eager`].
     owner: AtomicWaker,
 }
 
@@ -76,8 +76,8 @@ impl Wake for Task {
     }
 }
 
-/// Drops the work when the future of [`eager`] is dropped. The `Task` itself may live longer, because wakers
-/// hold references to it.
+/// Drops the wrapped future when the future that [`eager`] returned is dropped. The `Task` itself may live
+/// longer, because wakers hold references to it.
 struct Owner(Arc<Task>);
 
 impl Drop for Owner {

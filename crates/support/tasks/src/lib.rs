@@ -1,7 +1,8 @@
 //! Thin wrappers for spawning and running work on tokio.
 //!
 //! Tokio's task code is compiled again for each future type in each crate, which took a tenth of the server's
-//! build time. These functions box the work before passing it to tokio, so that code is compiled only once.
+//! build time. These functions box the work before passing it to tokio, so that tokio's task code is compiled
+//! only once.
 
 mod eager;
 mod periodic;
@@ -56,7 +57,8 @@ fn block_on_boxed(runtime: &Runtime, future: Pin<Box<dyn Future<Output = ()> + '
 #[error("the work has panicked or was cancelled")]
 pub struct Stopped;
 
-/// Starts `work` on the current runtime's blocking thread pool. The returned future yields its result.
+/// Starts `work` on the current runtime's blocking thread pool. The returned future yields the result of
+/// `work`.
 ///
 /// # Panics
 ///
@@ -92,7 +94,8 @@ fn spawn_blocking_boxed(runtime: &Handle, work: Box<dyn FnOnce() + Send>) -> Joi
     runtime.spawn_blocking(work)
 }
 
-/// Runs a few futures concurrently and returns their outputs in order. Every wake-up polls all of them.
+/// Runs `futures` concurrently and returns their outputs in order. Meant for only a few futures, because
+/// every wake-up polls all of them.
 pub async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
     let mut futures: Vec<_> = futures.into_iter().map(|future| Box::pin(maybe_done(future))).collect();
     poll_fn(|context| {

@@ -48,7 +48,7 @@ pub(crate) struct DemoMember {
     is_to_wipe: bool,
     /// Whether the process was signaled to end, so that its exit is expected.
     is_to_end: bool,
-    /// Whether the member is cut off from the others.
+    /// Whether a simulated network partition separates the member from the others.
     pub is_cut: bool,
     pub has_slow_disk: bool,
     /// The member's state at the last poll.
@@ -71,7 +71,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// The processes are not started here, but by the first [`Cluster::poll_members`].
+    /// Creates the cluster without starting its processes. The first [`Cluster::poll_members`] starts them.
     pub(crate) fn new(mut plan: DemoPlan) -> Self {
         let listeners = mem::take(&mut plan.listeners);
         Self {
@@ -147,7 +147,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Carries out a command on the member with this number, which counts from 1.
+    /// Applies `verb` to a member. `number` counts from 1.
     pub(crate) fn carry_out(&mut self, verb: Verb, number: usize) -> Result<(), String> {
         let others = (1..).zip(&self.members).filter(|(at, it)| *at != number && it.has_leader());
         let (count, name) = (self.members.len(), &self.plan.planned_members[number - 1].name);
@@ -243,7 +243,7 @@ impl DemoMember {
 }
 
 impl Role {
-    /// Returns the state that follows this one when the member's process runs but does not respond.
+    /// Returns the member's next state if its process runs but does not respond.
     fn without_response(self) -> Self {
         match self {
             Role::Down | Role::Starting => Role::Starting,
@@ -254,7 +254,7 @@ impl Role {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // The data is deleted too, so the members need no graceful shutdown.
+        // Kill the members without a graceful shutdown, since their data is about to be deleted.
         for child in self.members.iter_mut().filter_map(|member| member.child.as_mut()) {
             let _ = child.kill();
         }
@@ -264,8 +264,8 @@ impl Drop for Cluster {
     }
 }
 
-/// Starts a member's process, in a process group of its own so that Ctrl-C in the terminal does not signal
-/// it.
+/// Starts a member's process. It gets its own process group, so that Ctrl-C in the terminal does not reach
+/// the member.
 fn spawn(plan: &DemoPlan, planned: &PlannedMember) -> Result<Child, String> {
     let log = File::options()
         .create(true)

@@ -11,7 +11,7 @@ use proto::mvccpb::KeyValue;
 
 use crate::writer::{PAUSE, put};
 
-/// As a key and as the end of a range, this selects all keys.
+/// `\0` as both the key and the range end selects all keys.
 const ALL: &str = "\0";
 /// The maximum number of attempts to read a revision from the archive, `PAUSE` apart. A write normally
 /// reaches the archive within a second.
@@ -22,7 +22,7 @@ pub(crate) async fn erase_and_restore(client: Client, report: impl Fn(String)) -
     for name in ["a", "b", "c"] {
         revision = client.put(put(name, "precious".into())).await?.header.unwrap_or_default().revision;
     }
-    // Wait until the archive has this revision, because its first base (a copy of the whole state) may not be
+    // Wait until the archive has this revision, because the archive's first full copy of the store may not be
     // written yet.
     read_when_archived(&client, revision).await?;
     let deleted = client

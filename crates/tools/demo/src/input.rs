@@ -16,7 +16,7 @@ pub(crate) enum Verb {
     Kill,
     /// Stops the process gracefully, as a service manager does.
     Stop,
-    /// Starts the member again. If it runs, it is stopped first.
+    /// Starts the member again. A running member is stopped first.
     Restart,
     /// Cuts the member off from the others, or connects it again.
     Partition,
@@ -27,7 +27,7 @@ pub(crate) enum Verb {
 }
 
 impl Verb {
-    /// Parses the name or its first letter.
+    /// Parses a verb from its name or its first letter.
     fn parse(word: &str) -> Option<Self> {
         Some(match word {
             "k" | "kill" => Verb::Kill,
@@ -58,7 +58,7 @@ pub(crate) enum Command {
     Member(Verb, usize),
     /// Fills the store up to its quota, and then frees the space again.
     Fill,
-    /// Deletes all keys, and gets them back from the archive.
+    /// Deletes all keys, and restores them from the archive.
     Erase,
     Quit,
 }
@@ -85,7 +85,6 @@ impl Command {
     }
 }
 
-/// Input from the user.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Input {
     Command(Command),

@@ -1,20 +1,20 @@
 //! `etcd demo`: a cluster in one terminal, to see what happens when members fail.
 //!
 //! The members are processes of the binary that runs the demo, with ports on this machine and files in a
-//! temporary directory. Keys kill, stop, restart or partition a member, slow down its disk, delete its data,
-//! or fill the store, and a table shows how the cluster reacts. Without a terminal, the demo reads the same
-//! commands as lines, and prints changes as lines.
+//! temporary directory. Key presses kill, stop, restart or partition a member, slow down its disk, delete its
+//! data, or fill the store, and a table shows how the cluster reacts. Without a terminal, the demo reads the
+//! same commands as lines, and prints changes as lines.
 //!
 //! * `plan` chooses names, ports and files before anything runs, and creates certificates if TLS is wanted.
 //! * `relays` relays the connections between members, so that one can be cut off from the others.
 //! * `cluster` owns the processes.
 //! * `slow_disk` delays the syncs of a member.
 //! * `writer` generates writes, so that a slow disk and a full store have a visible effect.
-//! * `erase` deletes all keys, and gets them back from the archive.
+//! * `erase` deletes all keys, and restores them from the archive.
 //! * `input` turns keys and lines into commands.
 //! * `screen` draws the table, or prints lines.
 //!
-//! When the demo ends, also by a signal, it kills the members and removes the directory. If the demo itself
+//! When the demo ends, even on a signal, it kills the members and removes the directory. If the demo itself
 //! is killed, the kernel kills the members, and the next demo removes the directory.
 
 mod cluster;
@@ -57,7 +57,6 @@ Usage:
     With --tls, clients and members use TLS with generated certificates.
 ";
 
-/// Runs `etcd demo`.
 pub fn run(args: &[String]) -> ExitCode {
     let result = match parse_args(args) {
         Ok(Some((members, tls))) => run_demo(members, tls),
@@ -79,7 +78,8 @@ pub fn run(args: &[String]) -> ExitCode {
     }
 }
 
-/// Prepares a process that was started with [`MEMBER_COMMAND`]. Linux kills it when the demo ends.
+/// Prepares a process that was started with [`MEMBER_COMMAND`]. On Linux, the kernel then kills the process
+/// when the demo ends.
 pub fn become_member() {
     #[cfg(target_os = "linux")]
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
@@ -128,7 +128,7 @@ fn run_demo(members: usize, tls: bool) -> Result<(), String> {
         let mut cluster = Cluster::new(plan);
         control(&mut cluster, &mut screen, writer, news).await
     });
-    // The input thread may be blocked in a read that never returns.
+    // Don't wait for the shutdown: the input thread may be blocked in a read that never returns.
     runtime.shutdown_background();
     if result.is_ok() {
         let _ = writeln!(stdout(), "etcd demo has ended; its members were stopped and its files deleted");
@@ -194,8 +194,8 @@ async fn stop_requested(is_terminal: bool) {
     let (Ok(mut terminate), Ok(mut interrupt)) = handlers else {
         return std::future::pending().await;
     };
-    // Signals stay handled until the end, so that a second signal does not keep the demo from removing its
-    // files.
+    // Keep handling signals until the process exits, so that a second signal does not keep the demo from
+    // removing its files.
     std::mem::forget(cli::signals::handle());
     let hangup = async {
         match signal(SignalKind::hangup()) {

@@ -24,7 +24,7 @@ const CLIENT_PORTS: [u16; 3] = [2379, 22379, 32379];
 /// default is longer, to give an operator time to intervene.
 const REPLACE_DELAY: &str = "3s";
 
-/// Quota of the store, which the demo fills within seconds.
+/// The quota of the store: small enough for the demo to fill within seconds.
 const QUOTA_BYTES: u32 = 64 << 20;
 
 /// The `--nospace-clear-delay`: how long the members must have free space before the store accepts writes
@@ -50,15 +50,14 @@ pub(crate) enum PlanError {
     Certificate(#[from] IssueError),
 }
 
-/// Name and ports of a member.
 #[derive(Debug)]
 pub(crate) struct PlannedMember {
     pub name: String,
     /// Port for clients.
     pub client: u16,
-    /// Port to which the other members connect. A relay listens there.
+    /// The advertised peer port. The member's relay, a TCP proxy that simulates partitions, listens there.
     pub peer: u16,
-    /// Port to which the relay connects. The member listens there.
+    /// The port on which the member itself listens for peers. The relay forwards connections to this port.
     pub member_port: u16,
     /// Port for metrics and health.
     pub metrics: u16,
@@ -102,17 +101,15 @@ impl DemoPlan {
         self.url(member.client)
     }
 
-    /// Path of a member's log file.
     pub(crate) fn log(&self, member: &PlannedMember) -> PathBuf {
         self.directory.path().join(format!("{}.log", member.name))
     }
 
-    /// Directory of a member's data.
     pub(crate) fn data_dir(&self, member: &PlannedMember) -> PathBuf {
         self.directory.path().join(&member.name)
     }
 
-    /// The directory of the archive. A member that starts as a new cluster needs it to be empty.
+    /// The directory of the archive. It must be empty when a member starts a new cluster.
     pub(crate) fn archive_dir(&self) -> PathBuf {
         self.directory.path().join("archive")
     }
@@ -141,7 +138,6 @@ impl DemoPlan {
         exports
     }
 
-    /// Command-line flags of a member.
     pub(crate) fn flags(&self, member: &PlannedMember) -> Vec<String> {
         let cluster = self
             .planned_members
@@ -212,9 +208,9 @@ fn is_left_over(directory: &Path) -> bool {
     lock.is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok())
 }
 
-/// Chooses the ports of all members, and returns listeners on their peer ports. A member gets its well-known
-/// ports if all three are free, and otherwise ports that the kernel chooses. The peer ports stay bound from
-/// now on, so that two demos can't choose the same ports.
+/// Chooses the ports of all members, and returns listeners on their peer ports. A member gets the ports of
+/// etcd's examples if all three are free, and otherwise ports that the kernel chooses. The peer ports stay
+/// bound from now on, so that two demos can't choose the same ports.
 fn plan_members(members: usize) -> io::Result<(Vec<PlannedMember>, Vec<TcpListener>)> {
     // These listeners stay open until all ports are chosen, so that no port is chosen twice.
     let mut held = Vec::new();
@@ -244,7 +240,8 @@ fn plan_members(members: usize) -> io::Result<(Vec<PlannedMember>, Vec<TcpListen
     (0..members).map(plan_member).collect()
 }
 
-/// Binds the peer port that belongs to this client port, if all three ports are free.
+/// Binds the peer port `client + 1`, provided that it, `client` and the metrics port `client + 2` are all
+/// free.
 fn bind_well_known_ports(client: u16) -> Option<TcpListener> {
     let peer = bind(client + 1).ok()?;
     let others = [client, client + 2];

@@ -5,8 +5,8 @@
 //! process that has this socket open. A connection whose sender can't be identified is relayed only while no
 //! member is cut off.
 //!
-//! While a member's process is gone, its relay refuses connections, as the port of a dead process does. From
-//! that the other members learn at once that it is down, and elect a new leader without waiting for a
+//! While a member's process is gone, its relay refuses connections, as the port of a dead process does. The
+//! other members thus learn at once that the member is down, and elect a new leader without waiting for a
 //! timeout.
 
 use std::collections::BTreeSet;
@@ -22,11 +22,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::plan::PlannedMember;
 
-/// How long the relay keeps a connection open if its member does not listen. That is enough for the relay to
-/// learn whether the process has ended, and for a starting process to begin listening.
+/// How long the relay keeps a connection open if the target member is not listening. That is enough for the
+/// relay to learn whether the process has ended, and for a starting process to begin listening.
 const HOLD_MAX: Duration = Duration::from_millis(250);
 
-/// Pause before binding a peer port again that another process took while the member was down.
+/// The pause before retrying to bind a peer port that another process took while the member was down.
 const PORT_RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// The state from which the relays decide which connections to forward.
@@ -47,10 +47,10 @@ impl State {
     }
 }
 
-/// Ports of the relay of one member.
+/// A TCP proxy in front of one member's peer port.
 #[derive(Clone, Copy, Debug)]
 struct Relay {
-    /// Index of the member.
+    /// The index of the member that the relay forwards to.
     to: usize,
     /// Port of the relay, to which the other members connect.
     peer: u16,
@@ -58,15 +58,14 @@ struct Relay {
     member_port: u16,
 }
 
-/// The relays of all members.
 #[derive(Clone, Debug)]
 pub(crate) struct Relays {
     state: Arc<watch::Sender<State>>,
 }
 
 impl Relays {
-    /// Starts a relay for each member on its listener. It accepts connections only while the member has a
-    /// process.
+    /// Starts a relay for each member on the matching listener. A relay accepts connections only while its
+    /// member has a process.
     pub(crate) fn open(planned_members: &[PlannedMember], listeners: Vec<std::net::TcpListener>) -> Self {
         let relays = Self {
             state: Arc::new(watch::Sender::new(State {
@@ -94,7 +93,7 @@ impl Relays {
     }
 
     async fn until(&self, condition: impl Fn(&State) -> bool) {
-        // This fails only when the sender is dropped, and `self` holds it.
+        // Waiting fails only if the sender is dropped, which can't happen while `self` holds it.
         let _ = self.state.subscribe().wait_for(condition).await;
     }
 
@@ -147,7 +146,7 @@ impl Relays {
     }
 }
 
-/// The member whose process opened the connection between these two addresses.
+/// Returns the index of the member whose process opened the connection from `from` to `to`.
 fn sender_of(state: &State, from: SocketAddr, to: SocketAddr) -> Option<usize> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
     let socket = format!("socket:[{}]", inode(&table, from.port(), to.port())?);

@@ -27,7 +27,7 @@ pub(crate) struct Screen {
     /// Text above the table.
     head: String,
     pending_verb: Option<Verb>,
-    /// The lines drawn last, which the next ones replace.
+    /// The lines that were drawn last, and that the next draw overwrites.
     drawn: Vec<String>,
     roles: Vec<Role>,
     cuts: Vec<bool>,
@@ -64,7 +64,7 @@ impl Screen {
         self.raw_mode.is_some()
     }
 
-    /// Whether the output is closed.
+    /// Whether a write to standard output has failed.
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed
     }
@@ -85,13 +85,12 @@ impl Screen {
         self.pending_verb = pending_verb;
     }
 
-    /// Clears the terminal and starts again, because a resize has moved the text.
+    /// Clears the terminal and prints the header again. Needed after a resize, which moves the text.
     pub(crate) fn redraw(&mut self) {
         self.write(&format!("{CLEAR}{}", self.head));
         self.drawn.clear();
     }
 
-    /// Shows the current state of the cluster.
     pub(crate) fn show(&mut self, cluster: &mut Cluster) {
         for line in self.changes(cluster).into_iter().chain(cluster.take_news()) {
             self.add_news(&line);
@@ -140,7 +139,7 @@ impl Screen {
         changes
     }
 
-    /// Returns a message if the connected members have just ceased to be a majority.
+    /// Returns a message if the members that are up and connected have just lost their majority.
     fn majority(&mut self, members: &[DemoMember]) -> Option<String> {
         let (count, needed) = (members.len(), members.len() / 2 + 1);
         let is_up = |member: &&DemoMember| member.role != Role::Down;
@@ -259,7 +258,7 @@ fn describe(role: Role) -> &'static str {
     }
 }
 
-/// The name of a state and its color.
+/// Returns the label and color with which the table shows `role`.
 fn state(role: Role) -> (&'static str, Style) {
     match role {
         Role::Starting => ("starting", Style::Yellow),

@@ -10,7 +10,7 @@ pub(crate) const SLOW_DISK_MS: u32 = 200;
 
 /// Sets the delay of a member's disk.
 pub(crate) fn set(member: &mut Child, delay_ms: u32) {
-    // If this fails, the process has ended.
+    // The write fails only if the process has ended.
     let _ = member.stdin.as_mut().map(|input| writeln!(input, "{delay_ms}"));
 }
 

@@ -1,5 +1,5 @@
-//! Generates writes to the cluster. It writes constantly while a disk is slow, because only writes show the
-//! slowness. On request, it writes until the store is full.
+//! Generates writes to the cluster: constantly while a disk is slow, because only writes show the slowness,
+//! and on request until the store is full.
 
 use std::fs::File;
 use std::io::Read;
@@ -16,7 +16,7 @@ use types::ErrorKind;
 use crate::erase::erase_and_restore;
 use crate::plan::DemoPlan;
 
-/// Further messages are dropped while the screen has not taken this many.
+/// The number of messages that may wait for the screen. Further messages are dropped.
 const UNREAD_NEWS_MAX: usize = 64;
 
 /// The prefix of all keys that the demo writes.
@@ -73,7 +73,7 @@ impl Writer {
         self.begin("fill the store", async move { fill(config, &news).await });
     }
 
-    /// Deletes all keys, and gets them back from the archive.
+    /// Starts a job that deletes all keys and restores them from the archive.
     pub(crate) fn erase(&mut self) {
         let (config, news) = (self.config.clone(), self.news.clone());
         let report = move |text| drop(news.try_send(text));
@@ -82,7 +82,7 @@ impl Writer {
         });
     }
 
-    /// Runs a job, unless the last one is still running.
+    /// Starts `job`, unless the previous job is still running. `what` describes the job in an error message.
     fn begin(&mut self, what: &'static str, job: impl Future<Output = Result<(), Error>> + Send + 'static) {
         let news = self.news.clone();
         if self.job.as_ref().is_some_and(|job| !job.is_finished()) {

@@ -12,8 +12,8 @@ use std::{env, fs};
 
 const VARIABLE: &str = "MIMALLOC_PURGE_DELAY";
 
-/// The purge delay in milliseconds. Peak memory use is nearly as low as with no delay, and a busy member can
-/// still reuse freed memory.
+/// How long mimalloc keeps freed memory, in milliseconds. Peak memory use is nearly as low as with no delay,
+/// and a busy member can still reuse freed memory.
 const PURGE_DELAY_MS: &str = "10";
 
 /// The largest memory limit that counts as small. Above it, there is room for the freed memory that mimalloc
@@ -38,8 +38,8 @@ pub fn execute_again_if_memory_is_small() {
     }
 }
 
-/// Whether this process was started by executing `program` itself. If it was started through a loader, an
-/// emulator or a link with another name, re-executing `program` would not reproduce it.
+/// Whether this process was started by executing `program` itself. Re-executing `program` would not reproduce
+/// a start through a loader, an emulator or a link with another name.
 fn is_run_directly(program: &Path, arg0: &Path, process_name: &str) -> bool {
     program.file_name() == arg0.file_name() && program.file_name() == Some(OsStr::new(process_name))
 }

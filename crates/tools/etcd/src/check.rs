@@ -98,7 +98,7 @@ fn table(report: &Report<'_>) -> String {
     let lines =
         report.settings.iter().map(|row| [row.name.clone(), row.value.clone(), row.from(report.file)]);
     let lines: Vec<_> = std::iter::once(heads).chain(lines).collect();
-    // A value longer than this widens only its own line, not the column.
+    // A value longer than `WIDEST` widens only its own line, not the whole column.
     const WIDEST: usize = 48;
     let width = |column: usize| {
         lines

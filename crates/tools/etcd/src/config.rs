@@ -42,7 +42,6 @@ const DOWNGRADE_CHECK_MIN: Duration = Duration::from_millis(100);
 /// Lifetime of a JWT if `--auth-token` has no option `ttl`.
 const JWT_TTL_DEFAULT: Duration = Duration::from_secs(300);
 
-/// Collects the flags that configure logging.
 pub fn log_options(flags: &Flags) -> logging::Options {
     logging::Options {
         logger: flags.logger.clone(),
@@ -55,9 +54,10 @@ pub fn log_options(flags: &Flags) -> logging::Options {
     }
 }
 
-/// Validates the settings and fills in derived defaults. `default_host` returns the address from which this
-/// machine reaches the network. It is called only if a listener is bound to `0.0.0.0` and the URLs to
-/// advertise have their default value.
+/// Validates the settings and fills in derived defaults.
+///
+/// `default_host` returns the address from which this machine reaches the network. It is called only if a
+/// listener is bound to `0.0.0.0` and the URLs to advertise have their default value.
 pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> Result<Config, Invalid> {
     let flags = &settings.flags;
     check(settings)?;
@@ -82,7 +82,7 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         // An explicitly empty list may come from a template with a missing value. It must not bootstrap a
         // single-member cluster.
         "" if settings.is_given("initial_cluster") => BTreeMap::new(),
-        // An empty name may come from an unset variable, so it must not bootstrap a cluster either.
+        // An empty `--name` may come from an unset variable, so it must not bootstrap a cluster either.
         "" if flags.name.is_empty() && discovery.is_none() => BTreeMap::new(),
         "" => [(flags.name.clone(), advertise_peer.clone())].into(),
         // An invalid list matters only to a member without data: see `listed_members`.
@@ -93,7 +93,7 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         client_tls: client_tls(flags)?,
         peer_tls: peer_tls(flags)?,
         self_signed_cert_validity: match flags.self_signed_cert_validity {
-            // In a configuration file 0 means the default, as in etcd; in a flag it does not.
+            // As in etcd, 0 means the default in a configuration file, but not on the command line.
             0 if settings.file.is_some() => Flags::default().self_signed_cert_validity,
             years => years,
         },
@@ -189,8 +189,8 @@ fn check(settings: &Settings) -> Result<(), Invalid> {
     check_tls(flags)
 }
 
-/// Returns the tracing configuration, or `None` if tracing is disabled. The other tracing flags are then not
-/// checked.
+/// Returns the tracing configuration. If tracing is disabled, returns `None` without checking the other
+/// tracing flags.
 fn tracing(flags: &Flags) -> Result<Option<Tracing>, Invalid> {
     if !flags.enable_distributed_tracing {
         return Ok(None);
@@ -281,7 +281,7 @@ fn jwt(mut options: BTreeMap<&str, &str>) -> Result<JwtOptions, String> {
     Ok(jwt)
 }
 
-/// Returns the cost if bcrypt supports it, else the default.
+/// Returns `requested` if bcrypt supports that cost, else the default cost.
 fn bcrypt_cost(requested: u64) -> u32 {
     match u32::try_from(requested) {
         Ok(cost) if BCRYPT_COSTS.contains(&cost) => cost,
@@ -298,8 +298,8 @@ fn bcrypt_cost(requested: u64) -> u32 {
     }
 }
 
-/// Raises a peer read or write timeout to the minimum. Members send heartbeats on idle connections at a fixed
-/// interval, so a shorter timeout would close working connections.
+/// Raises a peer read or write timeout to at least `PEER_TIMEOUT_MIN`. Members send heartbeats on idle
+/// connections at a fixed interval, so a shorter timeout would close working connections.
 fn peer_timeout(direction: &str, requested: Duration) -> Duration {
     if requested < PEER_TIMEOUT_MIN {
         let least = go::duration(PEER_TIMEOUT_MIN);
@@ -366,8 +366,8 @@ fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompaction, Invali
 
 /// Returns the minimum time between automatic member replacements, or `None` for no limit.
 ///
-/// Release 0.3.0 had no `--auto-replace-interval`, and advised lifting the limit by setting
-/// `--auto-replace-delay` to its default or less. That still works unless the interval is set too.
+/// Unless `--auto-replace-interval` is set, setting `--auto-replace-delay` to its default or less also lifts
+/// the limit. Release 0.3.0, which had no interval flag, advised doing so.
 fn auto_replace_interval(settings: &Settings) -> Option<Duration> {
     let flags = &settings.flags;
     let is_hurried = settings.is_given("auto_replace_delay")

@@ -3,9 +3,9 @@
 //! * `-x` and `--x` are the same. A value follows after `=` or as the next argument, but a boolean's value
 //!   only after `=`. If a flag is given twice, the last value wins. Parsing stops at the first argument that
 //!   is not a flag.
-//! * A flag that is not on the command line is read from `ETCD_<NAME>`, unless that is empty. Setting both is
-//!   a fatal error, on which scripts rely. An unknown `ETCD_*` variable causes only a warning, because
-//!   platforms set variables with this prefix, too.
+//! * A flag that is not on the command line is read from `ETCD_<NAME>`, unless that variable is empty.
+//!   Setting both is a fatal error, and scripts rely on that. An unknown `ETCD_*` variable causes only a
+//!   warning, because platforms set variables with this prefix, too.
 //! * With `--config-file` (or `ETCD_CONFIG_FILE`), a file replaces both the flags and the variables
 //!   ([`mod@file`]), except for the few flags that etcd's configuration file can't set.
 //!
@@ -79,8 +79,8 @@ pub struct Settings {
     pub file: Option<String>,
     /// Messages from the parser, to be logged once logging is set up.
     pub notes: Vec<Note>,
-    /// The variables that are set for the removed v2 discovery and v2 proxy. They are an error only for a
-    /// member without data.
+    /// The names of the environment variables that configure the removed v2 discovery or v2 proxy. They are
+    /// an error only for a member without data.
     removed_bootstrap_variables: Vec<String>,
 }
 
@@ -103,12 +103,12 @@ impl Settings {
         }
     }
 
-    /// Whether the flag with this field name was set.
+    /// Whether the flag was set explicitly. `field` is its name in `Flags`, with underscores.
     pub fn is_given(&self, field: &str) -> bool {
         self.given.contains_key(field)
     }
 
-    /// Returns the value and source of the flag with this field name, if it was set.
+    /// Returns the value and source of a flag that was set explicitly. `field` is its name in `Flags`.
     pub fn given(&self, field: &str) -> Option<&Given> {
         self.given.get(field)
     }
@@ -144,7 +144,8 @@ pub enum Note {
     Renamed { old: RemovedSetting, new: String },
     /// A setting of an earlier release was ignored.
     Dropped { old: RemovedSetting },
-    /// A configuration file was read. `ignored` lists the flags and variables that it replaces.
+    /// A configuration file was read. `ignored` lists the flags and variables that have no effect because of
+    /// the file.
     Loaded { path: String, ignored: Vec<String> },
     /// The configuration file has an unknown key.
     KeyUnknown {
@@ -180,7 +181,7 @@ impl RemovedSetting {
         FlagError::Usage(format!("{place} is of an earlier release, which --strict-flags refuses"))
     }
 
-    /// Returns the parts of the warning: the kind of setting, how to remove it, and where it was set.
+    /// Returns the parts of the warning about this setting: its kind, how to remove it, and where it was set.
     fn describe(&self) -> (&'static str, &'static str, Value) {
         match self {
             RemovedSetting::Flag(flag) => ("flag", "remove it", json!({ "flag": flag })),
@@ -306,7 +307,7 @@ fn parse_server(
     }
 }
 
-/// Reads a configuration file. Fails if it is longer than [`file::BYTES_MAX`].
+/// Reads a configuration file. Fails if the file is longer than [`file::BYTES_MAX`].
 pub fn read_file(path: &str) -> io::Result<String> {
     let mut bytes = Vec::new();
     let mut file = File::open(path)?.take(file::BYTES_MAX + 1);
@@ -324,7 +325,7 @@ fn undefined(name: &str) -> FlagError {
 /// Known variables with the prefix `ETCD_` that do not set a flag.
 const OTHER_VARIABLES: [&str; 3] = ["ETCD_UNSUPPORTED_ARCH", PASSWORD, PASSWORD_FILE];
 
-/// The meaning of a flag name that the parser recognizes.
+/// What a recognized flag name refers to: a current flag, a removed one, or one that is silently ignored.
 #[derive(Clone, Copy)]
 enum Known {
     Flag(&'static Flag),
@@ -350,8 +351,8 @@ impl Known {
 }
 
 impl Settings {
-    /// Parses flags up to the first argument that is not one. Returns the remaining arguments, or `None` if
-    /// help is requested.
+    /// Parses `args` up to the first argument that is not a flag. Returns the remaining arguments, or `None`
+    /// if help is requested.
     fn read_args<'a>(&mut self, args: &'a [String]) -> Result<Option<&'a [String]>, FlagError> {
         let mut rest = args;
         while let Some((arg, tail)) = rest.split_first() {
@@ -517,8 +518,8 @@ impl Settings {
         Ok(())
     }
 
-    /// Sets a feature gate unless `--feature-gates` already sets it. A removed variable or key, which etcd
-    /// ignores, must not override that flag.
+    /// Sets a feature gate unless `--feature-gates` already sets it. etcd ignores removed variables and keys,
+    /// so they must not override `--feature-gates`.
     fn set_gate_default(&mut self, gate: Gate, on: bool) {
         let mut gates = Gates::default();
         gates.set(gate, on);
@@ -527,7 +528,7 @@ impl Settings {
     }
 
     /// Translates the removed `--ca-file` or `--peer-ca-file` into two flags: one trusts the CA, the other
-    /// requires certificates signed by it. Returns the names of both flags.
+    /// requires certificates signed by that CA. Returns the names of both flags.
     fn set_trusted_ca(&mut self, prefix: &str, file: &str, source: &SettingSource) -> Result<String, String> {
         let mut new = Vec::new();
         for (name, value) in [("trusted-ca-file", file), ("client-cert-auth", "true")] {
@@ -643,8 +644,9 @@ impl Settings {
         Ok(())
     }
 
-    /// Sets the replacement of a removed key, and returns the replacement's name. etcd ignores removed keys,
-    /// so the key is ignored here too if its value is invalid or the replacement is already set.
+    /// Sets the replacement of a removed key, and returns the replacement's name. Returns `None` if the key's
+    /// value is invalid or the replacement is already set. Neither is an error, because etcd ignores removed
+    /// keys.
     fn set_removed_from_file(&mut self, replacement: Replacement, entry: &file::Entry) -> Option<String> {
         let text = |kind| Some(entry.setting(kind).ok()??.text());
         match replacement {

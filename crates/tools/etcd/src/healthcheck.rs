@@ -7,9 +7,9 @@
 //! found, only the environment variables are used. A gateway or gRPC proxy has no state of its own, and is
 //! healthy if it accepts a connection.
 //!
-//! TLS is not supported, because a health check has no certificate to present. If the server has only ports
-//! with TLS, the check succeeds if it accepts a connection. For a full check, give such a server a plain port
-//! for metrics on the loopback address, as kubeadm does.
+//! TLS is not supported, because a health check has no certificate to present. If the server has only TLS
+//! ports, the check succeeds as soon as the server accepts a connection. For a full check, give such a server
+//! a plain port for metrics on the loopback address, as kubeadm does.
 
 mod process;
 
@@ -67,7 +67,7 @@ fn check_process(server: &Process) -> Result<String, HealthError> {
         let address = proxies::listen_address(&server.args).map_err(HealthError::Settings)?;
         return check_connection(&format!("http://{address}"));
     }
-    // The path of `--config-file` may be relative.
+    // Switch to the server's working directory, because the path of `--config-file` may be relative.
     let _ = std::env::set_current_dir(&server.directory);
     check(&listener(server.args.get(1..).unwrap_or_default(), &server.env)?)
 }

@@ -1,8 +1,8 @@
 //! Waits for the member's own names to appear in the DNS.
 //!
 //! `--initial-cluster` may list a new member under a different host name than the one it advertises. Both
-//! names are then resolved and their addresses compared. Platforms such as Kubernetes publish a pod's name
-//! only after the pod has started.
+//! names are then resolved and their addresses compared. Resolving can fail at first, because platforms such
+//! as Kubernetes publish a pod's name only after the pod has started.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -40,7 +40,7 @@ fn wait<E: std::fmt::Display>(
 }
 
 /// Returns the URLs that must be resolved to compare the member's entry in `--initial-cluster` with its
-/// advertised peer URLs. There are none if the lists are identical or differ in length.
+/// advertised peer URLs. Returns none if the two lists are identical or differ in length.
 fn compared_urls(config: &Config) -> Vec<&Url> {
     let advertised = &config.initial_advertise_peer_urls;
     match config.initial_cluster.get(&config.name) {

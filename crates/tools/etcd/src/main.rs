@@ -58,7 +58,8 @@ const IGNORED_SIGNALS: &[Signal] = &[
 
 fn main() -> ExitCode {
     cli::signals::end_as_process_1();
-    // If transparent huge pages are set to `always`, each thread's heap and stack would take at least 2 MiB.
+    // Disable transparent huge pages. If they are set to `always`, each thread's heap and stack would take at
+    // least 2 MiB.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     for signal in IGNORED_SIGNALS {
@@ -237,8 +238,8 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
     }
     config.root_password = match root_password::from_environment(&config, has_data(&config)) {
         Ok(password) => password,
-        // etcd would start with this environment, so a script may be waiting for either readiness or a
-        // `fatal` log line.
+        // Log at level `fatal`: etcd would start with this environment, so a script may be waiting for either
+        // readiness or a `fatal` log line.
         Err(error) => {
             error!(level = "fatal", %error, "failed to start etcd");
             return ExitCode::FAILURE;
@@ -328,8 +329,8 @@ async fn stop_signal() -> (SignalKind, &'static str) {
     }
 }
 
-/// Ends the process by the default action of the signal. Process 1 is immune to that action, so it exits with
-/// code 0 instead.
+/// Ends the process by the default action of `signal`. Process 1 is immune to that action and exits with code
+/// 0 instead.
 fn end_by_signal(signal: SignalKind) -> ExitCode {
     if process::id() != 1 {
         let _ = emulate_default_handler(signal.as_raw_value());

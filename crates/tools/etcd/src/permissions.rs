@@ -9,8 +9,7 @@ use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::{getegid, geteuid};
 
-/// Returns the cause and a fix if this process is denied access to one of these directories or to a file in
-/// them.
+/// Returns the cause and a fix if this process is denied access to one of `directories` or to a file in them.
 pub fn explain(directories: &[PathBuf]) -> Option<String> {
     let is_denied = |path: &Path| {
         let search = if path.is_dir() { Access::EXEC_OK } else { Access::empty() };
@@ -22,8 +21,8 @@ pub fn explain(directories: &[PathBuf]) -> Option<String> {
     Some(advice(&path, metadata.mode(), owner, user))
 }
 
-/// Finds the path to which access is denied: the directory (or its nearest ancestor that visibly exists), or
-/// a file in it.
+/// Finds the path to which access is denied: `directory`, its nearest ancestor that this process can see, or
+/// a file in `directory`.
 fn denied_path(directory: &Path, is_denied: impl Fn(&Path) -> bool) -> Option<PathBuf> {
     let directory = std::path::absolute(directory).ok()?;
     let visible = directory.ancestors().find(|path| path.exists())?.to_owned();
@@ -31,8 +30,8 @@ fn denied_path(directory: &Path, is_denied: impl Fn(&Path) -> bool) -> Option<Pa
     std::iter::once(visible).chain(files).find(|path| is_denied(path))
 }
 
-/// Formats the explanation and the fix. `path` may be a shared directory such as `/var/lib`, so the fix is to
-/// `chown` the data directory and not `path`.
+/// Formats the explanation and the fix. The fix is to `chown` the data directory rather than `path`, which
+/// may be a shared directory such as `/var/lib`.
 fn advice(path: &Path, mode: u32, (owner, owner_group): (u32, u32), (user, group): (u32, u32)) -> String {
     let cure = if owner == user {
         "give the owner access with `chmod u+rwX`".to_owned()

@@ -189,8 +189,8 @@ fn number<T: TryFrom<i64>>(text: &str) -> Result<T, String> {
     T::try_from(number).map_err(|_| "value out of range".into())
 }
 
-/// Ignores positional arguments, as etcd does. The exception is a stray `false` while an `--insecure-…` flag
-/// is on: the user probably meant to turn that flag off, so this is an error.
+/// Ignores positional arguments, as etcd does. A stray `false` while an `--insecure-…` flag is on
+/// (`skips_checks`) is an error, because the user probably meant to turn that flag off.
 fn ignore_arguments(arguments: &[String], skips_checks: bool) -> Result<(), ProxyError> {
     if skips_checks && arguments.iter().any(|word| go::parse_bool(word) == Some(false)) {
         let problem = "an --insecure-… switch is on, and `false` is a separate argument; write --flag=false";
@@ -364,7 +364,7 @@ impl ClusterFlags {
     }
 }
 
-/// Whether the command line runs a proxy. Only the first argument decides that.
+/// Whether the command line runs a proxy, that is, whether its first argument is `gateway` or `grpc-proxy`.
 pub fn are_requested(args: &[String]) -> bool {
     args.get(1).is_some_and(|mode| matches!(mode.as_str(), "gateway" | "grpc-proxy"))
 }
@@ -381,7 +381,6 @@ pub fn listen_address(args: &[String]) -> Result<String, String> {
     })
 }
 
-/// Runs the proxy until it ends.
 pub fn run(args: &[String]) -> ExitCode {
     let line = match parse(args) {
         Ok(line) => line,

@@ -19,14 +19,13 @@ pub const PASSWORD: &str = "ETCD_ROOT_PASSWORD";
 
 pub const PASSWORD_FILE: &str = "ETCD_ROOT_PASSWORD_FILE";
 
-/// Longest password in bytes: bcrypt takes no more.
+/// The maximum password length in bytes, which is bcrypt's limit.
 const BYTES_MAX: usize = 72;
 
 /// The maximum number of bytes read from the password file. Any valid password fits, even with line breaks
 /// and in UTF-16.
 const FILE_BYTES_MAX: u64 = 4096;
 
-/// Why the configured password can't be used.
 #[derive(Debug, Error)]
 pub enum PasswordError {
     #[error("{PASSWORD} and {PASSWORD_FILE} are both set; unset one of them")]
@@ -47,9 +46,9 @@ pub enum PasswordError {
 
 /// The password in the environment, if there is one.
 ///
-/// etcd ignores these variables, and wrapper scripts use them for their own purposes. So an invalid password
-/// is an error only for a bootstrap member without data. If an interrupted bootstrap still needs the
-/// password, the server detects that later and refuses to start.
+/// An invalid password is an error only for a member that has no data and bootstraps a cluster, because etcd
+/// ignores these variables and wrapper scripts use them for their own purposes. If an interrupted bootstrap
+/// still needs the password, the server detects that later and refuses to start.
 pub fn from_environment(config: &Config, has_data: bool) -> Result<Option<Password>, PasswordError> {
     let checked = password().and_then(|found| match found {
         Some((source, password))
@@ -74,7 +73,7 @@ pub fn is_configured() -> bool {
 }
 
 /// Whether Bitnami's start script runs this server. The script reads `ETCD_ROOT_PASSWORD` too, creates the
-/// user through the API, and fails if authentication is enabled already. Only the script sets
+/// user `root` through the API, and fails if authentication is enabled already. Only the script sets
 /// `BITNAMI_ROOT_DIR`; the image does not.
 pub fn is_for_script() -> bool {
     env::var_os("BITNAMI_ROOT_DIR").is_some()
@@ -109,7 +108,8 @@ fn read(path: &str) -> io::Result<String> {
     text::decode(&bytes)
 }
 
-/// Removes byte-order mark and line breaks from the password, and checks it.
+/// Strips a leading byte-order mark and trailing line breaks from `text`, and validates the remaining
+/// password.
 fn parse_password<'a>(source: &'static str, text: &'a str) -> Result<&'a str, PasswordError> {
     let text = text.trim_start_matches('\u{feff}');
     let password = text.trim_end_matches(['\r', '\n']);

@@ -14,7 +14,7 @@ use std::time::Duration;
 /// each is sent only once, and systemd kills a service that does not report its start.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The socket for notifications, and the interval of the watchdog.
+/// Sends notifications to systemd, if systemd expects any.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Systemd {
     socket: Option<String>,

@@ -1,4 +1,4 @@
-//! Turns errors of the client into messages for users, with advice.
+//! Turns errors of the etcd client library into messages for users, with advice.
 //!
 //! Error messages from a server are printed unchanged, because scripts search for them. If no endpoint is
 //! reachable, etcd's etcdctl prints the same timeout message whatever the cause. This module adds the cause.
@@ -99,7 +99,7 @@ pub fn cause_text(why: &Unreachable) -> String {
     }
 }
 
-/// The failure for an endpoint that could not be connected in time.
+/// The failure to report when the connection to an endpoint was not established in time.
 pub fn connection_failure(why: &Unreachable) -> Failure {
     let advice = match &why.cause {
         Cause::Refused => "Is etcd running there? Set its address with --endpoints.",
@@ -145,15 +145,15 @@ pub fn connection_failure(why: &Unreachable) -> Failure {
         Cause::Timeout => "Is the host running, and is the port open in the firewall?",
         Cause::Io(_) => "Check the address in --endpoints.",
     };
-    // etcd's own tool prints "context deadline exceeded" in all these cases, and other tools look for it.
+    // etcd's etcdctl prints "context deadline exceeded" in all these cases, and other tools search for that
+    // text.
     let text = format!("{} (context deadline exceeded)", cause_text(why));
     Failure::error(text).advice(advice)
 }
 
-/// Advice for an error message, if there is any.
 fn advice_for(message: &str) -> Option<&'static str> {
     match ErrorKind::from_text(message) {
-        // A message that is longer than the standard text has details, and contains its own advice.
+        // A message that is longer than the error's standard text already contains details and advice.
         Some(kind) if kind.text() != message => None,
         Some(kind) => advice_for_server_error(kind),
         None if message.starts_with("grpc: received message larger than max") => Some(

@@ -525,8 +525,8 @@ pub struct Undo {
     pub yes: bool,
 }
 
-/// Rewords the help of `--at` for `undo`. The flag is shared with read-only commands, whose help speaks of
-/// reading.
+/// Rewords the help of `--at` for `undo`. The default help says "Read", because read-only commands share the
+/// flag.
 fn with_undo_help(arg: clap::Arg) -> clap::Arg {
     if arg.get_id().as_str() != "at" {
         return arg;

@@ -8,7 +8,7 @@ use types::print::without_user;
 
 use crate::arguments::Global;
 
-/// Prints the global flags, and from now on the log events of the crates `client` and `tls`.
+/// Prints the global flags, and starts printing the log events of the crates `client` and `tls`.
 pub fn start(global: &Global) {
     for (name, value) in flags(global) {
         eprintln!("{name}={value}");

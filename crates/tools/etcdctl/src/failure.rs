@@ -21,7 +21,6 @@ pub enum ExitReason {
     Arguments = 128,
 }
 
-/// Why a command failed.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Failure {
     pub status: u8,
@@ -32,7 +31,6 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// A failure without advice.
     pub fn new(status: ExitReason, text: impl fmt::Display) -> Self {
         Self { status: status as u8, text: text.to_string(), advice: None }
     }
@@ -46,7 +44,7 @@ impl Failure {
         Self::new(ExitReason::Arguments, text)
     }
 
-    /// A failure that only sets the exit status, because its message has been printed already.
+    /// A failure that only sets the exit status, for an error that has already been printed.
     pub fn silent(status: u8) -> Self {
         Self { status, ..Self::error("") }
     }
@@ -65,7 +63,7 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.text.is_empty() {
-            // Escape carriage returns: a terminal would overwrite the text before them.
+            // Escape carriage returns, which would make a terminal overwrite the start of the line.
             writeln!(f, "Error: {}", self.text.replace('\r', "\\r"))?;
         }
         self.advice.iter().try_for_each(|advice| writeln!(f, "  {advice}"))

@@ -17,7 +17,7 @@ pub struct KeyTree {
     pub root: Node,
 }
 
-/// A node of the tree. It stands for all keys that begin with the path from the root to this node.
+/// A node of the tree. It represents all keys that begin with the path from the root to the node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Node {
     /// The number of keys at this node and below it.
@@ -27,7 +27,6 @@ pub struct Node {
     pub children: BTreeMap<Vec<u8>, Node>,
 }
 
-/// The number and the size of the keys with a prefix.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Usage {
     pub prefix: Vec<u8>,
@@ -36,7 +35,6 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// The prefix for display.
     pub fn name(&self, in_hex: bool) -> String {
         if self.prefix.is_empty() { "(all)".to_owned() } else { printable(&self.prefix, in_hex) }
     }
@@ -61,7 +59,7 @@ impl KeyTree {
         self.root.add(&parts(below, separator, depth), bytes);
     }
 
-    /// The usage of each leaf of the tree, the largest first, and then the total.
+    /// Returns the key count and size of each leaf, largest first, followed by the total.
     pub fn usages(self) -> Vec<Usage> {
         let mut usages = Vec::new();
         self.root.usages(&self.prefix, &mut usages);
@@ -120,8 +118,8 @@ fn parts<'a>(key: &'a [u8], separator: &[u8], depth: usize) -> Vec<&'a [u8]> {
     parts
 }
 
-/// Draws the children of a node. At the last level, a child that stands for several keys is followed by their
-/// number.
+/// Draws the children of a node. At the depth limit, a child that represents several keys is shown with its
+/// key count.
 fn draw(node: &Node, indent: &str, depth: usize, in_hex: bool, out: &mut String) {
     for (number, (name, child)) in node.children.iter().enumerate() {
         let (branch, below) =

@@ -65,7 +65,7 @@ fn try_main() -> Result<(), Failure> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Failure::error)?;
     let done = runtime.block_on(run::run(line, given));
-    // Dropping the runtime instead would wait until a pending read from standard input returns.
+    // Don't just drop the runtime: that would block until a pending read from standard input returns.
     runtime.shutdown_background();
     done
 }

@@ -30,7 +30,7 @@ use crate::failure::{ExitReason, Failure};
 pub use crate::plural::count;
 
 impl Style {
-    /// Formats a result for standard output. Fails if the chosen format does not support it.
+    /// Formats a result for standard output. Fails if the chosen format does not support this kind of result.
     pub fn render(self, output: &Output) -> Result<Vec<u8>, Failure> {
         let unsupported = || Failure::new(ExitReason::Feature, self.format.unsupported());
         match self.format {
@@ -58,7 +58,8 @@ impl Style {
     }
 }
 
-/// The encoded message, for those responses that etcd's etcdctl prints as protobuf.
+/// Encodes the response as protobuf. Returns `None` for results that etcd's etcdctl does not print in this
+/// format.
 fn protobuf(output: &Output) -> Option<Vec<u8>> {
     match output {
         Output::Watch(m) => Some(

@@ -1,9 +1,9 @@
 //! Parses the command line and environment variables into a [`CommandLine`].
 //!
-//! It follows those rules of cobra, the parser of etcd's etcdctl, that scripts rely on. A boolean flag may be
-//! written as `--flag=false`. If a flag is repeated, the last value wins. Commands may be abbreviated as long
-//! as they are unambiguous. A global flag may be set by the variable `ETCDCTL_FLAG` instead, but setting both
-//! is an error.
+//! Parsing follows those rules of cobra, the parser of etcd's etcdctl, that scripts rely on. A boolean flag
+//! may be written as `--flag=false`. If a flag is repeated, the last value wins. Commands may be abbreviated
+//! as long as they are unambiguous. A global flag may be set by the variable `ETCDCTL_FLAG` instead, but
+//! setting both is an error.
 
 use std::ffi::OsString;
 
@@ -27,7 +27,6 @@ const ADDED: [&str; 13] = [
     "restore",
 ];
 
-/// The outcome of parsing a command line.
 #[derive(Debug)]
 pub enum Parsed {
     /// Run a command. `GivenFlags` names the global flags that were set explicitly.
@@ -84,9 +83,11 @@ pub fn parse(
     Ok(Parsed::Run(Box::new(line), given))
 }
 
-/// Drops harmless surplus arguments for commands where etcd's etcdctl ignores them: blank ones, and a `true`
-/// or `false` that was meant for the preceding flag. Other surplus arguments are kept so that the command
-/// rejects them, because they are probably the rest of an unquoted key or value.
+/// Drops harmless surplus arguments that etcd's etcdctl ignores: blank arguments, and a `true` or `false`
+/// that was meant for the preceding flag.
+///
+/// Other surplus arguments are probably the rest of an unquoted key or value. They are kept, so that the
+/// command rejects them.
 fn remove_surplus(command: &mut Chosen, line: &[OsString], warn: &mut dyn FnMut(String)) {
     let (words, max) = match command {
         Chosen::Get(Get { words, .. })
@@ -115,9 +116,11 @@ fn remove_surplus(command: &mut Chosen, line: &[OsString], warn: &mut dyn FnMut(
     }
 }
 
-/// Sets the default of each flag to the value of its environment variable, and also returns the names of the
-/// flags that were set this way. As in etcd, an invalid value is not an error, and sets a boolean flag to
-/// false.
+/// Sets the default of each flag to the value of its environment variable. Also returns the names of the
+/// flags that were set this way.
+///
+/// As in etcd, an invalid value is not an error: a boolean flag becomes false, and any other flag keeps its
+/// default.
 fn with_variables(
     command: Command,
     variable: impl Fn(&str) -> Option<String>,
@@ -146,7 +149,6 @@ fn with_variables(
     (command, found)
 }
 
-/// Checks that a flag accepts a value.
 fn check_value(flag: &Arg, value: &str) -> Result<(), String> {
     let alone = Command::new("etcdctl").arg(flag.clone());
     let word = format!("--{}={value}", flag.get_long().unwrap_or_default());
@@ -161,8 +163,8 @@ fn given_twice(flag: &str) -> Failure {
     Failure::error(text).advice(format!("Omit --{flag}, or unset {variable}."))
 }
 
-/// Returns a note for each global flag that `advice` recommends while its environment variable is set.
-/// Following the advice would fail, because setting both is an error.
+/// Returns a note for each global flag that `advice` recommends although the flag's environment variable is
+/// set. Following such advice would fail, because setting both is an error.
 fn variable_notes(advice: &str, variable: impl Fn(&str) -> Option<String>) -> Vec<String> {
     // Ignore mentions of the server's flags, some of which have the same names as etcdctl's.
     let advice = advice.replace("server's --", "");
@@ -200,7 +202,7 @@ pub fn command() -> Command {
     with_short_help(cli::with_go_flags(CommandLine::command()))
 }
 
-/// Makes `-h` list only the command's own options; `etcdctl --help` lists the global ones as well.
+/// Hides the global options from the short help (`-h`). `etcdctl --help` still lists them.
 fn with_short_help(command: Command) -> Command {
     let is_empty = |arg: &Arg| arg.get_default_values() == [""];
     command
@@ -223,8 +225,8 @@ pub fn variable_of(flag: &str) -> String {
     format!("ETCDCTL_{}", flag.replace('-', "_").to_uppercase())
 }
 
-/// Handles an error from clap. clap also reports a help request as an error, which yields the text to print.
-/// A real error is reworded to match cobra's message.
+/// Handles an error from clap. A help request, which clap also reports as an error, yields the text to print.
+/// Any other error is reworded to match cobra's message.
 fn handle_clap_error(error: &clap::Error, words: &[OsString]) -> Result<Parsed, Failure> {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
@@ -237,8 +239,8 @@ fn handle_clap_error(error: &clap::Error, words: &[OsString]) -> Result<Parsed, 
     }
 }
 
-/// Replaces the global options in a subcommand's help with a pointer to `etcdctl options`, because their list
-/// is longer than the command's own. The top-level help keeps them.
+/// Replaces the global options in a subcommand's help with a pointer to `etcdctl options`, because they
+/// outnumber the subcommand's own options. The top-level help is unchanged.
 fn without_global_options(help: String) -> String {
     const HEADING: &str = "\nGlobal options:\n";
     const POINTER: &str =
@@ -313,7 +315,8 @@ fn explain(error: &clap::Error, words: &[OsString]) -> (String, Option<String>) 
     }
 }
 
-/// Advice for an unknown command. `group` has the words before it, beginning with `etcdctl`.
+/// Suggests commands that resemble the unknown command `word`. `group` holds the preceding words, beginning
+/// with `etcdctl`.
 fn suggest_command(group: &[&str], word: &str) -> Option<String> {
     if group.len() == 1 && word == "restore" {
         return Some("Did you mean etcdutl snapshot restore?".to_owned());

@@ -55,7 +55,7 @@ pub fn between(key: Vec<u8>, end: Option<&OsString>) -> Range {
     Range { key, range_end: end.map(bytes).unwrap_or_default() }
 }
 
-/// All keys that begin with `prefix`; all keys of the store if it is empty.
+/// The range of all keys that begin with `prefix`. An empty prefix selects the whole store.
 pub fn under(prefix: &[u8]) -> Range {
     match prefix {
         [] => from(prefix),

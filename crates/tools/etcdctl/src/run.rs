@@ -1,4 +1,4 @@
-//! Runs commands: [`run`] dispatches them to one module for each kind.
+//! Runs commands: [`run`] dispatches each command to the module that implements it.
 
 mod archive;
 mod browse;
@@ -49,7 +49,7 @@ use crate::parse::GivenFlags;
 
 pub async fn run(line: CommandLine, given: GivenFlags) -> Result<(), Failure> {
     let context = Context::new(line.global, given)?;
-    // Box each future, or all commands would be compiled into this one function.
+    // Box each future. Otherwise the code of all commands would be compiled into this one function.
     let command = match line.command {
         Command::Get(ref get) => keys::get(&context, get).boxed_local(),
         Command::Put(ref put) => keys::put(&context, put).boxed_local(),

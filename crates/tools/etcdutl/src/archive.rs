@@ -1,4 +1,4 @@
-//! `archive`: restores, lists and verifies an archive without a cluster.
+//! The `archive` commands: restore, list and verify an archive (the continuous backup) without a cluster.
 
 mod peers;
 mod restore;
@@ -35,7 +35,7 @@ impl ArchiveSource {
         self.with_keys(bucket::open(&self.url)?)
     }
 
-    /// Opens the archive so that requests are retried while the storage is unavailable and `goes_on` returns
+    /// Opens the archive. While its bucket is unavailable, requests are retried as long as `goes_on` returns
     /// true.
     fn open_with_retries(
         &self,
@@ -58,7 +58,7 @@ impl ArchiveSource {
         Ok(Archive::new(bucket, key_file))
     }
 
-    /// Returns the history that `--history` names, or all histories without that flag.
+    /// Returns the archive's history that `--history` names. Without the flag, returns all histories.
     fn histories(&self, archive: &Archive) -> Result<Vec<HistoryDirectory>, Error> {
         let all = archive.histories()?;
         if self.history.is_none() && !all.is_empty() {
@@ -160,8 +160,8 @@ fn verify(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
             Ok(())
         });
         match found {
-            // A history that ended before its first base snapshot was complete does not affect any restore,
-            // so only warn.
+            // Only warn about a history that ended before its first base (full copy) was complete. Such a
+            // history affects no restore.
             Err(Error::NoBase)
                 if source.history.is_none()
                     && archive.history(None).is_ok_and(|it| it.name != history.name) =>

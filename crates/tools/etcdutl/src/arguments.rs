@@ -191,7 +191,8 @@ pub struct ArchiveRestore {
     pub member: NewMember,
 }
 
-// `--output` conflicts with this group. clap does not fill the group of a struct with a flattened field.
+// `--output` conflicts with this group. Its flags are listed by hand, because clap leaves the group of a
+// struct with a flattened field empty.
 #[derive(Args, Debug)]
 #[group(args = [
     "data_dir", "wal_dir", "initial_cluster", "initial_cluster_token", "initial_advertise_peer_urls", "name",

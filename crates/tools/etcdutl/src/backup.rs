@@ -1,5 +1,5 @@
-//! The command `backup` of etcdutl 3.5, which scripts still call. It copies the data of a stopped member into
-//! the data directory of a new cluster, so it is implemented as a restore.
+//! The command `backup` of etcdutl 3.5, which scripts still call. The command copies a stopped member's data
+//! into the data directory of a new cluster, so it is implemented as a restore.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -50,7 +50,7 @@ pub fn run(backup: Backup) -> Result<String, Failure> {
     })
 }
 
-/// The directory of the raft log of `member`. An empty `wal_dir` means the default, as in etcd.
+/// Returns the directory of the raft log of `member`. As in etcd, an empty `wal_dir` means `member/wal`.
 fn log_of(member: &Path, wal_dir: String) -> Result<PathBuf, Failure> {
     let default = member.join("wal");
     let wal = if wal_dir.is_empty() { default.clone() } else { wal_dir.into() };

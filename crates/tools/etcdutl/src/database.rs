@@ -15,13 +15,16 @@ use crate::Failure;
 
 pub struct Database {
     pub file: PathBuf,
-    /// The directory that holds `file` if it is temporary. Dropping it deletes the file.
+    /// If `file` is temporary, the directory that holds it. Dropping this field deletes the file.
     _scratch: Option<NewDir>,
 }
 
 impl Database {
     /// Returns the database at `path`. As in etcd, the error for a missing file begins with `operation`, such
-    /// as `open` or `stat`. `data_dir` is the directory that the command will create, or empty.
+    /// as `open` or `stat`.
+    ///
+    /// `data_dir` is the directory that the command will create, or empty. Temporary files are placed next to
+    /// it.
     pub fn at(path: &Path, operation: &str, data_dir: &str) -> Result<Database, Failure> {
         if path == Path::new("-") && !io::stdin().is_terminal() {
             return Database::from_stdin(data_dir);
@@ -65,8 +68,8 @@ impl Database {
     }
 }
 
-/// Returns a warning about possibly missing writes if the data directory at `path` was read without its raft
-/// log.
+/// If the data directory at `path` was read without its raft log, returns a warning that writes may be
+/// missing.
 pub fn unused_log(path: &Path, backup: &Backup) -> Option<String> {
     let error = backup.log_error.as_ref()?;
     Some(format!(
@@ -78,8 +81,8 @@ pub fn unused_log(path: &Path, backup: &Backup) -> Option<String> {
     ))
 }
 
-/// Creates a directory for temporary files. They may be large, so it is beside the new data directory if
-/// possible.
+/// Creates a directory for temporary files. The files may be large, so the directory is placed next to the
+/// new data directory if possible.
 pub fn scratch(data_dir: &str) -> Result<NewDir, Failure> {
     let now = SystemTime::now();
     if let Ok(data_dir) = std::path::absolute(data_dir)

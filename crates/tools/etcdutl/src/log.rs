@@ -3,7 +3,7 @@
 use logging::Line;
 use tracing::{Event, Level};
 
-/// From now on, prints events of level `info` or more severe.
+/// Starts printing events of level `info` and above.
 pub fn start() {
     cli::events::print(|metadata| *metadata.level() <= Level::INFO, print);
 }

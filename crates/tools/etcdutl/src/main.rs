@@ -1,7 +1,7 @@
 //! `etcdutl`: works on data directories and backups while no server uses them.
 //!
 //! [`arguments`] defines the command line, and [`output`] prints the results. The work itself is done by the
-//! crates `snapshot_db`, for single files, and `data_dir`, for whole directories.
+//! crates `snapshot_db` (single files) and `data_dir` (whole directories).
 
 // A binary exports nothing, so `pub` needs no restriction.
 #![allow(unreachable_pub)]
@@ -79,7 +79,6 @@ impl<E: std::error::Error> From<E> for Failure {
     }
 }
 
-/// The failure for a backup that can't be read, with advice.
 fn import_failure(error: ImportError) -> Failure {
     match error {
         ImportError::Read { file, error } => {
@@ -94,7 +93,6 @@ fn import_failure(error: ImportError) -> Failure {
     }
 }
 
-/// The failure for invalid flags about the initial cluster, with advice.
 fn initial_cluster_failure(error: impl ToString) -> Failure {
     Failure::new(1, error).advice(
         "--initial-cluster names all members as name=URL,name=URL, including this one with its --name and \
@@ -102,7 +100,6 @@ fn initial_cluster_failure(error: impl ToString) -> Failure {
     )
 }
 
-/// The failure for a backup that can't be restored, with advice.
 fn restore_failure(error: &RestoreError) -> Failure {
     let advice = match error {
         RestoreError::DataDirNotEmpty(_) => {
@@ -143,8 +140,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Prints the report of a command that is about to fail. Write errors are ignored, whereas `print!` would
-/// panic on a closed pipe.
+/// Prints the report of a command that is about to fail. Unlike `print!`, this ignores write errors instead
+/// of panicking on a closed pipe.
 fn print_before_failure(text: &str) {
     let _ = io::stdout().write_all(text.as_bytes());
 }
@@ -177,8 +174,8 @@ fn failed(failure: &Failure) -> ExitCode {
     ExitCode::from(failure.status)
 }
 
-/// Converts a command line error from clap into a failure. It uses the wording of cobra, the parser of etcd's
-/// etcdutl, where scripts may depend on it.
+/// Converts a command line error from clap into a failure. Messages that scripts may depend on are worded as
+/// in cobra, the parser of etcd's etcdutl.
 fn usage_failure(error: &clap::Error) -> Failure {
     let value = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let text = match error.kind() {
@@ -305,7 +302,7 @@ fn one_file(mut files: Vec<PathBuf>, error: Failure) -> Result<PathBuf, Failure>
     }
 }
 
-/// Parses `X.Y`, and accepts nothing else.
+/// Parses `--target-version`, which must be exactly `X.Y`.
 fn target(text: &str) -> Result<Version, Failure> {
     let parsed = Version::parse(text).filter(|_| text.matches('.').count() == 1);
     parsed.ok_or_else(|| {
@@ -386,7 +383,8 @@ fn restore_request(flags: NewMember, backup: PathBuf) -> Result<data_dir::restor
     })
 }
 
-/// Returns a request to create the member's data directory. The caller sets what to restore, and how.
+/// Builds a restore request from the flags that describe the new member. The caller still has to set the
+/// backup, the hash check and the revision bump.
 fn bootstrap_request(data_dir: &str, flags: Bootstrap) -> Result<data_dir::restore::Restore, Failure> {
     Ok(data_dir::restore::Restore {
         backup: PathBuf::new(),

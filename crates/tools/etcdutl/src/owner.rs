@@ -1,10 +1,9 @@
-//! When this tool runs as root, transfers the files that it creates in a data directory to the directory's
-//! owner. The files are readable only by their owner, so a server that runs as another user could not start
-//! otherwise.
+//! When this tool runs as root, hands the files that it creates in a data directory over to the directory's
+//! owner. Only a file's owner may read it, so a server that runs as another user could not start otherwise.
 //!
-//! That user can modify the directory during the walk, and must not gain ownership of files outside it. So
-//! the walk uses file descriptors instead of paths, follows no symbolic links, and skips files with several
-//! hard links.
+//! The directory's owner can modify the tree while this tool walks it, and must not gain ownership of files
+//! outside the tree. So the walk uses file descriptors instead of paths, follows no symbolic links, and skips
+//! files with several hard links.
 
 use std::fs::File;
 use std::io;
@@ -24,19 +23,18 @@ struct Owner {
     group: u32,
 }
 
-/// A guard that changes the files' owner when it is dropped, so that this also happens if a command fails
-/// halfway.
+/// A guard that changes the files' owner on drop, so that the owner is fixed even if a command fails halfway.
 #[derive(Default)]
 pub struct KeepOwner {
-    /// Existing directories, each with the owner to whom root's files in it are transferred.
+    /// Existing directories, each with the user who receives the root-owned files in it.
     existing: Vec<(PathBuf, File, Owner)>,
     /// Directories that the command will create.
     new: Vec<(PathBuf, Owner)>,
 }
 
 impl KeepOwner {
-    /// Creates a guard for a command that changes a member's existing data. It also transfers root's files
-    /// that earlier commands have left.
+    /// Creates a guard for a command that changes a member's existing data. The guard also hands over
+    /// root-owned files that earlier commands have left.
     pub fn of_existing(dir: &DataDir) -> Self {
         let dirs = [dir.member(), dir.wal()].into_iter();
         KeepOwner { existing: dirs.filter_map(of_other_user).collect(), new: Vec::new() }

@@ -14,13 +14,13 @@ use crate::arguments::Recover;
 use crate::database::{check_no_stream, scratch, unused_log};
 use crate::{Failure, bootstrap_request, create_data_dir, print_before_failure};
 
-/// A recovered cluster cannot continue the old archive: it has a new identity, and an archive accepts only
-/// clusters that were restored from it.
+/// Shown because a recovered cluster cannot continue the old archive: the cluster has a new identity, and an
+/// archive accepts only clusters that were restored from that archive.
 const ARCHIVE_ADVICE: &str = "The old cluster had an archive, which the new one cannot continue. Before you \
                               start it, set --archive-url (ETCD_ARCHIVE_URL) to a new, empty prefix on all \
                               members; otherwise nothing is uploaded.\n";
 
-/// The copies that could be read, and the errors of the others.
+/// The data directories and backups that could be read, and the errors of those that could not.
 struct Sources {
     found: Vec<(PathBuf, Backup)>,
     failed: Vec<(PathBuf, String)>,
@@ -89,8 +89,8 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
     Ok(text)
 }
 
-/// Whether a source contains the `ARCHIVE` file, which a member with `--archive-url` keeps beside its store.
-/// A backup never does.
+/// Whether the source at `path` contains the `ARCHIVE` file, which a member with `--archive-url` keeps next
+/// to its store. Always false for a backup.
 fn had_archive(path: &Path) -> bool {
     match RestoreSource::at(path) {
         RestoreSource::Member(member) => member.join("kv/ARCHIVE").exists(),

@@ -15,7 +15,8 @@ const CONNECTIONS_MAX: usize = 16 << 10;
 static CONNECTIONS: Limit =
     Limit::new("connections of a proxy", "new ones wait; close unused ones, or run more proxies");
 
-/// The wait after `accept` has failed, which means that the process has run out of file descriptors.
+/// The pause before retrying a failed `accept`. Such a failure means that the process has run out of file
+/// descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) struct Acceptor {

@@ -19,9 +19,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Which SRV records to look up, and which of the endpoints in them to use.
 #[derive(Clone, Debug)]
 pub struct Discovery {
-    /// The domain with the SRV records.
     pub domain: String,
-    /// A suffix for the names of the services; may be empty.
+    /// A suffix for the service names in the SRV records; may be empty.
     pub service_name: String,
     /// Whether endpoints are used without checking their certificates.
     pub is_insecure: bool,
@@ -41,7 +40,8 @@ pub(crate) enum TlsOrigin {
     Client,
 }
 
-/// Looks up the endpoints. Unless `is_insecure` is set, they are validated.
+/// Looks up the endpoints in the SRV records. Unless `discovery.is_insecure` is set, also validates their
+/// certificates.
 pub(crate) async fn discover(discovery: &Discovery, origin: TlsOrigin) -> Result<Vec<Target>, ProxyError> {
     let Discovery { domain, service_name, .. } = discovery;
     let found = srv::members(&Dns::system(), domain, service_name).await?;
@@ -49,8 +49,9 @@ pub(crate) async fn discover(discovery: &Discovery, origin: TlsOrigin) -> Result
     if discovery.is_insecure { Ok(found) } else { validated(discovery, found, origin).await }
 }
 
-/// Returns the endpoints whose certificate is valid for the domain of the SRV records. If there are none, and
-/// clients verify certificates themselves, returns the TLS endpoints that accept connections.
+/// Returns the endpoints whose certificate is valid for the domain of the SRV records. If there are none and
+/// `origin` is `Client`, returns the TLS endpoints that accept connections, because clients verify
+/// certificates themselves.
 async fn validated(
     discovery: &Discovery,
     found: Vec<Target>,
@@ -109,7 +110,8 @@ where
     bound.map_err(|error| ProxyError::Listen(address.to_owned(), error.to_string()))
 }
 
-/// Refuses targets that are the listener itself: connections to them would be forwarded forever.
+/// Fails if one of `targets` is the proxy's own `listen` address, because connections would be forwarded in a
+/// loop.
 pub(crate) async fn refuse_loops(listen: &str, targets: &[Target]) -> Result<(), ProxyError> {
     let (host, port) =
         dialer::split_host_port(listen).ok_or_else(|| ProxyError::Endpoint(listen.to_owned()))?;

@@ -29,7 +29,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(300);
 pub struct Config {
     /// The address to listen on: `host:port`.
     pub listen: String,
-    /// Members: `host:port`, or URLs.
+    /// The members to forward to, each as `host:port` or a URL.
     pub endpoints: Vec<String>,
     /// Settings for SRV discovery. If it finds any members, they replace `endpoints`.
     pub discovery: Option<Discovery>,
@@ -37,7 +37,7 @@ pub struct Config {
     pub retry_delay: Duration,
 }
 
-/// Forwards connections until the process ends. Calls `ready` once it listens.
+/// Forwards connections until the process ends. Calls `ready` once the gateway is listening.
 pub async fn run(config: Config, ready: impl FnOnce() + Send) -> Result<(), ProxyError> {
     run_boxed(config, Box::new(ready)).await
 }
@@ -89,7 +89,7 @@ struct Gateway {
 
 struct Backend {
     target: Target,
-    /// The last attempt to connect has failed.
+    /// Whether the last attempt to connect has failed.
     is_unreachable: AtomicBool,
 }
 
@@ -160,7 +160,7 @@ impl Gateway {
         })
     }
 
-    /// Tries every `delay` to connect to the unreachable members, and reactivates those that accept.
+    /// Every `delay`, tries to connect to the unreachable members, and reactivates those that accept.
     async fn monitor(self: Arc<Self>, delay: Duration) {
         loop {
             sleep(delay).await;

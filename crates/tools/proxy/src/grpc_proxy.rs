@@ -1,4 +1,4 @@
-//! `etcd grpc-proxy`: a server for etcd's calls in front of a cluster.
+//! `etcd grpc-proxy`: a server that offers etcd's gRPC API in front of a cluster.
 //!
 //! Reads, writes, leases, watches and the list of members are handled here (`kv`, `lease`, `watch`,
 //! `members`). All other calls are forwarded unchanged, byte for byte. Requests that the proxy makes on
@@ -58,7 +58,7 @@ const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// available for clients.
 const RESERVED_FILES: u64 = 32;
 
-/// The services that are handled here. Calls of all others are forwarded.
+/// The services that the proxy implements itself. Calls to any other service are forwarded unchanged.
 const OWN_SERVICES: [&str; 4] = [KV, WATCH, LEASE, CLUSTER];
 const KV: &str = "etcdserverpb.KV";
 const WATCH: &str = "etcdserverpb.Watch";
@@ -75,7 +75,7 @@ pub struct Config {
     pub listen: String,
     /// A URL where only metrics and health are served. For `https` the proxy uses the same certificate.
     pub listen_metrics: Option<String>,
-    /// The client's configuration for the cluster, including the namespace.
+    /// The configuration of the client that connects to the cluster, including the key namespace.
     pub cluster: client::Config,
     /// Settings for SRV discovery. If it finds any members, they replace the endpoints in `cluster`.
     pub discovery: Option<Discovery>,
@@ -90,7 +90,7 @@ pub struct Config {
     pub streams_max: Option<u32>,
     /// If a client sends nothing for this long, the proxy pings it.
     pub keep_alive_interval: Option<Duration>,
-    /// The timeout for the response to such a ping; `None` means no timeout.
+    /// The timeout for the response to a keepalive ping; `None` means no timeout.
     pub keep_alive_timeout: Option<Duration>,
     /// The minimum interval between pings from a client; `None` means no minimum.
     pub ping_interval_min: Option<Duration>,
@@ -105,7 +105,6 @@ pub struct Config {
     pub logs_calls: bool,
 }
 
-/// The limits of each of the proxy's ports.
 #[derive(Clone, Debug)]
 pub struct PortLimits {
     pub connections_max: usize,
@@ -133,7 +132,7 @@ impl PortLimits {
     }
 }
 
-/// Serves until the process ends. Calls `ready` once it listens.
+/// Serves until the process ends. Calls `ready` once the proxy is listening.
 pub async fn run(config: Config, ready: impl FnOnce() + Send) -> Result<(), ProxyError> {
     let limits = PortLimits::new(&config);
     run_with_limits(config, limits, Box::new(ready)).await
@@ -343,7 +342,6 @@ impl Proxy {
     }
 }
 
-/// Handles the requests of a connection.
 #[derive(Clone)]
 struct Requests {
     proxy: Arc<Proxy>,
@@ -355,9 +353,9 @@ impl connections::Service for Requests {
         Box::new(self.clone())
     }
 
-    /// Exempts streams from stall timeouts. Any forwarded call may be a stream, and the member that serves it
-    /// ends it if it stalls. Unary calls of the proxy's own services are not exempt, because no member sees
-    /// them before they are complete.
+    /// Exempts streaming calls from the timeouts for stalled requests. Any forwarded call may be a stream, so
+    /// the member that serves the call must detect a stall. Unary calls of the proxy's own services are not
+    /// exempt, because no member sees them before they are complete.
     fn may_pause(&self, path: &str) -> bool {
         match path.trim_start_matches('/').split_once('/') {
             Some((KV, method)) => method == "RangeStream",
@@ -385,8 +383,8 @@ fn invalidates_cache(path: &str) -> bool {
     }
 }
 
-/// Refuses a client certificate for the proxy that has a common name. If the cluster identifies users by
-/// their certificates, all callers without a token would act as the user of that name.
+/// Fails if the proxy's client certificate has a common name. If the cluster identifies users by their
+/// certificates, all callers without a token would act as the user of that name.
 fn refuse_common_name(tls: Option<&tls::Settings>) -> Result<(), ProxyError> {
     let Some(identity) = tls.and_then(|tls| tls.client_identity.clone().or_else(|| tls.identity.clone()))
     else {

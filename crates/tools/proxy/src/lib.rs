@@ -1,8 +1,8 @@
 //! The two proxies of etcd: one for connections and one for gRPC calls.
 //!
 //! [`gateway`] forwards TCP connections to the members and doesn't read their content. [`grpc_proxy`] handles
-//! calls itself, which saves work in the cluster: many watchers of the same keys need only one there,
-//! serializable reads are served from a cache, and thousands of connections become a few.
+//! calls itself, which saves work in the cluster: many watchers of the same keys share one watcher in the
+//! cluster, serializable reads are served from a cache, and thousands of connections become a few.
 //!
 //! A proxy does not start if one of its endpoints is the proxy itself.
 
@@ -53,7 +53,6 @@ pub enum ProxyError {
          as that user. Use a certificate without a CN for --cert."
     )]
     NamedCertificate { name: String, file: PathBuf },
-    /// The configuration is invalid.
     #[error("{0}")]
     Invalid(String),
 }

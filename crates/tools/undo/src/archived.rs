@@ -1,4 +1,4 @@
-//! The changes of a selection in an archive, read directly or through a member.
+//! Reads the changes of the selected keys from an archive, directly or through a member.
 
 use client::Client;
 use proto::keelson::v1::{ArchiveReadRequest, ArchiveReadResponse};
@@ -14,10 +14,10 @@ pub(crate) const QUEUED_MAX: usize = 2;
 pub(crate) struct Archived {
     messages: Messages,
     is_complete: bool,
-    /// The IDs are known only if the archive is read directly.
+    /// The IDs that show which cluster the archive belongs to. Known only if the archive is read directly.
     pub source: SourceIds,
-    /// The revision of the requested moment. It is `None` for a time, whose revision is known only at the
-    /// end.
+    /// The revision up to which changes are read. `None` if a time was requested, whose revision is known
+    /// only at the end.
     pub revision: Option<i64>,
 }
 
@@ -26,13 +26,13 @@ enum Messages {
     Bucket(mpsc::Receiver<Result<ArchiveReadResponse, Error>>),
 }
 
-/// Returns the request for the changes up to a moment. With `since_revision` 0, the response is only sure to
-/// contain the state at that moment, not all earlier changes.
+/// Builds the request for the changes up to `until`. With `since_revision` 0, the response is only sure to
+/// yield the state at `until`, and may lack earlier changes.
 pub(crate) fn request(selection: &Selection, until: Moment, since_revision: i64) -> ArchiveReadRequest {
     let (revision, secs) = match until {
         Moment::Latest => (0, 0),
         Moment::Revision(revision) => (revision, 0),
-        // In the request, 0 would stand for the end of the archive.
+        // Avoid 0, which in the request means the end of the archive.
         Moment::Time(secs) => (0, secs.max(1)),
     };
     ArchiveReadRequest {
@@ -72,7 +72,7 @@ impl Archived {
         children.retain(|it| it.fork.parent == history.name);
         let source =
             SourceIds { cluster_id: Some(history.name.cluster_id), children, ..SourceIds::default() };
-        // The revision is fixed now, because the archive may grow while it is read.
+        // Pin the revision now, because the archive may grow while it is read.
         let revision = history.revision_of(target)?;
         request.revision = revision.unwrap_or(0);
         let (sender, receiver) = mpsc::channel(QUEUED_MAX);
@@ -85,9 +85,8 @@ impl Archived {
         Ok(Archived { messages: Messages::Bucket(receiver), is_complete: false, source, revision })
     }
 
-    /// Returns the next message. The stream ends with `None` only after the final message, which has the
-    /// revision of the moment. An earlier end is an error, because it would look like a state in which the
-    /// other keys don't exist.
+    /// Returns the next message, or `None` after the final message, which carries the target revision. A
+    /// stream that ends earlier is an error, because the unsent keys would seem not to exist.
     pub(crate) async fn next(&mut self) -> Result<Option<ArchiveReadResponse>, Error> {
         let message = match &mut self.messages {
             Messages::Member(stream) => stream.next().await?,

@@ -1,5 +1,5 @@
-//! Calls to a cluster. Members may differ in the times that they know, and only some may have an archive, so
-//! these calls are tried at one member after the other.
+//! Calls to a cluster. Calls for revision times and for the archive try one member after another, because
+//! members may know different times, and only some may have an archive.
 
 use std::collections::VecDeque;
 
@@ -15,8 +15,8 @@ use types::ErrorKind;
 use crate::error::is_kind;
 use crate::{Error, KeyState, Moment, Selection, Source};
 
-/// Checks that a revision can be read, without fetching any keys. Revision 0 is the current one. Returns the
-/// header of the response.
+/// Checks that `revision` (0 for the current one) can be read, without fetching any keys. Returns the
+/// response header.
 pub(crate) async fn probe(
     client: &Client,
     selection: &Selection,
@@ -30,7 +30,7 @@ pub(crate) async fn probe(
     }
 }
 
-/// The key as it is now.
+/// Reads `key` at the cluster's current revision.
 pub(crate) async fn current(client: &Client, key: Bytes) -> Result<Option<KeyValue>, Error> {
     Ok(client.range(Selection::range(key, "").request()).await?.kvs.pop())
 }
@@ -61,7 +61,7 @@ pub(crate) async fn times(member: &Client) -> Result<Option<Timeline>, Error> {
     }
 }
 
-/// The revision at the start of a second, from the first member that knows it.
+/// Returns the revision at the start of second `secs`, from the first member that knows that revision.
 pub(crate) async fn revision_at(client: &Client, secs: i64) -> Result<i64, Error> {
     let mut members = Members::of(client);
     let mut failure = None;
@@ -157,8 +157,8 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Returns a client if the endpoint leads to a member of this cluster that was not tried yet. That must
-    /// be checked, because from this machine an advertised URL may lead to another cluster.
+    /// Returns a client if `endpoint` leads to an untried member of this cluster. The cluster ID is checked
+    /// because, from this machine, an advertised URL may lead to another cluster.
     async fn connect(&mut self, endpoint: &str) -> Option<Client> {
         let member = self.client.at(endpoint).ok()?;
         member.reached().await.ok()?;
@@ -170,7 +170,7 @@ impl<'a> Members<'a> {
             .filter(|it| it.cluster_id == self.cluster_id)?;
         let position = self.untried.iter().position(|(id, _)| *id == header.member_id)?;
         self.untried.remove(position);
-        // If this is the only configured endpoint, the original client has already tried it.
+        // Skip `endpoint` if it is the only configured one: the original client has already tried it.
         (self.client.endpoints() != [endpoint]).then_some(member)
     }
 }

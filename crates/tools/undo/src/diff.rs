@@ -18,7 +18,7 @@ pub struct Difference {
 }
 
 impl Difference {
-    /// The newer of the values.
+    /// Returns the value of `after`, or that of `before` if the key was deleted.
     pub fn value(&self) -> &[u8] {
         let kv = self.after.as_ref().or(self.before.as_ref());
         kv.map_or(&[], |kv| &kv.value)

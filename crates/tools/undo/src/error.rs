@@ -1,4 +1,4 @@
-//! Why the past could not be read or restored.
+//! The errors of reading past keys and of undoing changes.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use crate::{Alternative, temporary};
 pub enum Error {
     #[error(transparent)]
     Client(#[from] client::Error),
-    /// The cluster has compacted the moment, and none of the members that can be reached has an archive.
+    /// The cluster has compacted the requested revision, and no reachable member has an archive.
     #[error("{}", ErrorKind::Compacted.text())]
     Compacted,
     #[error("the cluster does not record the times of revisions")]
@@ -27,10 +27,10 @@ pub enum Error {
     UnknownTime { secs: i64, nearest: Nearest },
     #[error("{} has the revisions from {first} to {last}, but not {revision}", path.display())]
     NotInPath { path: PathBuf, revision: i64, first: i64, last: i64 },
-    /// A backup or a data directory can't be read. The text names it.
+    /// A backup or a data directory can't be read. The message includes the path.
     #[error("{0}")]
     Path(String),
-    /// The archive can't be read, or does not have the moment.
+    /// The archive can't be read, or does not have the requested time or revision.
     #[error("{0}")]
     Archive(String),
     #[error("cannot read the keys: {0}")]
@@ -49,19 +49,20 @@ pub enum Error {
     OpaqueNamespace(String),
     #[error("the cluster has not reported within {} that it has sent all changes", go::duration(*.0))]
     SilentWatch(Duration),
-    /// The receiver of the changes has stopped the reading.
+    /// The caller's `sink` has stopped the reading of changes.
     #[error("the changes were not read to their end")]
     Stopped,
-    /// A source or a plan may be of another cluster. The text names it, and gives the evidence.
+    /// A source or a plan may belong to another cluster. The message names the source or plan, and gives the
+    /// evidence.
     #[error("{0}")]
     OtherCluster(String),
     #[error("{0} has none of the selected keys, so the undo would only delete")]
     OnlyDeletes(String),
-    /// No moment was given, and the user may have meant more than one.
+    /// The user gave no time or revision to go back to, and several are plausible. `readings` lists them.
     #[error("the moment is not clear: {why}")]
     Rivals { why: String, readings: Vec<Alternative> },
-    /// The command has two arguments, which the user may not have meant as a range, and the plan for that
-    /// range would write this key.
+    /// The command's two arguments select a range, which the user may not have meant. The plan for that range
+    /// would write `key`, which neither argument names.
     #[error("two arguments select a range, so the undo would also write {}", quoted(key))]
     UnclearRange { key: Bytes, readings: Vec<Alternative> },
     #[error("{}: the user may not write {}", ErrorKind::PermissionDenied.text(), quoted(.0))]
@@ -100,7 +101,6 @@ from_errors!(
     archive::Error => Archive, mvcc::RangeError => Read, prost::DecodeError => Read, tasks::Stopped => Read
 );
 
-/// Whether the server has responded with this error of etcd's.
 pub(crate) fn is_kind(error: &client::Error, kind: ErrorKind) -> bool {
     error.kind() == Some(kind)
 }

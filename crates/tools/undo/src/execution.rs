@@ -1,9 +1,9 @@
 //! Carries out a plan, one transaction at a time.
 //!
-//! A transaction compares the revision of each of its keys with that in the plan. If one differs, it writes
-//! nothing and reads the revisions instead; the keys that have changed are left out, and the others are tried
-//! again. A transaction with an unknown outcome is not repeated, because its keys may have been written and
-//! deleted since.
+//! A transaction compares the `mod_revision` of each of its keys with the one in the plan. If any differs,
+//! the transaction writes nothing and reads the revisions instead. Changed keys are then left out, and the
+//! others are tried again. A transaction with an unknown outcome is not repeated, because its keys may have
+//! been written and deleted since.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -26,11 +26,12 @@ use crate::{Allow, Content, Error, PlanFile, Reason, Step, UndoPlan, cluster};
 /// The encoding adds at most this many bytes to a step in a transaction.
 const STEP_OVERHEAD_BYTES: usize = 80;
 
-/// The garbage collector of Kubernetes must have seen the objects of one round before the next is written. It
-/// usually needs milliseconds, but the store does not show when it is done, so the pause is generous.
+/// The pause between two rounds of writes. Kubernetes' garbage collector must see the objects of one round
+/// before the next round is written. It usually needs milliseconds, but the store does not show when it is
+/// done, so the pause is generous.
 const ROUND_PAUSE: Duration = Duration::from_secs(2);
 
-/// The maximum size of a transaction. It is halved when the cluster refuses one as too large.
+/// The maximum size of a transaction. A limit is halved when the cluster refuses a transaction as too large.
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
     steps: usize,
@@ -41,7 +42,8 @@ impl Limits {
     /// These limits are within the defaults of `--max-txn-ops` and `--max-request-bytes`.
     pub(crate) const DEFAULT: Limits = Limits { steps: 128, bytes: 1 << 20 };
 
-    /// Whether a transaction of this size may be sent. A single step is always tried, however large it is.
+    /// Whether a transaction with `steps` writes and `bytes` bytes may be sent. A single step is always
+    /// tried, however large.
     pub(crate) fn admit(self, steps: usize, bytes: usize) -> bool {
         steps <= 1 || (steps <= self.steps && bytes <= self.bytes)
     }
@@ -49,9 +51,9 @@ impl Limits {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UndoProgress {
-    /// Keys that were put or deleted.
+    /// The number of keys that were put or deleted.
     pub written: u64,
-    /// Writes of the plan that were left out during the execution.
+    /// The number of planned writes that were skipped during the execution.
     pub left_out: u64,
     /// The number of transactions that have succeeded.
     pub transactions: u64,
@@ -66,9 +68,9 @@ pub struct Execution {
     plan: UndoPlan,
     file: PlanFile,
     steps: Box<dyn Iterator<Item = Result<Step, Error>> + Send + Sync>,
-    /// Writes that were taken from `steps` and are not done.
+    /// Writes that were taken from `steps` and are not done yet.
     pending: VecDeque<Step>,
-    /// The round of the last transaction.
+    /// The `Step::round` of the last transaction. A new round begins with a pause.
     round: u32,
     limits: Limits,
     progress: UndoProgress,
@@ -98,8 +100,8 @@ impl Execution {
     }
 
     /// Sends one transaction. Returns the writes that turned out to be impossible, each with its reason, or
-    /// `None` at the end of the plan. After an error, or if the future is dropped, [`PlanFile::continued`]
-    /// has what remains to be done.
+    /// `None` at the end of the plan. After an error, or if the future is dropped, use
+    /// [`PlanFile::continued`] to plan the remaining writes.
     pub async fn next(&mut self) -> Result<Option<Vec<Step>>, Error> {
         let (count, bytes) = self.fill()?;
         let batch = &self.pending.make_contiguous()[..count];
@@ -168,8 +170,8 @@ impl Execution {
         }
     }
 
-    /// Returns the number of pending steps for the next transaction, and their size. An owner is separated
-    /// from its dependents only if they exceed a whole transaction.
+    /// Refills `pending`, and returns the count and byte size of the steps for the next transaction. A
+    /// Kubernetes owner and its dependents are split only if they exceed a whole transaction.
     fn fill(&mut self) -> Result<(usize, usize), Error> {
         let (mut count, mut bytes, mut before_family) = (0, 0, None);
         loop {
@@ -189,8 +191,8 @@ impl Execution {
         }
     }
 
-    /// Removes and returns the pending steps that must be left out. `reasons` has one item for each of the
-    /// first pending steps.
+    /// Removes and returns the pending steps that must be left out. `reasons[i]` belongs to `pending[i]`;
+    /// steps without a reason stay.
     fn leave_out(&mut self, reasons: Vec<Option<Reason>>) -> Vec<Step> {
         let (mut reasons, mut left_out) = (reasons.into_iter(), Vec::new());
         self.pending.retain(|step| {
@@ -204,8 +206,8 @@ impl Execution {
 }
 
 impl Step {
-    /// Estimates the step's size in a transaction, which contains its key three times: in the comparison, the
-    /// write and the read.
+    /// Estimates the step's bytes in a transaction. The key counts three times: in the comparison, the write
+    /// and the read.
     pub(crate) fn request_bytes(&self) -> usize {
         match self.reason {
             Some(_) => 0,
@@ -225,8 +227,8 @@ impl Step {
     }
 }
 
-/// Builds the guarded transaction for these steps. If it fails, it reads the keys to show which have changed.
-/// A single step needs no such read, which leaves more room for its value.
+/// Builds a transaction that writes `steps` if none of their keys has changed. Its failure branch reads the
+/// keys to show which have changed. A single step needs no such read, which leaves more room for the value.
 fn transaction(steps: &[Step]) -> TxnRequest {
     let guard = |step: &Step| Compare {
         key: step.key.clone(),
@@ -252,7 +254,7 @@ fn transaction(steps: &[Step]) -> TxnRequest {
     }
 }
 
-/// Checks the guard and writes the value in two separate calls, for a value that is too large for a
+/// Checks that the key is unchanged and puts the value in two separate calls, for a value too large for a
 /// transaction.
 async fn put_unguarded(client: &Client, step: &Step) -> Result<TxnResponse, client::Error> {
     let mut response = TxnResponse::default();
@@ -269,7 +271,7 @@ async fn is_unchanged(client: &Client, step: &Step) -> bool {
     now.is_ok_and(|now| now.map_or(0, |kv| kv.mod_revision) == step.guard)
 }
 
-/// Whether a transaction with these steps and this error has certainly written nothing.
+/// Whether `error` proves that the transaction with `steps` wrote nothing.
 async fn has_no_effect(client: &Client, error: &client::Error, steps: &[Step]) -> bool {
     let refusals = [ErrorKind::LeaseNotFound, ErrorKind::TooManyOps, ErrorKind::PermissionDenied];
     is_too_large(error)
@@ -277,9 +279,9 @@ async fn has_no_effect(client: &Client, error: &client::Error, steps: &[Step]) -
         || (is_kind(error, ErrorKind::NoSpace) && !may_have_filled_store(client, steps).await)
 }
 
-/// Whether a transaction that has failed with NOSPACE may have been applied anyway. etcd applies the
-/// transaction whose puts fill its store, and then returns that error. A transaction is atomic, so one key
-/// without its write shows that it was refused.
+/// Whether a transaction that failed with NOSPACE may have been applied anyway: etcd applies the transaction
+/// that fills its store, and then returns that error. A transaction is atomic, so any key without its new
+/// content proves that nothing was applied.
 async fn may_have_filled_store(client: &Client, steps: &[Step]) -> bool {
     for step in steps {
         let now = cluster::current(client, step.key.clone()).await;
@@ -290,15 +292,16 @@ async fn may_have_filled_store(client: &Client, steps: &[Step]) -> bool {
     steps.iter().any(|step| step.wanted.is_some())
 }
 
-/// Replaces the error of a full store. Its usual advice is to compact, which would destroy the history that
+/// Replaces the client's NOSPACE error, whose usual advice is to compact. That would destroy the history that
 /// an undo needs.
 fn explained(error: client::Error) -> Error {
     if is_kind(&error, ErrorKind::NoSpace) { Error::NoSpace } else { error.into() }
 }
 
-/// Finds the steps that are denied only because of their leases, and fails if a step is denied for its key.
-/// Each step is tested with a transaction whose comparison can't hold. That writes nothing, but its
-/// permissions are still checked for both branches.
+/// Finds the steps that are denied only because of their leases. Fails if a step is denied for its key.
+///
+/// Each step is tested with a transaction whose comparison is always false. Such a transaction writes
+/// nothing, but the server still checks the permissions for both branches.
 async fn shared_leases(client: &Client, steps: &[Step]) -> Result<Vec<Option<Reason>>, Error> {
     let is_denied = async |step: &Step, lease| {
         let value = "".into();
@@ -320,7 +323,8 @@ async fn shared_leases(client: &Client, steps: &[Step]) -> Result<Vec<Option<Rea
     Ok(reasons)
 }
 
-/// A failed transaction with a single step reads nothing, because only that key can have changed.
+/// Whether the step's key has changed, according to `read` from a failed transaction. A single-step
+/// transaction has no read, because only its one key can have caused the failure.
 fn has_changed(step: &Step, read: Option<&ResponseOp>) -> bool {
     match read.and_then(|it| it.response.as_ref()) {
         Some(Response::ResponseRange(read)) => read.kvs.first().map_or(0, |kv| kv.mod_revision) != step.guard,

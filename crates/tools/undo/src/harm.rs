@@ -1,5 +1,4 @@
-//! The reasons for which a step is left out, and the `--allow` values with which the user can request it
-//! anyway.
+//! The reasons for leaving a write out of an undo, and the `--allow` values that override them.
 
 use crate::{Content, Step};
 
@@ -38,14 +37,14 @@ named_enum! {
     /// Why a key is not put back.
     Reason;
     LeaseEnded: "lease_ended", "its lease has ended";
-    /// The key is an entry in the queue of a lock or an election. Putting it back would block the others, and
-    /// deleting it would give the lock a second holder.
+    /// The key is an entry in the queue of a lock or an election. Restoring it would block the other waiters,
+    /// and deleting it would give the lock a second holder.
     Lock: "lock", "it belongs to a lock or an election";
     /// The process that renews the key's lease relies on owning the key, as an elected leader does.
     Held: "held", "a live lease holds it";
     KubernetesLease: "kubernetes_lease", "it says who leads or is alive";
     Volume: "volume", "its disk could be destroyed";
-    /// The step removes an object without the cleanup that its controller would do first.
+    /// The step would remove an object without the cleanup that the object's controller does first.
     Finalizer: "finalizer", "its finalizers would not run";
     BeingDeleted: "being_deleted", "it was being deleted then";
     EncryptedPod: "encrypted_pod", "it is encrypted, so its controller is not known";
@@ -55,7 +54,7 @@ named_enum! {
     Recreated: "recreated", "its controller has created it again";
     ChangedSincePlan: "changed", "it has changed since the plan";
     ChangedSinceUndo: "changed_since_undo", "it has changed since the undo";
-    /// The step's transaction has no known outcome.
+    /// An earlier run sent the step, and the outcome of that transaction is unknown.
     InDoubt: "in_doubt", "it is not known whether the undo has written it";
     TooLarge: "too_large", "it is too large for a request";
     /// A put with a lease needs the permission to write all keys of that lease.
@@ -63,7 +62,7 @@ named_enum! {
 }
 
 named_enum! {
-    /// A value of `--allow`. Its text describes the steps that it permits, and their risk.
+    /// A value of `--allow`. `text()` describes the steps that the value permits, and their risk.
     Allow;
     WithoutLease: "without-lease", "writes keys whose lease has ended; they never expire then";
     Held: "held", "writes keys that a live lease holds; two programs may both act as leader then";
@@ -107,14 +106,14 @@ impl Reason {
     }
 }
 
-/// Returns the reasons for leaving out a step that have to do with its lease.
+/// Returns the lease-related reasons for leaving out `step`.
 pub(crate) fn of_leases(step: &Step, has_lease_ended: bool) -> impl Iterator<Item = Reason> + use<> {
     // etcd's locks and elections name their keys after the lease.
     let is_lock = |it: &Content| it.lease != 0 && step.key.ends_with(format!("/{:x}", it.lease).as_bytes());
     let reasons = [
         has_lease_ended.then_some(Reason::LeaseEnded),
         step.wanted.iter().chain(&step.found).any(is_lock).then_some(Reason::Lock),
-        // A key is deleted with its lease, so the lease of an existing one is alive.
+        // If the existing key has a lease, that lease is alive: the key would have been deleted with it.
         step.found.as_ref().is_some_and(|it| it.lease != 0).then_some(Reason::Held),
     ];
     reasons.into_iter().flatten()

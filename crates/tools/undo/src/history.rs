@@ -1,4 +1,4 @@
-//! The changes of a selection in a period, oldest first, with their times.
+//! Reads the changes of the selected keys in a period, oldest first, with their times.
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::{ControlFlow, RangeInclusive};
@@ -26,15 +26,15 @@ const PROGRESS_WAIT_MAX: Duration = Duration::from_secs(1);
 /// If the client has no timeout of its own, a watch that is silent for this long is an error.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// The polls for the time of a change last somewhat more than a second in all.
+/// A recent change's time is polled at this interval, for a little over a second in total.
 const TIME_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const TIME_POLLS_MAX: u32 = 6;
 
 /// Bytes of changes that are read from a backup at a time.
 const PART_BYTES: usize = 1 << 20;
 
-/// The names of at most this many objects are remembered, so that their deletions can show them. Further
-/// deletions are named by their keys.
+/// The limit for remembered Kubernetes object names. A deletion has no value, so it shows the name remembered
+/// from the put, or else is named after its key.
 const NAMES_MAX: usize = 1 << 16;
 
 /// The period after `since`, up to `until`. The default includes all changes.
@@ -54,22 +54,22 @@ pub struct Change {
     pub time: Option<RangeInclusive<i64>>,
     /// The object's kind and name, if the key holds a Kubernetes object.
     pub object: Option<String>,
-    /// The same as [`Coverage::header`]. It is empty while that is not known, because an archive finds the
-    /// revision of a time only at the end of the reading.
+    /// The same as [`Coverage::header`]. Empty while the revision is unknown: an archive resolves a time to a
+    /// revision only at the end of the reading.
     pub header: ResponseHeader,
 }
 
 /// How much of a period was read.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
-    /// The header of the cluster's response. Other sources have only a revision.
+    /// The header of the cluster's response. For other sources, only `revision` is set.
     pub header: ResponseHeader,
-    /// Set if changes up to this revision are missing because they are compacted. The last put of each key
-    /// that existed at that revision is not missing.
+    /// If set, changes up to this revision are missing because they are compacted. The last put of each key
+    /// that existed at this revision is still included.
     pub compacted: Option<i64>,
     /// A warning about the source, or about an archive that could not be used.
     pub warning: Option<String>,
-    /// If compacted changes were skipped entirely, this is the compact revision.
+    /// The compact revision, if all compacted changes were skipped.
     pub(crate) skipped: Option<i64>,
 }
 
@@ -87,14 +87,13 @@ pub(crate) enum Compacted {
     Nothing,
     /// The last put of each key that existed at the compact revision.
     KeptPuts,
-    /// All changes, from the archive, which takes a long time. Without an archive, this is the same as
-    /// `KeptPuts`.
+    /// All changes, read from the archive, which is slow. Without an archive, the same as `KeptPuts`.
     Archived,
 }
 
 type Sink<'a> = &'a mut dyn FnMut(Change) -> ControlFlow<()>;
 
-/// Passes each change in a period to `sink`. If that stops the reading, the error is [`Error::Stopped`].
+/// Passes each change in `period` to `sink`. Fails with [`Error::Stopped`] if `sink` breaks.
 pub async fn each_change(
     source: &Source,
     selection: &Selection,
@@ -104,8 +103,8 @@ pub async fn each_change(
     read(source, selection, period, Compacted::Archived, sink).await
 }
 
-/// Returns the newest `limit` changes among those for which `keep` returns a value. An archive is read only
-/// if the cluster does not have enough of them.
+/// Returns the newest `limit` changes for which `keep` returns a value. The archive is read only if the
+/// cluster has fewer such changes.
 pub async fn newest_changes<T>(
     source: &Source,
     selection: &Selection,
@@ -219,7 +218,7 @@ impl Reader<'_> {
         if !self.is_wanted(&kv) {
             return Ok(());
         }
-        // A deletion has no value, so it takes the name from the put before it.
+        // A deletion has no value, so use the object name from the key's previous put.
         let object = self
             .names
             .remove(&kv.key[..])
@@ -244,7 +243,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Notes that some changes up to `revision` are missing, if they lie within the period.
+    /// Notes that changes up to `revision` are missing, unless the period starts later.
     fn note_compacted(&mut self, revision: i64) {
         if revision > self.start() {
             self.coverage.compacted = Some(revision);
@@ -256,7 +255,7 @@ impl Reader<'_> {
         let times = cluster::times(client).await;
         self.times = match self.since {
             Some(Moment::Time(_)) => times?.ok_or(Error::ClusterWithoutTimes)?,
-            // The changes are useful without their times too.
+            // Ignore errors: the changes are useful even without their times.
             _ => times.ok().flatten().unwrap_or_default(),
         };
         let until = match located {
@@ -275,8 +274,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Waits for the time of a recent change, which a member knows only once that second has ended. One wait
-    /// is enough for all changes up to `until`.
+    /// Waits until the member knows the time of the recent change `kv`, which happens only after that second
+    /// has ended. One wait covers all changes up to `until`.
     async fn wait_for_times(&mut self, client: &Client, kv: &KeyValue, until: i64) {
         let lacks = |times: &Timeline, revision| {
             times.marks().next_back().is_some_and(|last| last.revision < revision)
@@ -297,13 +296,15 @@ impl Reader<'_> {
         }
     }
 
-    /// Passes on the events up to `until`. A progress notification or a later event shows that there are no
-    /// more. If neither arrives, it watches all keys instead, because then every revision has an event.
+    /// Passes on the watch events up to revision `until`. A progress notification or a later event shows that
+    /// no more will come. If neither arrives, watches all keys instead, because then every revision has an
+    /// event.
     async fn watch(&mut self, client: &Client, until: i64) -> Result<(), Error> {
         let timeout = client.timeout().unwrap_or(SILENCE_MAX);
         self.reached = self.start();
         let mut watcher = open_watch(client, self.selection, self.reached, timeout).await?;
-        // This fails if the watch has ended, and then the watch's next item has the reason.
+        // Ignore the error: the request fails if the watch has ended, and then the watch's next item has the
+        // reason.
         let _ = watcher.request_progress().await;
         let (mut silence, mut has_tried_all) = (Duration::ZERO, false);
         while self.reached < until {
@@ -314,7 +315,7 @@ impl Reader<'_> {
                 }
                 if !has_tried_all && silence >= PROGRESS_WAIT_MAX.min(timeout / 2) {
                     has_tried_all = true;
-                    // The user may lack the permission for all keys. The first watch stays in use then.
+                    // Keep the first watch if this one fails: the user may lack the permission for all keys.
                     if let Ok(all) =
                         open_watch(client, &Selection::prefix(b""), self.reached, timeout - silence).await
                     {
@@ -373,8 +374,8 @@ impl Reader<'_> {
         self.pass_on_up_to(backlog, i64::MAX).map(drop)
     }
 
-    /// Passes on the changes from an archive. Each is held back until the next mark arrives, which gives the
-    /// upper bound of its time.
+    /// Passes on the changes from an archive. Each change is held back until the next time mark arrives,
+    /// which gives the upper bound of the change's time.
     async fn read_archive(&mut self, mut archived: Archived) -> Result<(), Error> {
         let (mut backlog, mut first) = (Backlog::default(), 0);
         while let Some(message) = archived.next().await? {

@@ -1,5 +1,5 @@
-//! The keys and objects of Kubernetes: which belong to a namespace, what they are called, and in which order
-//! they are put back.
+//! Kubernetes keys and objects: which belong to a namespace, what they are called, and in which order an undo
+//! restores them.
 //!
 //! | key below the prefix | object |
 //! |---|---|
@@ -41,8 +41,8 @@ const ROUTINE: [&str; 4] = ["events", "leases", "masterleases", "peerserverlease
 const SHORT_LIVED: &str =
     "pods endpointslices services/endpoints replicasets jobs controllerrevisions ipaddresses";
 
-/// For these kinds, the name follows from the resource in the key. That is needed for deletions and encrypted
-/// objects, whose value can't be read.
+/// The kinds that can be derived from the resource in the key. Deletions and encrypted objects need that,
+/// because they have no readable value.
 const KINDS: &str = "ConfigMap ControllerRevision CronJob DaemonSet Deployment EndpointSlice Event \
                      HorizontalPodAutoscaler Job Lease LimitRange Namespace PersistentVolume \
                      PersistentVolumeClaim Pod PodDisruptionBudget ReplicaSet ResourceQuota Role RoleBinding \
@@ -52,8 +52,8 @@ pub(crate) fn with_slashes(prefix: &str) -> String {
     format!("/{}/", prefix.trim_matches('/')).replace("//", "/")
 }
 
-/// Whether this key changes all the time in routine operation: that of an event, of a lease that is renewed
-/// every few seconds, or of the API servers' compactions.
+/// Whether `key` changes all the time in routine operation: an event, a lease that is renewed every few
+/// seconds, or the API servers' compaction key.
 pub fn is_routine(prefix: &str, key: &[u8]) -> bool {
     key == b"compact_rev_key"
         || Path::parse(&with_slashes(prefix), key).is_some_and(|path| ROUTINE.contains(&path.resource))
@@ -65,15 +65,15 @@ pub fn is_short_lived(prefix: &str, key: &[u8]) -> bool {
         .is_some_and(|path| SHORT_LIVED.split(' ').chain(ROUTINE).any(|it| it == path.resource))
 }
 
-/// Whether an undo of a namespace leaves this object alone, because it only reflects what runs now. That
+/// Whether an undo of a namespace skips this object, because the object only reflects what runs now. That
 /// holds for events, and for pods and endpoints that a built-in controller has marked as its own.
 pub(crate) fn is_recreated(prefix: &str, kv: &KeyValue) -> bool {
     match Path::parse(prefix, &kv.key).map(|it| it.resource) {
         Some("events") => true,
         Some("pods" | "endpointslices") => {
             let mut owners = Object::stored(&kv.key, &kv.value).into_iter().flat_map(|it| it.owners);
-            // An API group with a dot belongs to a third-party operator. Nothing shows that it would create
-            // its pods again.
+            // Only built-in controllers count. An API group with a dot belongs to a third-party operator,
+            // which may not recreate its pods.
             owners.any(|it| it.controller && !it.api_version.contains('.'))
         }
         // Endpoints have no owner. Their controller sets a label, or before Kubernetes 1.33 an annotation.
@@ -86,7 +86,7 @@ pub(crate) fn is_recreated(prefix: &str, kv: &KeyValue) -> bool {
     }
 }
 
-/// Returns a note if the state is that of a namespace whose deletion has begun but not ended.
+/// Returns a note if `state` selects a namespace that is still being deleted.
 pub(crate) async fn terminating(state: &KeyState) -> Result<Option<Note>, Error> {
     let Some(namespace) = state.selection().namespace() else {
         return Ok(None);
@@ -107,7 +107,7 @@ pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
     Object::stored(key, value).map_or_else(has_key, |object| object.kind == "Secret")
 }
 
-/// The fields of a version of an object. The result is null if there is none, or it can't be read.
+/// Decodes the Kubernetes object in `content`. Returns null if there is no content, or it can't be decoded.
 fn fields_of(content: &Option<Content>) -> Value {
     content.as_ref().and_then(|it| kube_object::fields(&it.value)).unwrap_or_default()
 }
@@ -118,8 +118,8 @@ pub(crate) fn has_only_new_status(key: &[u8], before: &Option<Content>, now: &Op
     both.is_some_and(|(before, now)| kube_object::differ_only_in_status(key, [&before.value, &now.value]))
 }
 
-/// Returns kind and name, such as `Deployment shop/web`, if this is an object of Kubernetes. The value of a
-/// deleted key is empty. The result is as untrusted as the key.
+/// Returns kind and name, such as `Deployment shop/web`, if the key holds a Kubernetes object. For a deleted
+/// key, pass an empty `value`. The result is as untrusted as the key.
 pub fn object_name(key: &[u8], value: &[u8]) -> Option<String> {
     let path = Path::parse("/registry/", key);
     let (kind, namespace, name) = match (Object::stored(key, value), &path) {

@@ -8,13 +8,13 @@
 //!   UndoPlan ──► PlanFile ──► UndoPlan           to continue it, or to take it back
 //! ```
 //!
-//! A [`Source`] is a cluster, a backup, a data directory or an archive. What a cluster has compacted is read
-//! from the archive of one of its members, with the caller's own permissions. Apart from times and the
-//! archive, only etcd's API is used, so members may run etcd.
+//! A [`Source`] is a cluster, a backup, a data directory or an archive. Revisions that a cluster has
+//! compacted are read from the archive through one of its members, with the caller's own permissions. Apart
+//! from revision times and the archive, the crate uses only etcd's API, so members may run etcd.
 //!
-//! An undo is used in a hurry. So a plan states what it has understood ([`Statement`]), [`propose`] refuses
-//! what may be a mistake, and a step that can do new harm is left out with its [`Reason`] unless the caller
-//! [allows](Allow) it.
+//! An undo is used in a hurry, so there are three safeguards. A plan states how the request was understood
+//! ([`Statement`]). [`propose`] refuses a request that may be a mistake. A step that can do new harm is left
+//! out with its [`Reason`], unless the caller [allows](Allow) it.
 //!
 //! States are read page by page, changes are streamed, and a plan is kept in a file, so values are never all
 //! in memory.
@@ -79,7 +79,7 @@ pub use statement::Statement;
 pub use step::{Action, Content, Step};
 pub use unified::unified_diff;
 
-/// The source from which the past is read.
+/// Where past revisions are read from.
 #[derive(Clone, Debug)]
 pub enum Source {
     /// A running cluster, and its archive for what it has compacted.
@@ -93,7 +93,7 @@ pub enum Source {
 #[derive(Clone, Debug)]
 pub struct ArchiveLocation {
     pub url: String,
-    /// The key, if the archive is encrypted.
+    /// The file with the decryption key, if the archive is encrypted.
     pub key_file: Option<PathBuf>,
     /// The name of the history, if the archive has several.
     pub history: Option<String>,

@@ -1,5 +1,5 @@
-//! Reads keys on this machine, with the server's own rules for ranges. They come from a backup, a data
-//! directory, or a temporary store with the changes from an archive.
+//! Reads keys on this machine from a backup, a data directory, or a temporary store filled from an archive.
+//! Range requests follow the server's own rules.
 //!
 //! Temporary directories are removed as soon as their files are open, so that no values stay behind if the
 //! process is killed.
@@ -64,7 +64,7 @@ pub(crate) async fn open_path(path: &Path, moment: Moment) -> Result<Copy, Error
     }
 }
 
-/// The times in a data directory. Backups have none.
+/// Reads the revision times from a data directory. Backups have none.
 pub(crate) fn times(path: &Path) -> Option<Timeline> {
     let store = match RestoreSource::at(path) {
         RestoreSource::Member(member) => member.join("kv"),
@@ -113,8 +113,8 @@ fn unreadable(path: &Path, error: ImportError) -> Error {
     })
 }
 
-/// Returns the selected keys as they are after the last of the archived changes, and the last mark before
-/// that.
+/// Loads the archived changes of the selected keys into a temporary store. Returns the resulting keys, and
+/// the archive's last time mark.
 pub(crate) async fn load(
     archived: &mut Archived,
     selection: &Selection,
@@ -159,7 +159,7 @@ fn write_store(
     if revision < last.main {
         return Err(Error::Archive("the archive was not read to its end".into()));
     }
-    // With this compact revision, the key index has only the last change of each key.
+    // Compact at the final revision, so that the key index holds only the last change of each key.
     let end = Batch::default().seal(Commit { revision, compact_revision: revision, ..Commit::default() });
     load.push(&end).and_then(|()| load.finish()?.adopt(&empty.mvcc)).map_err(io::Error::other)?;
     Ok(empty.mvcc)

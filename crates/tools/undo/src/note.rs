@@ -1,4 +1,4 @@
-//! The notes of a plan: warnings, remaining work, and other commands.
+//! The notes shown with a plan: warnings, remaining work, and alternative commands.
 
 use types::print::quoted;
 
@@ -9,13 +9,13 @@ use crate::{Scope, Selection};
 pub struct Note {
     /// Identifies the note for scripts and translations.
     pub kind: &'static str,
-    /// The names in the text.
+    /// The names that were inserted into `text`.
     pub subjects: Vec<String>,
     pub text: String,
     pub alternative: Option<Alternative>,
 }
 
-/// Another undo that may have been meant, or that completes this one.
+/// Another undo that the user may have meant, or that completes the planned one.
 #[derive(Clone, Debug)]
 pub struct Alternative {
     /// Identifies the alternative for scripts and translations.
@@ -23,7 +23,7 @@ pub struct Alternative {
     pub meaning: String,
     pub selection: Selection,
     pub revision: i64,
-    /// Roughly when that revision was the newest, in seconds since 1970.
+    /// Roughly when `revision` was the newest, in seconds since 1970.
     pub time: Option<i64>,
     pub scope: Scope,
 }

@@ -15,7 +15,8 @@ use crate::{
     Action, Allow, Content, Error, Note, PlanFile, Reason, Scope, Selection, Statement, Step, cluster, harm,
 };
 
-/// The states of at most this many leases are cached. With more, some are looked up again.
+/// The limit of the cache of which leases have ended. A full cache is cleared, so some leases are looked up
+/// again.
 const KNOWN_LEASES_MAX: usize = 1 << 16;
 
 #[derive(Clone, Debug, Default)]
@@ -26,19 +27,19 @@ pub struct Options {
     pub kubernetes_prefix: Option<String>,
     /// Whether the selection is a range only because the command has two arguments, which may be a mistake.
     pub is_range_implied: bool,
-    /// Whether one of those two arguments may be a part of a flag, and not a key.
+    /// Whether one of the command's two key arguments may really be part of a flag.
     pub has_stray_word: bool,
 }
 
-/// The numbers of keys in a plan.
+/// Counts of a plan's keys, by action and by the reason for leaving them out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlanSummary {
     pub create: u64,
     pub update: u64,
     pub delete: u64,
     pub reasons: BTreeMap<Reason, u64>,
-    /// The number of events, and of objects that Kubernetes controllers create again on their own. The plan
-    /// has no steps for them.
+    /// The number of Kubernetes events, and of objects that controllers recreate on their own. The plan has
+    /// no steps for either.
     pub recreated: u64,
 }
 
@@ -51,8 +52,8 @@ impl PlanSummary {
         self.reasons.values().sum()
     }
 
-    /// Returns the number of steps of a saved plan that are left out because their keys have changed since,
-    /// or may have.
+    /// Returns how many steps are left out because their keys have changed, or may have, since the saved plan
+    /// was made or executed.
     pub fn conflicts(&self) -> u64 {
         let reasons = [Reason::ChangedSincePlan, Reason::ChangedSinceUndo, Reason::InDoubt];
         reasons.iter().filter_map(|reason| self.reasons.get(reason)).sum()
@@ -115,15 +116,15 @@ pub struct UndoPlan {
     /// Whether all writes fit into one transaction, if the cluster has the default limits.
     pub is_atomic: bool,
     pub is_from_archive: bool,
-    /// Whether this plan takes back an undo and has conflicts. It must not be executed then, because its
-    /// writes may depend on the keys that are left out.
+    /// Whether this plan reverts an earlier undo and has conflicts. Such a plan must not be executed, because
+    /// its writes may depend on the keys that are left out.
     pub is_refused: bool,
     pub(crate) header: Header,
     /// The steps, in the order of their execution.
     pub(crate) steps: Spool,
     /// The numbers of the steps that must be in the same transaction as the step before them.
     pub(crate) dependents: HashSet<u64>,
-    /// The file of the saved plan that this one continues.
+    /// If this plan continues a saved plan, the saved plan's file.
     pub(crate) continues: Option<SavedFile>,
 }
 
@@ -132,7 +133,7 @@ impl UndoPlan {
         &self.header.statement
     }
 
-    /// The revision of the cluster with which the earlier state was compared.
+    /// The cluster's revision when the plan was made. The earlier state was compared with this revision.
     pub fn revision(&self) -> i64 {
         self.header.revision
     }
@@ -152,7 +153,7 @@ impl UndoPlan {
     }
 }
 
-/// Judges steps, and puts them in order.
+/// Builds a plan: decides which steps to leave out, and puts the steps in order.
 pub(crate) struct Builder<'a> {
     client: &'a Client,
     header: Header,
@@ -185,14 +186,14 @@ impl<'a> Builder<'a> {
         })
     }
 
-    /// Adds a step, unless its key has the wanted content already. A reason that the caller has set takes
-    /// precedence over those found here.
+    /// Adds `step`, unless its key already has the wanted content. A `step.reason` set by the caller takes
+    /// precedence over the reasons found here.
     pub(crate) async fn add(&mut self, step: Step) -> Result<(), Error> {
         let number = self.steps.len() + self.objects.len();
         self.add_numbered(step, number, None).await
     }
 
-    /// Like [`add`](Self::add), for a step of a saved plan. `last_reason` applies if no other one does.
+    /// Like [`add`](Self::add), for a step of a saved plan. `last_reason` applies if no other reason does.
     pub(crate) async fn add_numbered(
         &mut self,
         mut step: Step,
@@ -215,7 +216,7 @@ impl<'a> Builder<'a> {
                 objects.releases_claim = self.claim_owners.contains(self.client, prefix, removed).await?;
             }
             if let Some(pod) = objects.surplus_pod(prefix, &step) {
-                // The user may lack the permission for pods.
+                // An error counts as no pod, because the user may lack the permission for pods.
                 objects.drops_claims = matches!(cluster::current(self.client, pod.into()).await, Ok(Some(_)));
             }
         }

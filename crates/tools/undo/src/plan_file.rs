@@ -1,9 +1,9 @@
-//! The file of a plan: the old and the new values, and a journal of the transactions. With it, an undo can be
-//! continued or taken back although the cluster has compacted those values. `docs/formats/undo-plan.md`
-//! describes it.
+//! The file of a plan: the old and new values, and a journal of the transactions. The file lets an undo be
+//! continued or reverted even after the cluster has compacted those values. `docs/formats/undo-plan.md`
+//! describes the format.
 //!
-//! A transaction is written to the journal before it is sent. If its outcome is missing there, it is taken
-//! back only on request, because a key with the wanted value does not show who has written it.
+//! A transaction is written to the journal before it is sent. If the journal lacks the outcome, the
+//! transaction is reverted only on request, because a key with the wanted value does not show who wrote it.
 
 use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
@@ -30,7 +30,7 @@ use crate::{
     cluster, harmless, temporary,
 };
 
-/// The last byte is the version.
+/// The first bytes of a plan file. The last of them is the format version.
 const MAGIC: &[u8; 8] = b"KEELUND\x01";
 
 /// At most this many keys are read from the cluster at the same time.
@@ -39,7 +39,7 @@ const READS_MAX: usize = 16;
 /// A journal entry has the numbers of at most 128 steps, so it is always smaller than this.
 const ENTRY_BYTES_MAX: usize = 2048;
 
-/// These values of [`Entry::revision`] stand for a state of the transaction instead of a revision.
+/// Special values of [`Entry::revision`]: the transaction was sent with no known outcome yet, or was refused.
 pub(crate) const SENT: i64 = 0;
 pub(crate) const REFUSED: i64 = -1;
 
@@ -48,10 +48,10 @@ pub(crate) const REFUSED: i64 = -1;
 struct Entry {
     #[prost(uint64, repeated, tag = "1")]
     steps: Vec<u64>,
-    /// The revision that has written these steps, [`SENT`] or [`REFUSED`].
+    /// The revision at which `steps` were written, or else [`SENT`] or [`REFUSED`].
     #[prost(sint64, tag = "2")]
     revision: i64,
-    /// Seconds since 1970.
+    /// When the entry was written, in seconds since 1970.
     #[prost(int64, tag = "3")]
     secs: i64,
 }
@@ -109,7 +109,8 @@ impl PlanFile {
         synced.map_err(|error| Error::WritePlan { path: self.path.clone(), error })
     }
 
-    /// Plans the steps of a saved plan that are not written yet. `allowed` adds to what that plan allowed.
+    /// Returns a plan for the unwritten steps of the plan saved at `path`. `allowed` adds to what the saved
+    /// plan allowed.
     pub async fn continued(path: &Path, client: &Client, allowed: &[Allow]) -> Result<UndoPlan, Error> {
         let saved = Saved::read(path)?;
         let mut header = saved.header.clone();
@@ -125,11 +126,12 @@ impl PlanFile {
             if (rest.guard, &rest.found) == (step.guard, &step.found)
                 || has_only_new_status(&rest.key, &step.found, &rest.found)
             {
-                // Only these reasons are carried over. The others are found again if they still hold.
+                // Carry over only these two reasons. The builder finds the others again if they still hold.
                 rest.reason =
                     step.reason.filter(|it| matches!(it, Reason::ChangedSinceUndo | Reason::InDoubt));
             } else if step.reason.is_some_and(|reason| !header.overrides(reason)) {
-                // A changed key is not a conflict as long as its step is left out for another reason anyway.
+                // The key has changed, but that is no conflict while another reason leaves the step out
+                // anyway.
                 last_reason = Some(Reason::ChangedSincePlan);
             } else {
                 rest.reason = Some(conflict);
@@ -153,7 +155,7 @@ impl PlanFile {
         Ok(plan)
     }
 
-    /// Plans the opposite of those steps of a saved plan that were written.
+    /// Returns a plan that reverts the written steps of the plan saved at `path`.
     pub async fn taken_back(path: &Path, client: &Client, allowed: &[Allow]) -> Result<UndoPlan, Error> {
         let saved = Saved::read(path)?;
         let present = saved.check_cluster(client, allowed).await?;
@@ -178,8 +180,8 @@ impl PlanFile {
         let mut steps = saved.with_present(client, |outcome| outcome.attempts > 0);
         let mut deletions = None;
         while let Some((step, outcome, now)) = steps.try_next().await? {
-            // The value is compared as well as the revision, because after a restore another write may have
-            // the same revision as the undo had.
+            // Compare the value as well as the revision: after a restore, an unrelated write may have the
+            // same revision as the undo had.
             let has_wanted_value = has_wanted_value(&step, now.as_ref());
             let mut back = Step::new(step.key, step.found, now);
             let has_new_status = has_only_new_status(&back.key, &step.wanted, &back.found);
@@ -190,7 +192,8 @@ impl PlanFile {
             } else if back.found.is_some() {
                 (back.guard != outcome.revision && !has_new_status).then_some(Reason::ChangedSinceUndo)
             } else {
-                // The key may have been created and deleted since. After a compaction, nothing shows that.
+                // The key is missing, but may have been created and deleted since the undo. That can't be
+                // detected after a compaction.
                 let deletions = saved.deletions(client, &mut deletions).await?;
                 let last = deletions.last.get(&back.key);
                 last.is_some_and(|last| *last > outcome.revision).then_some(Reason::ChangedSinceUndo)
@@ -213,7 +216,7 @@ fn has_wanted_value(step: &Step, now: Option<&KeyValue>) -> bool {
 pub(crate) struct SavedFile {
     path: PathBuf,
     length: u64,
-    /// The end of the last whole record. A crash may have left a part of another one.
+    /// The offset after the last whole record. A crash may have left a partial record beyond it.
     end: u64,
 }
 
@@ -223,8 +226,8 @@ impl SavedFile {
     pub(crate) fn reopen(&self) -> Result<PlanFile, Error> {
         let open = || -> io::Result<File> {
             let file = OpenOptions::new().append(true).open(&self.path)?;
-            // If the length has changed, another process has continued the plan since it was read, so nothing
-            // is cut off.
+            // Truncate only if the length is unchanged. Otherwise another process has continued the plan
+            // since the file was read.
             if self.end < self.length && file.metadata()?.len() == self.length {
                 file.set_len(self.end)?;
             }
@@ -241,11 +244,11 @@ impl SavedFile {
     }
 }
 
-/// The deletions since a plan was made, between its first and its last key.
+/// The deletions since a plan was made, in the range from the plan's first key to its last.
 struct Deletions {
     /// The revision of the last deletion of each key.
     last: HashMap<Bytes, i64>,
-    /// False if a part of that period is compacted.
+    /// False if compaction has removed some of the changes since the plan was made.
     is_complete: bool,
 }
 
@@ -257,7 +260,7 @@ fn state_directory() -> Option<PathBuf> {
     Some(directory)
 }
 
-/// Creates the file so that only its owner can read it, because it contains values.
+/// Writes `plan` to a new file. Only the owner can read the file, because it contains the keys' values.
 fn write_new(path: &Path, plan: &UndoPlan) -> io::Result<File> {
     let mut file = OpenOptions::new().append(true).create_new(true).mode(0o600).open(path)?;
     let mut write = || {
@@ -333,10 +336,11 @@ impl Saved {
         })
     }
 
-    /// Fails if the plan is not for this cluster. Otherwise returns a current response header of the cluster.
+    /// Fails if the plan belongs to another cluster. Otherwise returns a current response header of the
+    /// cluster.
     async fn check_cluster(&self, client: &Client, allowed: &[Allow]) -> Result<ResponseHeader, Error> {
         let Header { cluster_id, revision, .. } = self.header;
-        // The check reads a key of the plan, because the user may have no permission for others. A plan
+        // Probe with a key of the plan, because the user may have no permission for other keys. A plan
         // without steps fits any cluster.
         let Some(first) = self.steps.clone().into_steps().next().transpose()? else {
             return Ok(ResponseHeader { cluster_id, revision, ..Default::default() });
@@ -355,7 +359,7 @@ impl Saved {
         Err(Error::OtherCluster(format!("the plan {path} is not for this cluster: {why}")))
     }
 
-    /// A note if keys that the undo has written have other values now.
+    /// Returns a note if keys that the undo has written have other values now.
     async fn changed_writes(&self, client: &Client) -> Result<Option<Note>, Error> {
         let (mut steps, mut changed) = (self.with_present(client, |outcome| outcome.revision > 0), 0_u64);
         while let Some((step, _, now)) = steps.try_next().await? {
@@ -391,7 +395,7 @@ impl Saved {
         Ok(cache.insert(Deletions { last, is_complete }))
     }
 
-    /// The smallest range with the keys of all steps.
+    /// Returns the smallest range that contains the keys of all steps.
     fn key_range(&self) -> io::Result<Selection> {
         let mut bounds: Option<(Bytes, Bytes)> = None;
         for step in self.steps.clone().into_steps() {
@@ -405,7 +409,8 @@ impl Saved {
         })
     }
 
-    /// The steps with an outcome that `is_wanted` accepts, each with its key as the cluster has it now.
+    /// Yields each step whose outcome `is_wanted` accepts, with that outcome and the key's current
+    /// `KeyValue`.
     fn with_present(
         &self,
         client: &Client,

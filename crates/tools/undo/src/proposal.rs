@@ -11,9 +11,9 @@ use crate::{
     Statement, Step, UndoPlan, cluster, range_slip, statement,
 };
 
-/// Compares the selected keys of `source` at a moment with those that the cluster has now. Nothing is
-/// written. Without a moment, a namespace goes back to before its deletion, and other keys to the end of the
-/// source.
+/// Plans an undo by comparing the selected keys of `source` at `given` with the cluster's current keys.
+/// Writes nothing. If `given` is `None`, a namespace goes back to before its deletion, and other keys to the
+/// source's latest state.
 pub async fn propose(
     client: &Client,
     source: &Source,
@@ -33,7 +33,8 @@ pub async fn propose(
         Source::Cluster(_) => Provenance::ThisCluster,
         _ => Provenance::of(&target, client, &present).await?,
     };
-    // A cluster that was never written to has nothing to lose.
+    // Refuse a source from another cluster, unless this cluster was never written to and so has nothing to
+    // lose.
     if let Some(refusal) = provenance.refusal(&name)
         && present.revision > Revision::FIRST
         && !options.allowed.contains(&Allow::OtherCluster)
@@ -104,7 +105,7 @@ async fn why_nothing_differs(
     Ok(Some(Note::new("no_keys", "No key is selected, neither then nor now.", &[]).or(meant)))
 }
 
-/// Whether the state differs from that of the revision before it, as far as that can be read.
+/// Whether `state` differs from the previous revision. Returns false if that can't be read.
 async fn has_changed_at(source: &Source, state: &KeyState) -> bool {
     let difference = async {
         let before = KeyState::open(source, state.selection(), Moment::Revision(state.revision - 1)).await?;

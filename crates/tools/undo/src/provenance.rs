@@ -1,9 +1,10 @@
 //! Determines whether a backup, a data directory or an archive belongs to the cluster that an undo writes to.
 //!
-//! Only the keys can confirm that, and only if the cluster or its archive still has the source's revision.
-//! IDs cannot: a copy of a data directory and a cluster with the same flags have the same IDs, and a restore
-//! may change them. After a compaction, a key that has not changed since can still contradict the source. But
-//! it can't confirm it, because a copy of the cluster has the same old keys.
+//! Only the keys can confirm the origin, and only if the cluster or its archive still has the source's
+//! revision. IDs cannot: a copy of a data directory and a cluster with the same flags have the same IDs, and
+//! a restore may change them. After a compaction, a key that has not changed since the source's revision can
+//! still contradict the source. It can't confirm the source, because a copy of the cluster has the same old
+//! keys.
 
 use bytes::Bytes;
 use client::Client;
@@ -19,8 +20,8 @@ const CLUSTER_PAGES_MAX: usize = 6;
 pub(crate) enum Provenance {
     /// The cluster had the same keys at the source's revision.
     ThisCluster,
-    /// The archive records that this cluster was restored from the source's history. That history may have
-    /// continued since.
+    /// The archive records that this cluster was restored from the history that the source reads. That
+    /// history may have continued since.
     Parent,
     /// The keys prove nothing, and the IDs do not differ.
     Unconfirmed,
@@ -67,7 +68,7 @@ impl Provenance {
         evidence.add(source, &cluster).await?;
         let all = || Selection::prefix(b"");
         if let Some((source, cluster)) = source.of_other(all()).zip(cluster.of_other(all())) {
-            // An error is ignored, because the user may lack the permission for all keys.
+            // Ignore errors, because the user may lack the permission for all keys.
             let _ = evidence.add(&source, &cluster).await;
         }
         if let Some(key) = evidence.contradiction {
@@ -81,7 +82,8 @@ impl Provenance {
         Ok(difference.map_or(Provenance::Unconfirmed, Provenance::OtherIds))
     }
 
-    /// The error for a source with this name, unless it can be used without a flag.
+    /// Returns the error for using the source called `name` without `--allow=other-cluster`, or `None` if the
+    /// source needs no such flag.
     pub(crate) fn refusal(&self, name: &str) -> Option<Error> {
         Some(Error::OtherCluster(match self {
             Provenance::ThisCluster | Provenance::Parent | Provenance::Unconfirmed => return None,
@@ -130,8 +132,8 @@ impl Evidence {
         Ok(())
     }
 
-    /// Looks up the keys of the first pages of `later` in `earlier`, which may also be at the same revision,
-    /// and notes matches and contradictions.
+    /// Looks up the keys of `later`'s first `pages_left` pages in `earlier`, and notes matches and
+    /// contradictions. Both states may be at the same revision.
     async fn compare(
         &mut self,
         later: &KeyState,

@@ -1,7 +1,7 @@
-//! Checks two arguments that may select a range by mistake.
+//! Checks a command whose two key arguments may select a range by mistake.
 //!
-//! If one of them may be a stray word, the keys decide: the plan may write only keys that one argument names
-//! on its own, either as a key or as a directory of keys.
+//! If one argument may really be part of a flag (a *stray word*), the plan may write only keys that either
+//! argument names on its own, as a key or as a directory of keys.
 
 use bytes::Bytes;
 use types::ErrorKind;
@@ -9,8 +9,9 @@ use types::ErrorKind;
 use crate::error::is_kind;
 use crate::{Alternative, Error, KeyState, Moment, Note, Selection, Source, UndoPlan};
 
-/// Fails if a bound may be a stray word, and the plan writes a key that neither bound names. Returns a note
-/// if the end of the range names existing keys, because the range excludes them.
+/// Fails if `has_stray_word` (an argument may really be part of a flag) and the plan writes a key that
+/// neither bound of the range names. Returns a note if the end bound names existing keys, because the range
+/// excludes them.
 pub(crate) async fn check(
     plan: &UndoPlan,
     source: &Source,
@@ -36,8 +37,8 @@ pub(crate) async fn check(
     Ok(end.map(|end| Note::new("range_end", text, &[&end.to_string()]).or(Some(offer(&end)))))
 }
 
-/// Returns the selection that `name` stands for on its own: the key with this name, or else the keys in the
-/// directory with this name. Returns `None` if no such key exists at the target or now.
+/// Returns the selection that `name` stands for on its own: the key `name`, or else the keys in the directory
+/// `name`. Returns `None` if no such key exists in `target` or `now`.
 async fn named_by(
     name: &Bytes,
     source: &Source,
@@ -61,7 +62,8 @@ async fn named_by(
             match has_keys.await {
                 Ok(true) => return Ok(Some(selection)),
                 Ok(false) => {}
-                // The end of a range is often the first key that the user may not read.
+                // Treat a denial as no keys: the end of a range is often the first key that the user may not
+                // read.
                 Err(Error::Client(error)) if is_kind(&error, ErrorKind::PermissionDenied) => {}
                 Err(error) => return Err(error),
             }

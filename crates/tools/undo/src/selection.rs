@@ -1,4 +1,4 @@
-//! The keys that a command is about.
+//! The keys that a command selects.
 
 use std::fmt;
 
@@ -23,7 +23,7 @@ enum Filter {
     Namespace(Namespace),
 }
 
-/// The simplest way to write a selection.
+/// The simplest way to express a selection.
 pub enum Form<'a> {
     Key(&'a [u8]),
     /// An empty prefix selects all keys.
@@ -53,8 +53,8 @@ impl Selection {
         Selection::range(key.to_vec(), client::prefix_end(prefix))
     }
 
-    /// The keys that match a pattern as a whole. `*` stands for any text, also with `/`, and `?` for one
-    /// character. After `\`, a character stands for itself.
+    /// Selects the keys that match `pattern` in full. `*` matches any text, including `/`, and `?` one
+    /// character. `\` escapes the next character.
     pub fn matching(pattern: &[u8]) -> Self {
         let tokens = tokens(pattern);
         let literal = |token: &Token| match token {
@@ -99,7 +99,8 @@ impl Selection {
         }
     }
 
-    /// The selection that the user has probably meant, if this one has no keys.
+    /// Guesses what the user meant, for when this selection has no keys: a pattern if it contains `*`, or
+    /// else a prefix instead of a single key.
     pub fn likely_meant(&self) -> Option<Selection> {
         match self.form() {
             Form::Key(key) | Form::Prefix(key) if key.contains(&b'*') => Some(Selection::matching(key)),
@@ -159,8 +160,8 @@ fn tokens(pattern: &[u8]) -> Vec<Token> {
     tokens
 }
 
-/// Whether the key matches the pattern. After a mismatch, only the last `*` takes more of the key, so the
-/// time is at most the product of both lengths.
+/// Whether `key` matches the pattern `tokens`. A mismatch backtracks only to the last `*`, so the time is at
+/// most the product of both lengths.
 fn matches(mut tokens: &[Token], mut key: &[u8]) -> bool {
     let mut after_star: Option<(&[Token], &[u8])> = None;
     loop {
@@ -177,7 +178,8 @@ fn matches(mut tokens: &[Token], mut key: &[u8]) -> bool {
     }
 }
 
-/// Skips a character of UTF-8, or else one byte.
+/// Returns `key` without its first UTF-8 character, or without its first byte if that starts no valid
+/// character.
 fn after_character(key: &[u8]) -> &[u8] {
     let start = key[..key.len().min(4)].utf8_chunks().next();
     let character = start.and_then(|chunk| chunk.valid().chars().next());
@@ -188,7 +190,7 @@ fn after_character(key: &[u8]) -> &[u8] {
 pub enum Scope {
     #[default]
     All,
-    /// Keys that exist now stay as they are.
+    /// Restore only deleted keys. Keys that exist now stay as they are.
     DeletedOnly,
 }
 

@@ -28,7 +28,7 @@ struct StepRecord {
     reason: Option<String>,
 }
 
-/// Writes to a temporary file that has no name.
+/// Writes steps to an unnamed temporary file.
 pub(crate) struct Writer {
     file: BufWriter<File>,
     steps: u64,
@@ -45,7 +45,7 @@ impl Writer {
         self.steps
     }
 
-    /// Returns the offset of the step.
+    /// Appends `step`, and returns its offset in the file.
     pub(crate) fn push(&mut self, step: &Step) -> io::Result<u64> {
         let record = record(&StepRecord {
             number: step.number,
@@ -99,7 +99,7 @@ pub(crate) fn record(message: &impl Message) -> Vec<u8> {
     [&(body.len() as u32).to_le_bytes()[..], &crc32c::crc32c(&body).to_le_bytes(), &body].concat()
 }
 
-/// The kind of the error is `UnexpectedEof` if the file ends before the record does.
+/// Reads and verifies one record. Fails with `UnexpectedEof` if the file ends before the record does.
 pub(crate) fn read_record<M: Message + Default>(reader: &mut impl Read) -> io::Result<M> {
     let (mut length, mut crc, mut body) = ([0; 4], [0; 4], Vec::new());
     reader.read_exact(&mut length)?;
@@ -114,9 +114,11 @@ pub(crate) fn read_record<M: Message + Default>(reader: &mut impl Read) -> io::R
     M::decode(Bytes::from(body)).map_err(|_| damaged())
 }
 
-/// Whether a crash can have left these last bytes of a file: nothing, zeros, or the start of one record. A
-/// record with a damaged length also reaches beyond the end of the file. It is recognized because its
-/// checksum fits a shorter body, or because whole records follow it.
+/// Whether `tail`, the end of a file, looks like the result of a crash: empty, all zeros, or the start of one
+/// record.
+///
+/// A record with a damaged length also extends past the end of the file, but is not torn. It is recognized
+/// because its checksum fits a shorter body, or because whole records follow it.
 pub(crate) fn is_torn(tail: &[u8], body_bytes_max: usize) -> bool {
     let Some((length, crc, rest)) = split_record(tail) else {
         return true;
@@ -142,7 +144,7 @@ pub(crate) fn damaged() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "it is damaged")
 }
 
-/// Reads a file independently of its other readers.
+/// Reads a shared file at its own offset, independently of other readers.
 #[derive(Clone)]
 pub(crate) struct FileCursor {
     file: Arc<File>,

@@ -1,4 +1,4 @@
-//! The selected keys at one moment.
+//! Reads the selected keys as they were at one time or revision.
 
 use std::sync::Arc;
 
@@ -16,12 +16,12 @@ use crate::{Error, Moment, Selection, Source, cluster, local};
 /// Pages should have about this size. The number of keys to request is estimated from the previous page.
 const PAGE_BYTES: usize = 2 << 20;
 const FIRST_PAGE_KEYS: usize = 32;
-/// Pages may grow this large because a server counts the rest of the range for each page, so small pages make
-/// a large range slow.
+/// The most keys per page. The limit is high because a server counts the rest of the range for each page, so
+/// small pages make a large range slow.
 const PAGE_KEYS_MAX: usize = 4096;
 
-/// If the selected keys of a page are scattered over more runs than this, one request reads all values of the
-/// page instead.
+/// Each run of adjacent selected keys costs one request for its values. With more runs in a page than this,
+/// one request reads all values of the page instead.
 const RUNS_MAX: usize = 32;
 
 /// The kind of source in which a state was found.
@@ -42,7 +42,7 @@ pub struct KeyState {
     /// A warning about a backup or a data directory.
     pub warning: Option<String>,
     pub(crate) ids: SourceIds,
-    /// The last mark that was read from an archive.
+    /// The last time mark (a second and its revision) that was read from an archive.
     pub(crate) mark: Option<Mark>,
 }
 
@@ -52,14 +52,15 @@ enum Keys {
     Local(Arc<Mvcc>),
 }
 
-/// The IDs in a source.
+/// The IDs that show which cluster a source belongs to.
 #[derive(Clone, Default)]
 pub(crate) struct SourceIds {
     /// The cluster ID, if the source is a data directory with its log, or an archive that is read directly.
     pub cluster_id: Option<u64>,
     /// The voters in a backup or a data directory.
     pub voters: Vec<u64>,
-    /// If the source is an archive, the histories that were restored from the one that was read.
+    /// If the source is an archive: the histories of clusters that were restored from the history that was
+    /// read.
     pub children: Vec<RestoredHistory>,
 }
 
@@ -114,8 +115,8 @@ impl KeyState {
         &self.selection
     }
 
-    /// Returns another selection at the same moment. It is `None` for an archive, from which only the
-    /// selected keys were read.
+    /// Returns the state of `selection` at the same revision. Returns `None` for an archive, from which only
+    /// the originally selected keys were read.
     pub(crate) fn of_other(&self, selection: Selection) -> Option<KeyState> {
         (self.origin != StateOrigin::Archive).then(|| KeyState { selection, ..self.clone() })
     }
@@ -162,7 +163,8 @@ pub(crate) enum Located {
     Archive(Archived),
 }
 
-/// Finds a moment in the cluster, or else in its archive, which is then read from `since_revision` on.
+/// Finds `moment` in the cluster, or else in the cluster's archive, which is then read from `since_revision`
+/// on.
 pub(crate) async fn locate(
     client: &Client,
     selection: &Selection,
@@ -203,7 +205,8 @@ impl Pages {
             return Ok(None);
         };
         let selection = &self.state.selection;
-        // With a filter, most values of the range may not be needed. So the keys are read first.
+        // With a filter, read the keys first and the values later, because most values of the range may not
+        // be needed.
         let reads_values_later = !self.keys_only && !selection.is_whole_range();
         let request = RangeRequest {
             key,
@@ -222,8 +225,8 @@ impl Pages {
         Ok(Some(page))
     }
 
-    /// Reads the values of the selected ones among these adjacent keys. The result may include other keys
-    /// too.
+    /// Reads the values of those `keys` that are selected. `keys` must be adjacent. The result may include
+    /// unselected keys too.
     async fn with_values(&self, keys: &[KeyValue]) -> Result<Vec<KeyValue>, Error> {
         let mut runs: Vec<_> =
             keys.split(|kv| !self.state.selection.contains(&kv.key)).filter(|run| !run.is_empty()).collect();
@@ -243,7 +246,7 @@ impl Pages {
     }
 }
 
-/// The first possible key after this one.
+/// Returns the smallest key that sorts after `kv.key`.
 fn after(kv: &KeyValue) -> Bytes {
     [&kv.key[..], &[0]].concat().into()
 }

@@ -1,5 +1,5 @@
-//! The statement of a plan: its selection, its target moment and its source. etcdctl and the console both
-//! show it.
+//! The summary of what a plan restores: which keys, to which revision, and from which source. etcdctl and the
+//! console both show it.
 
 use std::time::SystemTime;
 
@@ -10,26 +10,26 @@ use types::print::without_user;
 
 use crate::{KeyState, Moment, Source, StateOrigin, cluster, harmless, local};
 
-/// A statement is saved in the file of its plan.
+/// What a plan restores: keys, target revision and source. It is saved in the plan's file.
 #[derive(Clone, Message)]
 pub struct Statement {
     #[prost(string, tag = "1")]
     pub selection: String,
     #[prost(int64, tag = "2")]
     pub revision: i64,
-    /// The revision was the newest at some time between these two seconds since 1970. A bound that is not
-    /// known is `None`.
+    /// `revision` was the newest at some time between `earliest` and `latest`, in seconds since 1970. An
+    /// unknown bound is `None`.
     #[prost(int64, optional, tag = "3")]
     pub earliest: Option<i64>,
     #[prost(int64, optional, tag = "4")]
     pub latest: Option<i64>,
-    /// The name of the source, and whether that is of this cluster.
+    /// The name of the source, and whether the source belongs to this cluster.
     #[prost(string, tag = "5")]
     pub source: String,
 }
 
 impl Statement {
-    /// `provenance` is the text on whether a backup, a data directory or an archive belongs to the cluster.
+    /// `provenance` says in words whether the backup, data directory or archive belongs to the cluster.
     pub(crate) async fn of(state: &KeyState, source: &Source, moment: Moment, provenance: &str) -> Statement {
         let (earliest, latest) = match moment {
             Moment::Time(secs) => (Some(secs), Some(secs)),
@@ -78,7 +78,8 @@ pub(crate) fn name_of(state: &KeyState, source: &Source) -> String {
     }
 }
 
-/// Returns the bounds of the last known time at which the state was the newest.
+/// Returns a lower and an upper bound, in seconds since 1970, for the last known time at which `state` was
+/// the newest.
 async fn time_of(state: &KeyState, source: &Source) -> (Option<i64>, Option<i64>) {
     let (times, end) = match source {
         Source::Cluster(client) => (cluster::times(client).await.ok().flatten(), Some(SystemTime::now())),
@@ -87,7 +88,8 @@ async fn time_of(state: &KeyState, source: &Source) -> (Option<i64>, Option<i64>
         Source::Archive(_) => (None, None),
     };
     let (first, last) = bounds(&times.unwrap_or_default(), state.mark, state.revision);
-    // Without a lower bound, the present would be a useless upper bound.
+    // Without a lower bound, use `end` only for a backup file. For a cluster it is the present, a useless
+    // upper bound.
     let end = end.filter(|_| first.is_some() || state.origin == StateOrigin::Path);
     (first, last.or(end.map(human_time::secs)))
 }

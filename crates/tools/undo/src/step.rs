@@ -12,7 +12,7 @@ pub enum Action {
     Create,
     /// Puts back the earlier value and lease.
     Update,
-    /// Deletes a key that did not exist.
+    /// Deletes a key that did not exist at the target revision.
     Delete,
     LeaveOut(Reason),
 }
@@ -44,7 +44,7 @@ pub struct Step {
     pub found: Option<Content>,
     /// The key's `mod_revision` when the plan was made, or 0 if the key did not exist.
     pub guard: i64,
-    /// Why the step is left out.
+    /// Why the step is left out, or `None` if it is to be executed.
     pub reason: Option<Reason>,
 }
 
@@ -70,9 +70,9 @@ impl Step {
         }
     }
 
-    /// Returns the reason to leave out this step once its key has changed. During the pause between rounds, a
-    /// controller creates the short-lived objects that it lacks, such as a ReplicaSet. They are as good as
-    /// the earlier ones, so that is not a conflict.
+    /// Returns the reason for leaving out this step when its key turns out to have changed. A short-lived
+    /// object, such as a ReplicaSet, that a controller created during the pause between rounds is no
+    /// conflict: it is as good as the earlier one.
     pub(crate) fn conflict(&self, kubernetes_prefix: &str) -> Reason {
         if self.round > 0 && self.found.is_none() && kubernetes::is_short_lived(kubernetes_prefix, &self.key)
         {
@@ -82,7 +82,7 @@ impl Step {
         }
     }
 
-    /// The lease to put the key with, or that of the key to delete.
+    /// Returns the lease to put the key with or, for a deletion, the key's present lease.
     pub fn lease(&self) -> i64 {
         self.wanted.as_ref().or(self.found.as_ref()).map_or(0, |it| it.lease)
     }

@@ -9,12 +9,12 @@ use types::print::size;
 use crate::kubernetes::is_secret;
 use crate::note::is_obeyed;
 
-/// The search for the shortest diff ends after this time, and a longer diff is used.
+/// The search for the shortest diff gives up after this time, and settles for a longer diff.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns the hunks of a unified diff, or one line about values that have none. It is empty if the values
-/// are equal. Control characters other than tabs and line ends are escaped. An object of Kubernetes is
-/// compared as YAML.
+/// Returns the hunks of a unified diff, or a one-line explanation if no text diff can be shown. Returns an
+/// empty string for equal values. Control characters other than tabs and line ends are escaped. Kubernetes
+/// objects are compared as YAML.
 pub fn unified_diff(key: &[u8], before: &[u8], after: &[u8], secrets: Secrets) -> String {
     if before == after {
         return String::new();
@@ -34,7 +34,8 @@ pub fn unified_diff(key: &[u8], before: &[u8], after: &[u8], secrets: Secrets) -
     if old == new {
         return "Only managed fields, masked data or the encoding differ\n".to_owned();
     }
-    // Most values do not end with a newline. The diff remarks on that only if the two values differ in it.
+    // Most values do not end with a newline. Show the diff's remark about a missing newline only if just one
+    // of the two values lacks it.
     let has_remark = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
     let [old, new] = [old, new].map(|text| {
         if has_remark || text.is_empty() || text.ends_with('\n') {

@@ -1,11 +1,11 @@
 //! Tracks the members whose raft messages a bootstrapping member accepts.
 //!
-//! A member that has just started lists the membership as of the entries that it has replayed so far. To that
-//! member, a bootstrap member that has lost its data looks like one that has never started. So its
-//! confirmation is only provisional, and has to be requested again.
+//! A peer that has just started lists the membership only as far as it has replayed its log. To that peer, a
+//! bootstrap member that has lost its data looks like one that has never started. So the peer's confirmation
+//! is only provisional, and has to be requested again.
 //!
 //! etcd members do not report the end of their replay. But they send no raft message before they have applied
-//! the first megabyte of their log, which contains the publications of the bootstrap members. So a
+//! the first megabyte of their log, in which the bootstrap members publish their client URLs. So a
 //! confirmation that follows such a message is final.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,8 +50,8 @@ impl Confirmers {
     }
 
     /// Makes all confirmations final. A member calls this once it has published its client URLs, because from
-    /// then on every report makes it look like a member that has lost its data. Otherwise it would ignore a
-    /// provisional confirmer forever, even if that one became the leader.
+    /// then on every report makes it look as if it had lost its data. Without this call, it would ignore a
+    /// provisional confirmer forever, even one that becomes the leader.
     pub fn make_all_final(&mut self) {
         self.0.values_mut().for_each(|it| *it = Confirmation::Final);
     }

@@ -9,8 +9,8 @@ use crate::fingerprint;
 use crate::validate::{StepError, within_log};
 
 impl Consensus {
-    /// Records any loss of entries that the result of validating `message` reveals, and refuses the message
-    /// if it is unsafe given the losses known so far.
+    /// Records any loss of entries that `validated`, the validation result for `message`, reveals. Refuses
+    /// the message if the known losses make it unsafe.
     pub(super) fn refuse_divergence(
         &mut self,
         message: &Message,
@@ -34,18 +34,20 @@ impl Consensus {
             return Err(StepError::NoVote { index: message.index, acknowledged: self.acknowledged });
         }
         if kind == MessageType::MsgApp && message.term == self.acknowledged_in && self.has_lost_entries() {
-            // This leader still counts acknowledgements of the lost entries. Drop an append beyond the log's
-            // end without a response: after a rejection, etcd 3.6 and later would resend it at once, forever.
-            // Heartbeats still get responses. The next leader starts without these acknowledgements and finds
-            // the end of this log.
+            // Drop an append beyond the log's end without a response. The leader still counts the lost
+            // entries as acknowledged, and after a rejection, etcd 3.6 and later would resend the append at
+            // once, forever. Heartbeats still get responses. The next leader starts without these
+            // acknowledgements, and finds the end of this log.
             within_log(message.index, &self.node.raft)?;
         }
         Ok(())
     }
 
-    /// Refuses a vote if this candidate lacks the voter's last committed entry, which a vote names unless it
-    /// comes from etcd. Such a candidate could win only if members had forgotten their votes. It would then
-    /// contradict its followers, so that no member could serve.
+    /// Refuses a vote if this candidate lacks the voter's last committed entry. Keelson's votes name that
+    /// entry; etcd's do not.
+    ///
+    /// Such a candidate could win only if members had forgotten their votes. Its log would then contradict
+    /// those of its followers, and no member could serve.
     fn refuse_vote_of_other_log(&self, vote: &Message) -> Result<(), StepError> {
         let log = &self.node.raft.raft_log;
         if vote.index >= log.first_index() && log.term(vote.index).ok() != Some(vote.log_term) {
@@ -54,10 +56,12 @@ impl Consensus {
         fingerprint::check(vote, log.store())
     }
 
-    /// Refuses appends and snapshots once a term is known to have had two leaders, because a member forgot
-    /// its vote. The evidence is that the leader of this log's last term contradicts the log, or that a
-    /// fingerprint differs in any term. Index and term then no longer identify an entry, so an append could
-    /// extend this log with entries of a different log.
+    /// Refuses appends and snapshots once a term is known to have had two leaders (a split), because a member
+    /// forgot its vote. Index and term then no longer identify an entry, so an append could extend this log
+    /// with entries of a different log.
+    ///
+    /// A split is detected when the leader of this log's last term contradicts the log, or when a fingerprint
+    /// differs in any term.
     fn refuse_after_split(
         &mut self,
         message: &Message,
@@ -83,9 +87,10 @@ impl Consensus {
         }
     }
 
-    /// Refuses, for the rest of the term, the responses of a follower that acknowledged an index beyond this
-    /// leader's log: it has committed different entries. Once the log has grown past that index, the same
-    /// response would look valid, and the follower would get this log's entries on top of its own.
+    /// Refuses a follower's append responses for the rest of the term, once the follower has acknowledged an
+    /// index beyond this leader's log. That follower has committed different entries. After this log has
+    /// grown past the index, the same response would look valid, and the follower would get this log's
+    /// entries on top of its own.
     fn refuse_diverged(
         &mut self,
         message: &Message,
@@ -105,9 +110,9 @@ impl Consensus {
         }
     }
 
-    /// Whether this log was found to conflict with another leader's and still ends in the same term. This
-    /// member then must not campaign: its log may be the longest, and as leader it would contradict the
-    /// others, so that no member could serve.
+    /// Whether this log conflicts with a leader's log, and still ends in the term in which the conflict was
+    /// found. If so, this member must not campaign: it could win with the longest log and then contradict all
+    /// its followers, so that no member could serve.
     pub(super) fn has_split_log(&self) -> bool {
         let last_term = self.node.raft.raft_log.last_term();
         self.split.as_ref().is_some_and(|(term, _)| *term == last_term)
@@ -117,9 +122,8 @@ impl Consensus {
         self.node.raft.raft_log.last_index() < self.acknowledged
     }
 
-    /// Reports the end of this log to the leader, by rejecting appends that the leader has not sent.
-    /// Otherwise the leader would notice the loss only at a later write, because it has acknowledgements for
-    /// all entries.
+    /// Reports the end of this log to the leader, by rejecting appends that the leader never sent. The leader
+    /// considers all entries acknowledged, so it would otherwise notice the loss only at the next write.
     fn report_lost_entries(&mut self, heartbeat: &Message, last: Index) {
         let rejection = Message {
             r#type: MessageType::MsgAppResp as i32,

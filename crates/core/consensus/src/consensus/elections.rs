@@ -12,7 +12,7 @@ pub(super) struct Succession {
     wait: usize,
     /// Ticks from one turn of this member to the next: the number of candidates.
     round: usize,
-    /// Turns left. After the last one, only the election timeout starts elections again.
+    /// The number of turns left. After the last turn, only the election timeout starts elections.
     turns: usize,
 }
 
@@ -38,8 +38,8 @@ impl Consensus {
         self.campaign_if_next();
     }
 
-    /// Transfers the leadership to the voter `to`, once it has the whole log. Gives up after an election
-    /// timeout.
+    /// Transfers the leadership to the voter `to`, once that voter has the whole log. Gives up after an
+    /// election timeout.
     pub fn transfer_leader(&mut self, to: MemberId) {
         // Append the forwarded proposals first, because raft-rs refuses proposals during a transfer.
         self.append_forwarded();
@@ -57,9 +57,9 @@ impl Consensus {
         }
     }
 
-    /// Reports that the leader's process has ended: it is not just silent, its machine refuses connections.
-    /// This member then neither waits for its election timeout nor refuses votes because it has a leader. If
-    /// the leader is alive after all, the majority that still receives its heartbeats refuses the pre-vote
+    /// Reports that the leader's process has ended, as shown by refused connections rather than silence. This
+    /// member then skips its election timeout, and no longer refuses votes on account of that leader. If the
+    /// leader is alive after all, the majority that still receives its heartbeats refuses the pre-vote
     /// (thesis §9.6).
     pub fn leader_lost(&mut self, leader: MemberId) {
         if self.leadership.leader != Some(leader) || self.is_leader() {
@@ -92,8 +92,8 @@ impl Consensus {
         self.campaign();
     }
 
-    /// Whether the whole log is durable and installed, and no write that matters for an election is in
-    /// progress.
+    /// Whether this member may start an election: its log is intact and fully durable, and any snapshot is
+    /// installed.
     pub(super) fn may_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
         !self.has_lost_entries()

@@ -10,17 +10,18 @@ use super::Consensus;
 const INFLIGHT_BYTES_MAX: u64 = 64 << 20;
 
 impl Consensus {
-    /// Reports that a message to this member was lost. Replication to it slows down until it responds.
+    /// Reports that a message to member `id` was lost. Replication to that member slows down until it
+    /// responds.
     pub fn report_unreachable(&mut self, id: MemberId) {
         self.node.report_unreachable(id.0);
         self.finish_input();
     }
 
-    /// Reports whether a snapshot has arrived at the member it was sent to.
+    /// Reports whether a snapshot has arrived at member `id`.
     pub fn report_snapshot(&mut self, id: MemberId, arrived: bool) {
         let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
-        // The state that the follower received is newer than the snapshot index that raft-rs recorded. Raise
-        // that index to the log's base, or raft-rs would send another snapshot without probing the follower
+        // Raise `pending_snapshot` to the last compacted index, because the follower received newer state
+        // than raft-rs recorded. Otherwise raft-rs would send another snapshot without probing the follower
         // first.
         let base = self.node.store().first() - 1;
         if let Some(progress) = self.node.raft.mut_prs().get_mut(id.0)

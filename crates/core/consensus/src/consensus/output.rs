@@ -12,7 +12,8 @@ use crate::effects::{Append, Effects, ReadState, promises};
 use crate::fingerprint;
 use crate::reads::ReadOrigin;
 
-/// A message that is kept back until the append with the number `after` is durable; 0 if it waits for none.
+/// A message that is held back until append number `after` is durable. `after` is 0 if the message waits for
+/// no append.
 pub(super) struct Held {
     after: u64,
     message: Message,
@@ -24,7 +25,8 @@ impl Consensus {
         !self.pending_effects.is_empty() || self.node.has_ready() || self.has_batch() || self.is_commit_due
     }
 
-    /// Returns everything that is to be done now. More inputs may come before it is done.
+    /// Returns the actions that the driver must carry out now. The driver may pass more inputs before it has
+    /// finished them.
     pub fn take_effects(&mut self) -> Effects {
         if self.has_batch() {
             self.send_batch();
@@ -95,9 +97,11 @@ impl Consensus {
         append
     }
 
-    /// Defers the write of a hard state in which only the commit index is new: a member that loses the index
-    /// learns it again. The commit of a configuration change is written at once, because a forced start
-    /// discards the log from the first change that is not known to be committed.
+    /// Defers the write of a hard state in which only the commit index is new. That is safe, because a member
+    /// that loses the index learns it again.
+    ///
+    /// The commit of a configuration change is written at once, because `--force-new-cluster` discards the
+    /// log from the first change that is not known to be committed.
     fn defer_commit(&mut self, append: &mut Append) {
         let hard_state = append.hard_state.take().or(self.unwritten_commit.take());
         if mem::take(&mut self.is_commit_due) || append.must_sync || self.conf_pending != 0 {
@@ -107,9 +111,9 @@ impl Consensus {
         }
     }
 
-    /// Drops an acknowledgement that repeats the previous one, if the leader's message only brought a new
-    /// commit index. If the leader missed the first acknowledgement, it sends another append after the next
-    /// heartbeat. That append has no new commit index, so it is acknowledged.
+    /// Drops a repeated acknowledgement if the leader's message only brought a new commit index. This is safe
+    /// even if the first acknowledgement was lost: the leader sends another append after the next heartbeat,
+    /// and that append is acknowledged because it has no new commit index.
     fn drop_repeated_acknowledgements(&mut self, messages: &mut Vec<eraftpb::Message>, has_new_commit: bool) {
         messages.retain(|message| {
             if message.get_msg_type() != eraftpb::MessageType::MsgAppendResponse || message.reject {
@@ -161,9 +165,8 @@ impl Consensus {
         message
     }
 
-    /// Whether outgoing messages are held back. A member other than the leader sends nothing until a
-    /// committed configuration change is applied, because it could count or grant votes by an outdated
-    /// configuration.
+    /// Whether outgoing messages are held back. A non-leader sends nothing until it has applied a committed
+    /// configuration change, so that it never counts or grants votes under an outdated configuration.
     fn holds_messages(&self) -> bool {
         self.conf_pending != 0 && !self.is_leader()
     }
@@ -184,8 +187,8 @@ impl Consensus {
     }
 }
 
-/// Keeps only the last of several acknowledgements to a member, which covers the others. etcd's driver does
-/// the same.
+/// Keeps only the last acknowledgement to each member, because it covers the earlier ones. etcd does the
+/// same.
 fn keep_last_acknowledgements(mut messages: Vec<eraftpb::Message>) -> Vec<eraftpb::Message> {
     let mut acknowledged = BTreeSet::new();
     messages.reverse();

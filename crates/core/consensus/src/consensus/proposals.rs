@@ -69,15 +69,14 @@ impl Consensus {
         self.propose_entries(batch)
     }
 
-    /// Delays messages until this is called with [`Batching::Off`]. The driver does so after a few
-    /// milliseconds at most.
+    /// Sets which messages a leader delays. The driver must return to [`Batching::Off`] within a few
+    /// milliseconds.
     pub fn set_batching(&mut self, batching: Batching) {
         self.batching = batching;
     }
 
-    /// Proposes a configuration change. The leader keeps it back while the previous change is not yet
-    /// applied. A new leader also keeps it back until its whole log is applied, because that may hold a
-    /// change.
+    /// Proposes a configuration change. The leader holds the change back until the previous change is
+    /// applied. A new leader also waits until its whole log is applied, because the log may contain a change.
     pub fn propose_conf_change(&mut self, change: &ConfChange) -> Result<(), ProposeError> {
         self.can_propose()?;
         let entry = convert::entry_to_eraftpb(change.to_entry()).expect("its type is known");
@@ -97,9 +96,9 @@ impl Consensus {
         proposed.map_err(|_| ProposeError::NoLeader)
     }
 
-    /// Passes a proposal to raft-rs, or keeps it if it is a configuration change that comes too early.
-    /// raft-rs would append an empty entry in place of such a change, and the client that waits for the
-    /// change would get no result.
+    /// Passes a proposal to raft-rs, but queues a configuration change while the previous change is not
+    /// applied. raft-rs would replace such a change with an empty entry, and the waiting client would get no
+    /// result.
     fn propose_message(&mut self, proposal: eraftpb::Message) -> raft::Result<()> {
         let is_change = proposal.entries.len() == 1 && convert::is_conf_change(&proposal.entries[0]);
         let is_early = self.is_leader() && self.node.raft.has_pending_conf();
@@ -140,12 +139,13 @@ impl Consensus {
 
     pub(super) fn append_forwarded(&mut self) {
         let entries = self.take_forwarded();
-        // Refused while the leadership is being transferred. The clients get no response, as if the message
-        // had been lost.
+        // Ignore the error: raft-rs refuses proposals during a leadership transfer. The clients get no
+        // response, as if the message had been lost.
         let _ = self.propose_entries(entries);
     }
 
-    /// Whether requests of followers or a new commit index are to be sent now.
+    /// Whether this leader has forwarded proposals or a new commit index that the batching mode allows it to
+    /// send now.
     pub(super) fn has_batch(&self) -> bool {
         let has_commit = self.announced < self.node.raft.raft_log.committed;
         self.is_leader()

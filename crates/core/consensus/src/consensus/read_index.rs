@@ -56,7 +56,8 @@ impl Consensus {
         raft.msgs.push(response);
     }
 
-    /// Passes a read-index request to raft-rs, or keeps it until raft-rs would accept it.
+    /// Passes a read-index request to raft-rs. A new leader queues the request until it has committed an
+    /// entry of its own term.
     fn step_read_request(&mut self, request: eraftpb::Message) {
         if !self.is_leader() || self.node.raft.commit_to_current_term() {
             // Without a leader raft-rs drops the request. The caller gets no response, and retries.

@@ -1,11 +1,11 @@
-//! Checks of the archive.
+//! Checks of the archive, the continuous backup.
 
 use super::each_member;
 use crate::facts::ClusterFacts;
 use crate::finding::{Finding, Gravity, Problem};
 
-/// Uploads that lag by more than this are reported. Even the largest object uploads faster on any usable
-/// link.
+/// Archive uploads that lag by more than this limit are reported. Even the largest object takes less time on
+/// any usable link.
 const LAG_MAX_SECS: i64 = 30;
 
 pub(super) fn uploads(facts: &ClusterFacts) -> Vec<Finding> {
@@ -21,8 +21,8 @@ pub(super) fn uploads(facts: &ClusterFacts) -> Vec<Finding> {
     })
 }
 
-/// Reports damage and gaps in the archive. All members share one archive, so only the most recently checked
-/// view is used.
+/// Reports damage and gaps in the archive. All members share one archive, so only the member that checked it
+/// most recently is consulted.
 pub(super) fn contents(facts: &ClusterFacts) -> Vec<Finding> {
     let views = facts.members.iter().filter_map(|member| member.archive.as_ref());
     let problem = views.max_by_key(|it| (it.checked_secs, it.last_revision)).and_then(|archive| {

@@ -11,8 +11,8 @@ pub(crate) fn root_password(facts: &ClusterFacts) -> Vec<Finding> {
     })
 }
 
-/// Finds watchers that start at a future revision. Compares with the newest revision of any member, because a
-/// lagging member may be behind revisions that its clients have already seen.
+/// Finds watchers that start at a future revision. "Future" means beyond the newest revision of any member,
+/// because a lagging member may be behind revisions that its clients have already seen.
 pub(crate) fn future_watches(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(revision) = facts.members.iter().filter_map(|member| member.measurements.revision).max() else {
         return Vec::new();

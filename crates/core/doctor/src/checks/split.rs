@@ -1,4 +1,5 @@
-//! Checks whether the servers are one cluster with one lineage.
+//! Checks whether the servers form one cluster with one lineage, meaning that they descend from the same
+//! bootstrap or restore.
 
 use std::collections::BTreeSet;
 

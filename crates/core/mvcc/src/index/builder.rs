@@ -15,8 +15,8 @@ pub struct IndexBuilder {
 }
 
 impl IndexBuilder {
-    /// Adds a key with its changes, oldest first. Returns false, and changes nothing, if the key is not above
-    /// the last one, or if there are no changes.
+    /// Adds a key with its changes, oldest first. Returns false, and changes nothing, if `key` is not above
+    /// the previous key or `changes` is empty.
     pub fn push(&mut self, key: &[u8], changes: &[RestoredChange]) -> bool {
         let Some((first, later)) = changes.split_first() else {
             return false;
@@ -45,7 +45,7 @@ impl IndexBuilder {
         self.pending.len() == 0 && self.index.is_empty()
     }
 
-    /// Packs the first `count` pending keys.
+    /// Packs the first `count` pending keys into leaves.
     fn add_leaves(&mut self, count: usize) {
         if count == 0 {
             return;

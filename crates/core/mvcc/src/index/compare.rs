@@ -24,8 +24,8 @@ pub(crate) fn order(a: &[u8], b: &[u8]) -> Ordering {
     a.get(shared).cmp(&b.get(shared))
 }
 
-/// Returns what follows the prefix. If the string does not begin with the prefix, returns whether it sorts
-/// before or after the strings that do.
+/// Returns the part of `bytes` after `prefix`. If `bytes` does not begin with `prefix`, the error says
+/// whether `bytes` sorts before or after the strings that do.
 pub(crate) fn strip<'a>(bytes: &'a [u8], prefix: &[u8]) -> Result<&'a [u8], Ordering> {
     let shared = common(bytes, prefix);
     if shared == prefix.len() {

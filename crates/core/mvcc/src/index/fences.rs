@@ -1,18 +1,18 @@
 //! Finds the child that contains a key.
 //!
-//! There is a *fence* between adjacent children: the shortest byte string that is above all keys on its left,
+//! A *fence* separates adjacent children: it is the shortest byte string that is above all keys on its left,
 //! and not above any key on its right. Finding a child is a binary search over the sixteen bytes of each
-//! fence that follow their common prefix. For 128 fences these are 2 KiB of contiguous memory. The whole
+//! fence that follow the fences' common prefix. For 128 fences these are 2 KiB of contiguous memory. Whole
 //! fences are compared only if the sixteen bytes are equal.
 
 use std::cmp::Ordering;
 
 use super::compare::{common, order, strip};
 
-/// The fences between `len() + 1` children.
+/// The separator keys (fences) between `len() + 1` children.
 #[derive(Debug, Default)]
 pub(super) struct Fences {
-    /// The sixteen bytes after the common prefix of all fences, zero-padded, as a big-endian number.
+    /// For each fence, the sixteen bytes after the common prefix, zero-padded, as a big-endian number.
     heads: Vec<u128>,
     /// The fences one after the other.
     bytes: Vec<u8>,
@@ -22,7 +22,7 @@ pub(super) struct Fences {
 }
 
 impl Fences {
-    /// The child that holds `key`.
+    /// The position of the child that may contain `key`.
     pub(crate) fn find(&self, key: &[u8]) -> usize {
         let rest = match strip(key, &self.bytes[..self.prefix_len]) {
             Ok(rest) => rest,
@@ -109,7 +109,7 @@ impl Fences {
         &self.bytes[self.start(at)..self.ends[at]]
     }
 
-    /// Recomputes the prefix and the heads.
+    /// Recomputes `prefix_len` and `heads`.
     fn reset(&mut self) {
         self.prefix_len = match self.len() {
             0 => 0,

@@ -7,14 +7,15 @@
 //!   bytes   /registry/pods/    1 slot  4 slot 7  1 slot            prefix, then the rows
 //! ```
 //!
-//! The common prefix of all keys is stored once. The four bytes after it are a key's head, the rest is its
-//! tail. A row has a byte for the number of bytes in the head and for the form of the slot, then the slot and
-//! the tail. A search compares the heads, which are 512 bytes of contiguous memory, and compares tails only
-//! if heads are equal. So a get accesses memory three times: for the leaf, for the row's start, and for the
-//! row.
+//! The common prefix of all keys is stored once. The next four bytes of a key are its *head*, and the rest is
+//! its *tail*. A row consists of one byte with the head's length and the slot's form (layout), then the slot
+//! (the key's newest change), then the tail.
 //!
-//! Small changes are made in place. If the prefix changes, and to split or join leaves, the keys are unpacked
-//! and packed again.
+//! A search compares the heads, which are 512 bytes of contiguous memory, and compares tails only if heads
+//! are equal. So a get accesses memory three times: for the leaf, for the row's start, and for the row.
+//!
+//! Small changes are made in place. Changing the prefix, and splitting or merging leaves, unpacks the keys
+//! and packs them again.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -28,28 +29,29 @@ use super::timeline::Slot;
 /// slower.
 pub(super) const KEYS_MAX: usize = 128;
 
-/// Maximum bytes of tails in a leaf. They are limited because an insertion moves them. A single key always
-/// fits, because all of it is the prefix.
+/// Maximum total size of the key tails in a leaf, because an insertion has to move them. A single key always
+/// fits, because the whole key is then the prefix.
 const TAILS_MAX: usize = 8 << 10;
 
-/// Number of bytes of a key in its head.
+/// Length of a key's head: the bytes just after the leaf's common prefix.
 const HEAD: usize = 4;
 
-/// A row's first byte holds the length of the head in this many low bits, and the form of the slot in the
-/// bits above.
+/// A row's first byte holds the length of the key's head in its low `FORM_SHIFT` bits, and the slot's form
+/// (layout) in the bits above.
 const FORM_SHIFT: u32 = 3;
 
 // A row's offset must fit into 16 bits, even if all slots have the maximum size.
 const _: () = assert!(KEYS_MAX * (1 + Slot::LEN_MAX) + TAILS_MAX <= u16::MAX as usize);
 
-/// Splits a row into the number of bytes in the head, the form of the slot, the slot, and the tail.
+/// Splits a row into the length of the key's head, the slot's form (layout), the packed slot, and the key's
+/// tail.
 fn split(row: &[u8]) -> (usize, u8, &[u8], &[u8]) {
     let form = row[0] >> FORM_SHIFT;
     let (slot, tail) = row[1..].split_at(Slot::packed_len(form));
     (usize::from(row[0] & ((1 << FORM_SHIFT) - 1)), form, slot, tail)
 }
 
-/// Packed keys with their slots.
+/// Packed keys, each with a `Slot` that holds its newest change.
 #[derive(Debug)]
 pub(super) struct Leaf {
     len: usize,
@@ -58,9 +60,9 @@ pub(super) struct Leaf {
     pub newest: i64,
     /// Number of slots whose newest change is a tombstone.
     pub dead: u16,
-    /// Number of slots in which a compaction may find something to drop.
+    /// Number of slots with a tombstone or older revisions, which a compaction may drop.
     pub aged: u16,
-    /// Number of bytes of all tails.
+    /// Total size of the key tails in bytes.
     tails: u16,
     bytes: Vec<u8>,
     heads: [u32; KEYS_MAX],
@@ -129,7 +131,7 @@ impl Leaf {
         if heads.get(at) != Some(&head) {
             return Err(at);
         }
-        // Heads are equal if the keys differ only in zero padding or in their tails.
+        // Equal heads are not enough: the keys may still differ in zero padding or in their tails.
         let mut end = at + 1;
         if heads.get(end) == Some(&head) {
             end += heads[end..].partition_point(|h| *h == head);
@@ -169,7 +171,7 @@ impl Leaf {
         which.map(|at| self.slot(at))
     }
 
-    /// Changes a slot, and updates the leaf's counts.
+    /// Calls `change` on the slot at `at`, stores the result, and updates the leaf's counts.
     pub(crate) fn update<T>(&mut self, at: usize, change: impl FnOnce(&mut Slot) -> T) -> T {
         let mut slot = self.slot(at);
         self.dead -= u16::from(slot.newest.is_tombstone());
@@ -180,7 +182,7 @@ impl Leaf {
         changed
     }
 
-    /// Writes a slot, and moves what follows if its size has changed.
+    /// Overwrites the slot at `at`. Moves the following bytes if the packed size has changed.
     fn replace_slot(&mut self, at: usize, slot: Slot) {
         let row = self.prefix_len + usize::from(self.starts[at]);
         let (form, bytes) = slot.pack();
@@ -211,7 +213,8 @@ impl Leaf {
         }
     }
 
-    /// Inserts a key in place. Returns false if that needs a shorter prefix or more space.
+    /// Inserts a key in place. Returns false if the key lacks the leaf's prefix, or if the leaf is empty or
+    /// full.
     #[must_use]
     pub(crate) fn insert(&mut self, at: usize, key: &[u8], slot: Slot) -> bool {
         let Some(rest) = key.strip_prefix(self.prefix()) else {
@@ -243,8 +246,7 @@ impl Leaf {
         size_of::<Leaf>() + self.bytes.capacity()
     }
 
-    /// Appends a key, given without the leaf's prefix. It must sort after the other keys, and there must be
-    /// space.
+    /// Appends a key, given without the leaf's prefix. The key must sort after the other keys, and must fit.
     fn push(&mut self, rest: &[u8], slot: &Slot) {
         let (head, head_len, tail) = cut(rest);
         self.heads[self.len] = head;
@@ -272,7 +274,7 @@ impl Leaf {
         &self.bytes[..self.prefix_len]
     }
 
-    /// Where a row starts; for `len`, the end of the last row.
+    /// Offset of row `at`, relative to the end of the prefix. For `at == len`, the end of the last row.
     fn start(&self, at: usize) -> usize {
         if at < self.len { usize::from(self.starts[at]) } else { self.bytes.len() - self.prefix_len }
     }
@@ -332,7 +334,7 @@ impl Unpacked {
         &self.keys[at.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[at]]
     }
 
-    /// Appends the keys of a leaf at `which`.
+    /// Appends the keys of `leaf` at the positions `which`.
     pub(crate) fn extend(&mut self, leaf: &Leaf, which: Range<usize>) {
         for at in which {
             leaf.key(at).write_to(&mut self.keys);
@@ -355,8 +357,8 @@ impl Unpacked {
         self.ends.iter_mut().for_each(|end| *end -= start);
     }
 
-    /// Returns the position near `near` at which adjacent keys have the shortest common prefix. If a leaf is
-    /// split there, both parts have long prefixes and different heads.
+    /// Returns the position close to `near` at which adjacent keys have the shortest common prefix. Splitting
+    /// there gives both leaves a long common prefix and distinct heads.
     pub(crate) fn split_point(&self, near: usize) -> usize {
         let reach = self.len() / 8;
         let places = near.saturating_sub(reach).max(1)..(near + reach + 1).min(self.len());

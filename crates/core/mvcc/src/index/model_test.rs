@@ -104,7 +104,6 @@ impl Model {
     }
 }
 
-/// The index, its model, and their current and compact revisions.
 struct Pair {
     index: KeyIndex,
     model: Model,
@@ -122,7 +121,7 @@ impl Default for Pair {
 }
 
 impl Pair {
-    /// One transaction that puts all these keys, or deletes them.
+    /// Puts all `keys` in one transaction, or deletes them if `delete` is set.
     fn write(&mut self, keys: Vec<Vec<u8>>, delete: bool) {
         let mut sub = 0;
         for key in keys {
@@ -159,8 +158,8 @@ impl Pair {
         assert_eq!(dropped.iter().copied().collect::<BTreeSet<_>>(), self.model.compact(rev));
     }
 
-    /// Rebuilds the index from the records of all changes. Some obsolete ones are missing: any put, but a
-    /// tombstone only if the puts that it deleted are missing too.
+    /// Rebuilds the index from the records of all changes, leaving out the obsolete ones that the bits of
+    /// `missing` select. A tombstone is left out only if the puts that it deleted are left out too.
     fn restore(&mut self, back: i64, missing: u64) {
         let compacted = (self.current - back).max(self.compacted);
         let mut dropped = BTreeSet::new();
@@ -189,7 +188,8 @@ impl Pair {
         self.compacted = compacted;
     }
 
-    /// Replaces the index by a copy as of an older revision, to which the later changes are added.
+    /// Replaces the index by an exported copy as of `back` revisions ago, and replays the later changes on
+    /// the copy.
     fn export(&mut self, back: i64, budget: usize) {
         let (upto, mut copy) = (self.current - back, IndexBuilder::default());
         let mut cursor = Cursor::default();

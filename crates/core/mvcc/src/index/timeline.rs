@@ -1,7 +1,7 @@
 //! The revisions of one key.
 //!
-//! A key's *timeline* is all its retained changes, oldest first. The newest is a [`Slot`] in the key's leaf,
-//! and most keys have no other. [`OlderRevisions`] has the rest. It is stored outside the leaf, so that a key
+//! A key's *timeline* is all its retained changes, oldest first. The newest change is a [`Slot`] in the key's
+//! leaf, and most keys have no other. The rest are in [`OlderRevisions`], outside the leaf, so that a key
 //! with a hundred thousand revisions does not slow down adjacent keys.
 //!
 //! ```text
@@ -12,8 +12,8 @@
 //!
 //! Versions ascend by one within a *generation*, from a key's creation to its tombstone. So the create
 //! revision of an entry is not stored: it is the main revision of the entry with version 1, which is
-//! `version - 1` positions before. Only the oldest generation can have lost its start to a compaction. For
-//! that one [`OlderRevisions`] stores the values of its first retained entry.
+//! `version - 1` positions before. Only the oldest generation can have lost its start to a compaction, so
+//! [`OlderRevisions`] stores the create revision and version of the oldest retained entry.
 
 use types::Revision;
 
@@ -41,11 +41,11 @@ pub(super) struct Slot {
 /// The changes of a key before the newest one.
 #[derive(Debug)]
 struct OlderRevisions {
-    /// Create revision of the oldest entry of the timeline.
+    /// The key's create revision as of its oldest retained change.
     create_rev: i64,
-    /// Version of the oldest entry of the timeline.
+    /// The key's version as of its oldest retained change.
     version: i64,
-    /// The timeline without its newest entry.
+    /// All retained changes except the newest, oldest first.
     entries: Vec<Entry>,
 }
 
@@ -57,12 +57,12 @@ struct OlderRevisionsId(u32);
 /// [`OlderRevisions`].
 const SATURATED: u32 = u32::MAX;
 
-/// The bit in a packed slot's form that says that the main revision takes eight bytes instead of five. The
-/// other four bits say which optional fields are present.
+/// Set in a packed slot's form (its five layout bits) if the main revision takes eight bytes instead of five.
+/// The other four bits say which optional fields are present.
 const LONG_MAIN: u8 = 1;
 
-/// The size of a packed slot, indexed by its form. This is a table because not all processors of the default
-/// target have a popcount instruction.
+/// The size of a packed slot, indexed by its form (layout bits). A lookup table, because not all processors
+/// of the default target have a popcount instruction.
 const PACKED_LENS: [u8; 32] = {
     let (mut lens, mut form) = ([0; 32], 0u8);
     while form < 32 {
@@ -104,17 +104,17 @@ impl Slot {
     /// Maximum size of a packed slot in bytes.
     pub(crate) const LEN_MAX: usize = 24;
 
-    /// Bytes of a slot that was packed in this form.
+    /// Size in bytes of a packed slot with the layout `form`.
     #[inline]
     pub(crate) fn packed_len(form: u8) -> usize {
         PACKED_LENS[usize::from(form) % PACKED_LENS.len()].into()
     }
 
-    /// Returns the form, five bits that describe the layout, and the packed slot. Only the first
-    /// `packed_len(form)` bytes of the array are meaningful.
+    /// Packs the slot. Returns the form (five bits that describe the layout) and the bytes, of which only the
+    /// first `packed_len(form)` are meaningful.
     ///
-    /// Most keys were put once, by a transaction that put nothing else. Such a slot has only the low five
-    /// bytes of its main revision.
+    /// Most keys were put once, by a transaction that put nothing else. The slot of such a key holds only the
+    /// low five bytes of the main revision.
     pub(crate) fn pack(self) -> (u8, [u8; Slot::LEN_MAX]) {
         let Entry { main, sub, version } = self.newest;
         let mut bytes = [0; Slot::LEN_MAX];
@@ -132,7 +132,7 @@ impl Slot {
         (form, bytes)
     }
 
-    /// Returns the slot that was packed in this form at the beginning of `bytes`.
+    /// Unpacks the slot at the start of `bytes`, which has the layout `form`.
     #[inline(always)]
     pub(crate) fn unpack(form: u8, bytes: &[u8]) -> Slot {
         let (main, mut rest) = match (form & LONG_MAIN, bytes) {
@@ -166,7 +166,8 @@ impl Slot {
         slot
     }
 
-    /// Builds the slot of a key with these changes. The versions of `later` are counted from that of `first`.
+    /// Builds the slot of a key with the changes `first` and `later`. The versions of `later` are counted
+    /// from that of `first`.
     pub(crate) fn of_changes(
         first: &RestoredChange,
         later: &[RestoredChange],
@@ -251,7 +252,7 @@ impl Slot {
         }
     }
 
-    /// Whether `rev` is on the timeline.
+    /// Whether the key has a retained change at `rev`.
     pub(crate) fn has(&self, rev: Revision, pool: &OlderRevisionsPool) -> bool {
         self.newest.rev() == rev
             || self
@@ -259,7 +260,7 @@ impl Slot {
                 .is_some_and(|older| older.entries.binary_search_by_key(&rev, Entry::rev).is_ok())
     }
 
-    /// Appends a put. Returns the key's state before.
+    /// Appends a put. Returns the key's previous state.
     pub(crate) fn put(&mut self, rev: Revision, pool: &mut OlderRevisionsPool) -> Option<KeyMeta> {
         let prev = self.live(pool);
         let (create_rev, version) = match prev {
@@ -271,7 +272,7 @@ impl Slot {
         prev
     }
 
-    /// Appends a tombstone. Returns the key's state before. If the key does not exist, returns `None` and
+    /// Appends a tombstone. Returns the key's previous state. If the key does not exist, returns `None` and
     /// changes nothing.
     pub(crate) fn tombstone(&mut self, rev: Revision, pool: &mut OlderRevisionsPool) -> Option<KeyMeta> {
         let prev = self.live(pool)?;
@@ -280,8 +281,8 @@ impl Slot {
         Some(prev)
     }
 
-    /// Drops the changes up to `compacted`, except for the newest of them. That one is dropped too if it is a
-    /// tombstone older than `compacted`. Returns whether any change is left.
+    /// Drops the changes up to `compacted`, but keeps the newest of them unless it is a tombstone older than
+    /// `compacted`. Returns whether any change is left.
     pub(crate) fn compact(
         &mut self,
         compacted: i64,
@@ -317,7 +318,7 @@ impl Slot {
         }
     }
 
-    /// Makes the entry at `first` the oldest of the timeline.
+    /// Drops the key's `first` oldest changes.
     fn keep_from(&mut self, first: usize, pool: &mut OlderRevisionsPool) {
         if self.older == OlderRevisionsId::NONE {
             return;
@@ -347,7 +348,6 @@ impl Slot {
         self.newest = next;
     }
 
-    /// Whether the key has [`OlderRevisions`].
     #[cfg(test)]
     pub(crate) fn has_older(&self) -> bool {
         self.older != OlderRevisionsId::NONE
@@ -363,7 +363,8 @@ impl Slot {
 }
 
 impl OlderRevisions {
-    /// State of the key at the entry `at` of its timeline.
+    /// The key's state after its retained change number `at`, counted from the oldest. `None` for a
+    /// tombstone.
     fn meta(&self, slot: &Slot, at: usize) -> Option<KeyMeta> {
         let timeline = |at: usize| self.entries.get(at).unwrap_or(&slot.newest);
         let entry = timeline(at);
@@ -372,7 +373,7 @@ impl OlderRevisions {
             return None;
         }
         let (create_rev, version) = if version > at {
-            // The generation began at or before the oldest entry.
+            // The key was created at or before its oldest retained change.
             (self.create_rev, self.version.saturating_add(at as i64))
         } else {
             (timeline(at + 1 - version).main, version as i64)
@@ -391,8 +392,8 @@ fn age(rev: Revision, create_rev: i64) -> u32 {
 
 /// The older changes of all keys that have any.
 ///
-/// They are stored in chunks, so that growing never moves existing ones while the index is locked, and so
-/// that memory is freed when a compaction has emptied a chunk.
+/// The changes are stored in chunks, so that growing the pool never moves existing items while the index is
+/// locked, and so that memory is freed when a compaction has emptied a chunk.
 #[derive(Debug, Default)]
 pub(super) struct OlderRevisionsPool {
     chunks: Vec<Chunk>,

@@ -1,5 +1,5 @@
-//! Exchanges each member's history and retention with its peers. `docs/formats/peer.md` describes the
-//! request.
+//! Exchanges with the peers which archive history each member continues, and its retention.
+//! `docs/formats/peer.md` describes the request.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::Archiver;
 use super::record::Entry;
 
-/// A request to this path returns the member's record. A member without an archive responds with 204, and
-/// etcd and release 0.3.0 respond with 404.
+/// The peer path that returns the member's archive history and retention. A member without an archive
+/// responds with 204; etcd and release 0.3.0 respond with 404.
 pub const RUNS_PATH: &str = "/keelson/runs";
 
 #[derive(Default, Serialize, Deserialize)]
@@ -21,18 +21,18 @@ pub const RUNS_PATH: &str = "/keelson/runs";
 struct Response {
     #[serde(flatten)]
     entry: Entry,
-    /// Release 0.4.0 has a retention too, but does not report it.
+    /// `None` from release 0.4.0, which has a retention but does not report it.
     retention_secs: Option<u64>,
-    /// Release 0.4.0 requires these three fields. It takes their default values to mean that the member knows
-    /// nothing.
+    /// Release 0.4.0 requires these three fields, and takes their default values to mean that the member
+    /// knows nothing.
     run: u64,
     earlier_runs: Vec<(u64, u64)>,
     has_history: bool,
 }
 
 impl Archiver {
-    /// Returns the body of the response to [`RUNS_PATH`]. It is `None` until the member has caught up,
-    /// because until then its data may be of another lineage.
+    /// Returns the body of the response to [`RUNS_PATH`]. Returns `None` until the member has caught up,
+    /// because until then its data may descend from another bootstrap or restore than the cluster's.
     pub fn runs_json(&self) -> Option<Vec<u8>> {
         let record = self.record.get();
         let response = Response {
@@ -45,8 +45,8 @@ impl Archiver {
 
     /// Requests the peers' records, and returns the histories that they and this member have recorded.
     ///
-    /// The peers' retentions are saved in this member's record. So is a peer's history if the record has
-    /// none, because the peers may be removed before this member first reaches the storage.
+    /// Saves the peers' retentions in this member's record file. If that file names no history yet, also
+    /// saves a peer's history, because the peers may be removed before this member first reaches the bucket.
     pub(super) fn query_peers(&self) -> Vec<Recorded> {
         let (client, mut peers) = (MemberClient::of(&self.replica), self.replica.members());
         peers.retain(|it| it.id != self.replica.id && !self.state.lock().is_stopping);
@@ -73,8 +73,8 @@ impl Archiver {
         histories
     }
 
-    /// Returns the longest retention of any member. It is [`Duration::MAX`], so that nothing expires, while a
-    /// member that has ever started has not reported its retention.
+    /// Returns the longest retention of any member. Until every member that has ever started has reported its
+    /// retention, returns [`Duration::MAX`], so that nothing expires.
     pub(super) fn retention(&self) -> Duration {
         let (record, mut peers) = (self.record.get(), self.replica.members());
         peers.retain(|it| it.id != self.replica.id && !it.name.is_empty());

@@ -1,7 +1,7 @@
-//! The file in which a member records the history of the archive that it continues. `docs/formats/archive.md`
-//! describes it.
+//! The file in which a member records which history of the archive it continues. `docs/formats/archive.md`
+//! describes the file.
 //!
-//! The record is among the files of the store, so a member whose store was fetched or replaced has none.
+//! The file is in the store's directory, so a member whose store was fetched or replaced has no record.
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -18,7 +18,7 @@ const FILE_NAME: &str = "ARCHIVE";
 
 pub(crate) struct RecordFile {
     path: PathBuf,
-    /// The inode of the store's directory, by which a copy of that directory is recognized.
+    /// The inode of the store's directory. A different inode in `content` shows that the directory is a copy.
     inode: u64,
     content: Mutex<Content>,
 }
@@ -28,13 +28,13 @@ pub(crate) struct RecordFile {
 pub(crate) struct Content {
     #[serde(flatten)]
     pub entry: Entry,
-    /// This member's retention, and the inode of the directory in which it was set.
+    /// This member's retention, and the inode that the store's directory had when the retention was set.
     pub retention_secs: u64,
     inode: u64,
     /// The retention that each other member has last reported, in seconds.
     pub retentions: BTreeMap<String, Option<u64>>,
-    /// The fields that only release 0.4.0 uses are preserved. After a downgrade, that release would otherwise
-    /// take the member for a copy.
+    /// Preserves the fields that only release 0.4.0 uses. Without them, that release would take the member
+    /// for a copy after a downgrade.
     #[serde(flatten)]
     others: BTreeMap<String, serde_json::Value>,
 }
@@ -44,7 +44,8 @@ pub(crate) struct Content {
 #[serde(default)]
 pub(crate) struct Entry {
     history: String,
-    /// Only a hash of the URL is kept, because the peer port shows this entry, and only root may see the URL.
+    /// Only a hash of the URL is kept, because this entry is served on the peer port, and only user root may
+    /// see the URL.
     url_hash: u64,
 }
 
@@ -56,16 +57,15 @@ impl Entry {
 
     pub(crate) fn seen_from(&self, url: &str) -> Option<Recorded> {
         let history = HistoryName::parse(&self.history)?;
-        // Release 0.4.0 did not record the URL. A `file:` URL is assumed to be unchanged then, so that a
-        // volume that is not mounted is noticed. That is likely after the reboot that often comes with an
-        // upgrade.
+        // Release 0.4.0 did not record the URL. Assume that a `file:` URL is unchanged, so that an unmounted
+        // volume is noticed. An unmounted volume is likely after the reboot that often comes with an upgrade.
         let is_here = *self == Entry::new(history, url) || self.url_hash == 0 && url.starts_with("file:");
         Some(Recorded { history, is_here })
     }
 }
 
 impl RecordFile {
-    /// Reads the record in the directory of a store. One that can't be read counts as empty.
+    /// Reads the record file in the store's directory `dir`. An unreadable file counts as empty.
     pub(crate) fn read(dir: &Path) -> RecordFile {
         let path = dir.join(FILE_NAME);
         let read = || serde_json::from_slice(&disk::read_file(&*RealDisk.open(&path).ok()?).ok()?).ok();
@@ -74,14 +74,14 @@ impl RecordFile {
         RecordFile { path, inode, content }
     }
 
-    /// Reads the record, and notes the member's settings in it. A lower retention for the same URL has to
-    /// wait for [`lower_retention`](Self::lower_retention).
+    /// Reads the record file, and updates it with the member's settings. If the URL is unchanged, a lower
+    /// retention is not saved until [`lower_retention`](Self::lower_retention) is called.
     pub(crate) fn at_start(dir: &Path, config: &ArchiveConfig) -> RecordFile {
         let (record, secs) = (RecordFile::read(dir), config.retention.as_secs());
         record.change(|it| {
             if let Some(Recorded { history, is_here: true }) = it.entry.seen_from(&config.url) {
-                // A record of release 0.4.0 has no URL. It gets this one, so that a later change of the URL
-                // is noticed.
+                // A record of release 0.4.0 has no URL. Add the current URL, so that a later change is
+                // noticed.
                 it.entry = Entry::new(history, &config.url);
                 if secs < it.retention_secs {
                     return;

@@ -17,8 +17,8 @@ const NOT_LOWERED: &str = "a lower retention takes effect three minutes after th
                            give it another URL";
 
 impl Archiver {
-    /// Returns the last computed status, updated with this member's uploads and failures since then. It does
-    /// not access the storage.
+    /// Returns the last computed status, updated with this member's uploads and failures since then. Does not
+    /// access the bucket.
     pub fn facts(&self) -> doctor::Archive {
         let (has_leader, state) = (self.replica.leader().is_some(), self.state.lock());
         let (status, summary) = (&state.status, &state.status.summary);
@@ -51,8 +51,8 @@ impl Archiver {
         }
     }
 
-    /// Computes a new status on a separate thread, and returns within `limit`. It fails only if the member
-    /// has not found its history yet and has no error to report.
+    /// Computes a new status on a separate thread, and returns within `limit`. Fails only if the member has
+    /// not found its history yet and has no error to report.
     pub async fn status(self: &Arc<Self>, limit: Duration) -> Result<ArchiveStatusResponse, Error> {
         let status = self.status_in_time(limit).await;
         let error = self.state.lock().error();
@@ -61,7 +61,7 @@ impl Archiver {
             archived => archived.map(|it| it.history.name.to_string()),
         };
         let mut problems = Vec::from_iter(error.map(|it| it.to_string()));
-        // If the storage fails, the uploader and the status both report that. It is shown only once.
+        // If the bucket fails, both the uploader and the status report an error. Show only one.
         let is_news = |it: &Error| problems.is_empty() || !matches!(it, Error::Bucket(_) | Error::NoResponse);
         problems.extend(status.problem.filter(is_news).map(|it| it.to_string()));
         problems.dedup();
@@ -115,7 +115,7 @@ impl Archiver {
         }
     }
 
-    /// Computes the status within `limit`. If the storage can't be listed, the lag is measured against the
+    /// Computes the status within `limit`. If the bucket can't be listed, the lag is measured against the
     /// last known end of the archive.
     async fn status_in_time(self: &Arc<Self>, limit: Duration) -> ArchiveStatus {
         let archiver = self.clone();

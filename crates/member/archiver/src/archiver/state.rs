@@ -1,5 +1,5 @@
-//! The state that the archive's threads share with each other and with requests. Its lock is never held
-//! during I/O, so reading it can't hang.
+//! The state that the archive's threads share with each other and with requests. The lock is never held
+//! during I/O, so reading the state can't hang.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -7,11 +7,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use archive::{ArchiveStatus, Archived, Error, Repair};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-/// An upload begins this long after the start of a second, so that the mark for that second exists.
+/// An upload begins this long after the start of a second, so that the second's time mark already exists.
 const MARK_DELAY: Duration = Duration::from_millis(20);
-/// The time for the last upload when the member stops.
+/// How long a stopping member waits for its last upload.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time between two attempts of a request that waits.
+/// The pause between two attempts in `retry`.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// A failure that lasts is logged at this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -28,8 +28,8 @@ pub(crate) struct ArchiverState {
     pub archived: Option<Archived>,
     /// The public half of the key with which this member encrypts objects.
     pub public_key: String,
-    /// The time at which the first upload since the last successful one began. It is `None` if the last
-    /// upload succeeded and no new one has begun.
+    /// When the first upload attempt after the last success began. `None` if the last upload succeeded and no
+    /// new one has begun.
     pub behind_since: Option<Instant>,
     upload_error: Option<Error>,
     pub upkeep_error: Option<Error>,
@@ -39,7 +39,7 @@ pub(crate) struct ArchiverState {
     pub status: ArchiveStatus,
     pub computed_at: Option<Instant>,
     pub status_pause: Duration,
-    /// The repair that the last status calls for. The upkeep thread takes it from here.
+    /// The repair that the last status calls for. The `archive-upkeep` thread takes and performs it.
     pub repair: Repair,
     /// Whether the upload thread has started, and has not done its last upload.
     pub is_uploading: bool,
@@ -60,8 +60,8 @@ impl SharedState {
         !state.is_stopping
     }
 
-    /// Retries a request's work for up to `limit`, as long as it fails only because it came too early. A
-    /// member that is starting or busy must not look as if it had failed.
+    /// Retries `work` for up to `limit` while it fails only because it came too early. That keeps a starting
+    /// or busy member from appearing to have failed.
     pub(crate) fn retry<T>(
         &self,
         limit: Duration,
@@ -77,7 +77,8 @@ impl SharedState {
         }
     }
 
-    /// Runs the work of a thread. If it panics, both threads end, and the error stays until a restart.
+    /// Runs `work` as the body of an archive thread. If `work` panics, both archive threads end, and the
+    /// error is reported until a restart.
     pub(crate) fn run(&self, work: impl FnOnce()) {
         if catch_unwind(AssertUnwindSafe(work)).is_err() {
             let mut state = self.lock();
@@ -130,8 +131,8 @@ impl ArchiverState {
         ArchiveStatus { problem: Some(problem), ..self.status.clone() }
     }
 
-    /// Returns the error, and logs it if it is the first or `LOG_INTERVAL` has passed. Work that came too
-    /// early or was interrupted does not count as a failure.
+    /// Returns the error in `result`, and logs it unless an earlier failure is still current and was logged
+    /// within `LOG_INTERVAL`. Work that came too early or was interrupted does not count as a failure.
     pub(crate) fn log_failure(&mut self, result: Result<(), Error>) -> Option<Error> {
         let error = result.err().filter(|error| !error.is_early() && *error != Error::Interrupted)?;
         if self.error().is_none() || self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {

@@ -1,5 +1,5 @@
-//! Opens the storage of the archive on threads that nothing joins, because any call on a directory may hang
-//! forever.
+//! Opens the archive's bucket or directory. The work runs on detached threads, because any call on a
+//! directory may hang forever.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -13,9 +13,9 @@ use settings::{ArchiveConfig, Config};
 
 use super::record::RecordFile;
 
-/// A starting member, or an upload, waits this long for the storage to be opened.
+/// How long a starting member, or an upload, waits for the archive's bucket or directory to open.
 pub(super) const OPEN_WAIT: Duration = Duration::from_secs(5);
-/// The timeout of [`check`]. A single request to the storage times out sooner, and gives a better error.
+/// The timeout of [`check`]. A single request to the bucket times out sooner, and gives a better error.
 const CHECK_WAIT: Duration = Duration::from_secs(60);
 
 type Pending<T> = Receiver<Result<T, Error>>;
@@ -52,8 +52,8 @@ pub(super) fn open(url: String, config: &Config) -> Opening {
     })
 }
 
-/// Runs a request's work on a thread of its own. So a hanging storage blocks no thread that other requests
-/// need, and a panic becomes an error.
+/// Runs a request's `work` on a thread of its own, so that a hanging bucket blocks no thread that other
+/// requests need, and a panic becomes an error.
 pub fn contained<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> impl Future<Output = Result<T, Error>> {
@@ -77,8 +77,8 @@ fn start<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'st
     receiver
 }
 
-/// Returns the path of a `file://` URL, and creates the directory if it is missing. It is not created if the
-/// member has archived there before, because then its volume is probably not mounted.
+/// Returns the path of a `file://` URL. Creates a missing directory only if the member has never archived
+/// there. Otherwise the volume is probably not mounted.
 fn directory(url: &str, store: PathBuf) -> Option<PathBuf> {
     let Ok(Location::Directory(path)) = Location::parse(url) else {
         return None;

@@ -31,7 +31,7 @@ use thiserror::Error;
 use tls::pem::{self, PartKind, PemParts};
 use types::ErrorKind;
 
-/// Why tokens can't be created or verified with these options.
+/// An error in the JWT options or their key files.
 #[derive(Debug, Error)]
 pub enum JwtError {
     #[error("auth: invalid auth signature method")]
@@ -55,7 +55,6 @@ pub struct Jwt {
     ttl: Duration,
 }
 
-/// A signature algorithm.
 #[derive(Clone, Copy)]
 enum Method {
     Hmac(hmac::Algorithm),
@@ -82,8 +81,8 @@ struct Header {
     typ: String,
 }
 
-/// A token's claims. Numbers are written as integers, as by etcd. Those that are read may have a fraction,
-/// because JSON written by JavaScript may contain one.
+/// A token's claims. Keelson writes numbers as integers, as etcd does. It reads them as floats, because JSON
+/// written by JavaScript may contain fractions.
 #[derive(Serialize, Deserialize)]
 struct Claims<N> {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -238,7 +237,7 @@ impl Key {
     }
 }
 
-/// The public key in a file, which may also be part of a certificate.
+/// Returns the public key in a PEM file: a bare key, or else the key of a certificate.
 fn public_key(parts: &PemParts) -> Option<Vec<u8>> {
     let bare = parts.of(PartKind::PublicKey).chain(parts.of(PartKind::RsaPublicKey)).next();
     bare.map(<[u8]>::to_vec)

@@ -24,7 +24,7 @@ use std::net::IpAddr;
 
 use connections::network;
 
-/// This many wrong passwords for one user from one address are allowed before the limit applies, which leaves
+/// The wrong passwords that are allowed for one user from one address before the limit applies. This leaves
 /// room for typing errors.
 pub const USER_BURST: u64 = 5;
 
@@ -32,18 +32,19 @@ pub const USER_BURST: u64 = 5;
 /// where the cost of hashing alone would allow a million.
 pub const USER_INTERVAL_MS: u64 = 8_000;
 
-/// This many wrong passwords from one address are allowed for all users together, because many users may
-/// share an address.
+/// The wrong passwords that are allowed from one address, for all users together. It exceeds `USER_BURST`,
+/// because many users may share an address.
 pub const ADDRESS_BURST: u64 = 50;
 
 pub const ADDRESS_INTERVAL_MS: u64 = 500;
 
-/// At most this many buckets, of about a hundred bytes each, are kept. Beyond that, the bucket that would be
-/// empty first is dropped. An attacker gains nothing from filling the table, because that takes enough
-/// addresses to guess passwords anyway.
+/// The maximum number of buckets, of about a hundred bytes each. Beyond that, the bucket that would drain
+/// first is dropped. Filling the table gains an attacker nothing: with that many addresses, the attacker
+/// could guess passwords anyway.
 const BUCKETS_MAX: usize = 1 << 14;
 
-/// The cache of wrong passwords holds at least this many. An evicted password counts as a new failure.
+/// The minimum capacity of the cache of wrong passwords. A password that is tried again after its eviction
+/// counts as a new failure.
 const WRONG_PASSWORDS_MIN: usize = 1 << 14;
 
 /// The user and the address for which a password is tried.
@@ -53,11 +54,11 @@ pub struct LoginAttempt {
     address: Bucket,
 }
 
-/// A hash of a password together with its [`LoginAttempt`] and the stored hash with which it is compared.
+/// A hash over three things: a password, its [`LoginAttempt`], and the user's stored password hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fingerprint(pub u64);
 
-/// The limit that an attempt exceeds.
+/// The error for a login attempt whose bucket is over its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OverLimit {
     bucket: Bucket,
@@ -90,7 +91,8 @@ impl Bucket {
         }
     }
 
-    /// The highest level at which another attempt is allowed.
+    /// The bucket's highest level at which another attempt is allowed. A level is the time that the bucket
+    /// needs to drain.
     fn burst_ms(self) -> u64 {
         match self {
             Bucket::User(..) => (USER_BURST - 1) * USER_INTERVAL_MS,
@@ -119,14 +121,14 @@ impl LoginAttempt {
 pub struct LoginLimit {
     /// When each bucket will be empty.
     empty_at: BTreeMap<Bucket, u64>,
-    /// The same buckets, ordered by that time.
+    /// The buckets of `empty_at`, ordered by the time at which they will be empty.
     by_time: BTreeSet<(u64, Bucket)>,
     /// Two generations of recent wrong passwords, the newer one first.
     wrong: [BTreeSet<Fingerprint>; 2],
 }
 
 impl LoginLimit {
-    /// Checks that a password may be verified.
+    /// Fails if the attempt's user bucket or address bucket is over its limit.
     pub fn check(&self, attempt: LoginAttempt, now_ms: u64) -> Result<(), OverLimit> {
         for bucket in [attempt.user, attempt.address] {
             let empty_at = self.empty_at.get(&bucket).unwrap_or(&now_ms);
@@ -138,7 +140,7 @@ impl LoginLimit {
         Ok(())
     }
 
-    /// Whether this password was wrong before. If so, it is remembered for longer.
+    /// Whether `password` is in the cache of wrong passwords. A hit renews the cache entry.
     pub(crate) fn is_repeated(&mut self, password: Fingerprint) -> bool {
         let is_repeated = self.wrong.iter().any(|wrong| wrong.contains(&password));
         if is_repeated {

@@ -20,8 +20,8 @@ use crate::access::login_limit::{Fingerprint, LoginAttempt, LoginLimit, OverLimi
 use crate::admission::fair_pool::{CallerId, FairPool, Permit, Requester, TurnKind};
 use crate::status;
 
-/// This many requests may wait for a core, each for this long, because all clients of a large cluster log in
-/// at once after an outage. Further requests get `TooManyRequests`.
+/// How many requests may wait for a core, and for how long. Both are generous, because all clients of a large
+/// cluster log in at once after an outage. Further requests get `TooManyRequests`.
 const WAITING_MAX: usize = 4096;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -29,7 +29,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// that send the next attempt after each response.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
-/// At most this many responses are delayed at the same time. Further ones are sent immediately.
+/// The maximum number of refusals that are delayed at the same time. Further refusals are sent immediately.
 const DELAYED_REFUSALS_MAX: usize = 1024;
 
 /// Length of the random part of a simple token, and the letters it consists of.
@@ -43,10 +43,9 @@ const DUMMY_HASH: &str = "CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW"
 static HASHING: Limit =
     Limit::new("password hashing", "have clients keep their tokens, or lower --bcrypt-cost");
 
-/// The cause of a failed login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoginError {
-    /// The text begins with etcd's, which clients may search for.
+    /// The message begins with etcd's text for `TooManyRequests`, because clients may search for that text.
     #[error("{}: {}", ErrorKind::TooManyRequests, .0)]
     OverLimit(OverLimit),
     #[error(transparent)]
@@ -68,8 +67,8 @@ pub struct Passwords {
     cost: u32,
     cores: FairPool,
     login_limit: Mutex<LoginLimit>,
-    /// Fingerprints have a random key, so that a client can't compute them. Only those of wrong passwords are
-    /// kept.
+    /// The random key of the fingerprints, which keeps a client from computing them. Only the fingerprints of
+    /// wrong passwords are stored.
     fingerprints: RandomState,
     delayed_refusals: Semaphore,
 }
@@ -100,9 +99,10 @@ impl Passwords {
         hashed.await?.0
     }
 
-    /// Whether the password matches the hash. `hash` is `None` for a user that doesn't exist, which a client
-    /// can't distinguish from a wrong password, neither by the response time nor by the effect of the login
-    /// limit.
+    /// Whether the password matches the hash.
+    ///
+    /// `hash` is `None` for a user that doesn't exist. To a client, that looks like a wrong password, both in
+    /// response time and in the effect on the login limit.
     ///
     /// # Errors
     /// `OverLimit`, `TooManyRequests`.
@@ -169,8 +169,9 @@ impl Passwords {
     }
 }
 
-/// Computes a hash. The core stays in use until then, even if the client disconnects, so that disconnecting
-/// early gains nothing. [`Passwords::verify`] keeps it until the result has been counted.
+/// Runs `work` on a blocking thread. The permit `core` is held until `work` ends, so a client gains nothing
+/// by disconnecting early. The permit is then returned, because [`Passwords::verify`] holds it until the
+/// result is counted.
 async fn run<T: Send + 'static>(
     core: Permit,
     work: impl FnOnce() -> T + Send + 'static,
@@ -184,7 +185,8 @@ pub(crate) fn token_prefix() -> Result<String, ErrorKind> {
     while token.len() < TOKEN_LETTERS {
         let mut bytes = [0; 2 * TOKEN_LETTERS];
         getrandom::fill(&mut bytes).map_err(|_| ErrorKind::Stopped)?;
-        // Larger bytes are discarded, because they would make the first letters of the alphabet more likely.
+        // Discard bytes of 208 (4 × 52) and above, because they would make the first letters of the alphabet
+        // more likely.
         let fair = bytes.iter().map(|byte| usize::from(*byte)).filter(|byte| *byte < 4 * LETTERS.len());
         let letters = fair.map(|byte| char::from(LETTERS[byte % LETTERS.len()]));
         token.extend(letters.take(TOKEN_LETTERS - token.len()));

@@ -18,11 +18,11 @@ use types::ErrorKind;
 use super::fair_queue::{FairQueue, WaitId};
 use crate::access::{self, CallHead};
 
-/// The advice in the log when requests for keys exhaust a pool.
+/// The advice that is logged when key-value requests exhaust a pool.
 pub(super) const BUSY_CLIENTS: &str =
     "find the busiest clients with `etcdctl top`, and have them send less at once";
 
-/// The client that makes a request, by the best identification that the server has.
+/// Identifies the client of a request: by user if known, else by certificate, else by address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum CallerId {
     User(Bytes),
@@ -48,7 +48,7 @@ impl CallerId {
     }
 }
 
-/// The kinds of requests that take turns within those of their caller.
+/// The kind of a request. Among one caller's waiting requests, the kinds take turns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TurnKind {
     Range,
@@ -77,19 +77,20 @@ pub struct Requester {
 }
 
 impl Requester {
-    /// `client` is only needed for a direct call for keys. Other calls have it as an extension in `head`.
+    /// `client` is needed only for direct key-value calls (those that bypass tonic). Other calls carry their
+    /// `ClientLoad` as an extension in `head`.
     pub fn new(kind: TurnKind, identity: &Principal, head: &CallHead, client: Option<&ClientLoad>) -> Self {
         let caller = CallerId::new(identity, head, client);
         Requester { caller, kind }
     }
 }
 
-/// A request is notified through this when it has its units. The sender is dropped if the request is refused.
+/// Wakes a waiting request when its units are granted. The sender is dropped if the request is refused.
 type Notification = oneshot::Sender<()>;
 
 type Queue = Mutex<FairQueue<CallerId, TurnKind, Notification>>;
 
-/// A number of units, and the requests that wait for some.
+/// A limited resource, counted in units, and the queue of requests that wait for units.
 pub struct FairPool {
     limit: &'static Limit,
     queue: Arc<Queue>,
@@ -98,7 +99,8 @@ pub struct FairPool {
 }
 
 impl FairPool {
-    /// Up to `places` requests wait, each for at most `timeout`. Waits and refusals are logged as `limit`.
+    /// Up to `places` requests can wait, each for at most `timeout`. Waits and refusals are reported to
+    /// `limit`, which logs them.
     pub fn new(limit: &'static Limit, units: u64, places: usize, timeout: Duration) -> Self {
         FairPool {
             limit,
@@ -108,9 +110,10 @@ impl FairPool {
         }
     }
 
-    /// Lets a request wait beyond the timeout while earlier ones of its caller are in progress. This suits
-    /// pools whose units are held for as long as the caller's own network link needs. No request may wait
-    /// while it holds units, or it could wait for itself.
+    /// Lets a request wait beyond the timeout while earlier requests of its caller hold units. This suits
+    /// pools in which the caller's own network speed decides how long units are held.
+    ///
+    /// A request must not wait while it holds units, or it could wait for itself.
     pub(crate) fn waiting_for_own_requests(self) -> Self {
         FairPool { waits_for_own_requests: true, ..self }
     }
@@ -170,8 +173,8 @@ impl FairPool {
     }
 }
 
-/// Notifies requests that have their units. Called with the queue locked, so that a request that stops
-/// waiting knows whether it has units.
+/// Wakes the requests whose units were granted. The queue must be locked, so that a request that stops
+/// waiting knows whether it holds units.
 fn notify(granted: Vec<Notification>) {
     for notification in granted {
         // If the request has stopped waiting, it returns its units itself.
@@ -204,7 +207,7 @@ impl Drop for Waiting {
     }
 }
 
-/// Units of a request, which are returned when this is dropped.
+/// The units granted to a request. Dropping the permit returns them to the pool.
 pub struct Permit {
     queue: Arc<Queue>,
     requester: Requester,
@@ -216,7 +219,7 @@ impl Permit {
         &self.requester
     }
 
-    /// Keeps this many units, and releases the rest.
+    /// Keeps at most `units`, and releases the rest.
     pub(crate) fn shrink(&mut self, units: u64) {
         let surplus = self.units.saturating_sub(units);
         self.units -= surplus;
@@ -230,7 +233,7 @@ impl Permit {
         }
     }
 
-    /// Drops a permit that never was granted.
+    /// Drops a permit whose units were never granted, without releasing any.
     fn forget(mut self) {
         self.units = 0;
     }

@@ -3,34 +3,33 @@
 //! A resource has a number of units, such as bytes of memory, threads, or writes in progress. A request takes
 //! units and returns them when it is done. If there are not enough, it waits:
 //!
-//! * **Callers take turns.** The next request is one of the caller whose requests have cost the least since
-//!   it began to wait. So a caller with a thousand large requests delays another caller by one of them, and
-//!   not by a thousand.
+//! * **Callers take turns.** The next turn goes to the caller whose requests have cost the least since it
+//!   began to wait. So a caller with a thousand large requests delays another caller by one of them, not by a
+//!   thousand.
 //! * **Kinds of requests take turns**, within the turns of their caller. A caller may be an application like
 //!   Kubernetes' API server, whose lists should not delay its writes.
-//! * **Room is left for others.** A caller that already has units gets more only up to [`SHARE`] times what
-//!   is then still free. A single caller can have three quarters, so the next caller usually need not wait at
-//!   all.
+//! * **Room is left for others.** A caller that already holds units may hold at most [`SHARE`] times the
+//!   units that remain free. So a single caller gets at most three quarters, and the next caller usually need
+//!   not wait.
 //!
 //! A request that is too large for the free units waits until they suffice, and no later request overtakes
 //! it. The length of the queue is limited, and is shared by the same rule as the units.
 //!
 //! This is start-time fair queuing (Goyal, Vin and Cheng, 1996), with the share limit of dynamic thresholds
-//! (Choudhury and Hahne, 1998). Deliberately missing: weights, and a memory of callers that have nothing in
-//! progress.
+//! (Choudhury and Hahne, 1998). Deliberately, callers have no weights, and idle callers are forgotten.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 use std::ops::Bound::{Excluded, Unbounded};
 
-/// A caller can have this many times the units that are left for others.
+/// A caller may hold at most `SHARE` times the units that remain free for others.
 const SHARE: u64 = 3;
 
 /// Identifies a waiting request.
 pub(crate) type WaitId = u64;
 
-/// A resource, and the requests that wait for it. `C` is a caller, `K` a kind of requests, and `N` what
-/// notifies a waiting request.
+/// A resource, and the requests that wait for it. `C` identifies a caller, `K` is a request's kind, and `N`
+/// is the handle that wakes a waiting request.
 #[derive(Debug)]
 pub(crate) struct FairQueue<C, K, N> {
     units: u64,
@@ -41,13 +40,14 @@ pub(crate) struct FairQueue<C, K, N> {
     callers: HashMap<C, Caller<K, N>>,
     /// The callers that wait, in the order of their turns.
     turns: BTreeMap<Turn, C>,
-    /// The cost that the caller who was served last had before its turn. A caller that begins to wait starts
-    /// at this cost, so that it gains no credit for the time in which it was idle.
+    /// The virtual time: the accumulated cost of the last caller served, before its turn. A caller that
+    /// begins to wait starts at this cost, so that it gains no credit for being idle.
     reached: u64,
     last_id: WaitId,
 }
 
-/// The cost of a caller's requests so far, and the number of the request with which it began to wait.
+/// A caller's position in the queue: its accumulated cost, then the ID of the request with which it began to
+/// wait.
 type Turn = (u64, WaitId);
 
 #[derive(Debug)]
@@ -99,16 +99,16 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
         self.callers.get(caller).is_some_and(|state| state.held > 0)
     }
 
-    /// The units that a request gets, which are at most all that exist.
+    /// Caps a request's `units` at the size of the whole resource.
     pub(crate) fn granted_units(&self, units: u64) -> u64 {
         units.min(self.units)
     }
 
-    /// Adds a request for units. `cost` is its weight in the order of turns: its size, or the time that it
-    /// takes.
+    /// Adds a request for `units`. `cost`, such as the request's size or duration, is charged to the caller
+    /// and delays the caller's next turn.
     ///
-    /// Returns the request's ID, and the notifications of all requests that have now got their units. Usually
-    /// that is just this one. If the queue has no room for it, its notification is dropped.
+    /// Returns the request's ID, and the notifications of all requests that were granted just now: usually
+    /// only the new request. If the queue has no room for the new request, `notification` is dropped.
     pub(crate) fn request(
         &mut self,
         caller: &C,
@@ -133,7 +133,7 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
         self.schedule(caller, id);
         let mut granted = self.take_turns();
         if !has_place {
-            // Canceling a request that has its units already changes nothing.
+            // `cancel` does nothing if the request was granted just now.
             granted.extend(self.cancel(caller, &kind, id).unwrap_or_default());
         }
         (id, granted)
@@ -159,7 +159,7 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
         Some(self.take_turns())
     }
 
-    /// Grants units to waiting requests by turns, as long as they suffice.
+    /// Grants units to waiting requests in turn order, until the next request does not fit.
     fn take_turns(&mut self) -> Vec<N> {
         let mut granted = Vec::new();
         while let Some(caller) = self.next_caller() {
@@ -189,7 +189,7 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
         state.cost = self.reached + cost;
     }
 
-    /// The caller whose turn it is, if its request can have its units.
+    /// Returns the next caller in turn order whose request can be granted now.
     fn next_caller(&self) -> Option<C> {
         for caller in self.turns.values() {
             let state = self.callers.get(caller)?;
@@ -197,7 +197,8 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
             if is_within_share(state.held, state.kinds.get(&kind)?.get(&id)?.units, self.free) {
                 return Some(caller.clone());
             }
-            // A caller that has its share is skipped. One that has nothing keeps its turn.
+            // Skip a caller that has used up its share. A caller that holds nothing keeps its turn, and
+            // blocks those behind it.
             if state.held == 0 {
                 return None;
             }
@@ -205,7 +206,8 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
         None
     }
 
-    /// Updates a caller's position in the order of turns. `id` is that of its latest request.
+    /// Updates a caller's position in `turns`. If the caller was not waiting before, the request ID `id`
+    /// breaks ties.
     fn schedule(&mut self, caller: &C, id: WaitId) {
         let Some(state) = self.callers.get_mut(caller) else {
             return;
@@ -231,7 +233,7 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
     }
 }
 
-/// Whether a caller that has `held` of something can have `more` of what is free.
+/// Whether a caller that holds `held` may take `more` out of `free` without exceeding its share.
 fn is_within_share(held: u64, more: u64, free: u64) -> bool {
     let left = free.checked_sub(more);
     left.is_some_and(|left| held == 0 || held + more <= SHARE.saturating_mul(left))
@@ -242,7 +244,7 @@ impl<K: Clone + Ord, N> Caller<K, N> {
         Caller { held: 0, cost: 0, waiting: 0, turn: None, last_kind: None, kinds: BTreeMap::new() }
     }
 
-    /// The oldest request of the kind whose turn it is.
+    /// Picks the next kind in round-robin order, and returns that kind's oldest request.
     fn next(&self) -> Option<(K, WaitId)> {
         let later =
             self.last_kind.as_ref().and_then(|last| self.kinds.range((Excluded(last), Unbounded)).next());

@@ -15,7 +15,7 @@ use types::ErrorKind;
 use crate::admission::fair_pool::{BUSY_CLIENTS, FairPool, Requester};
 use crate::status;
 
-/// There is one thread that reads large responses for this many cores, and as many threads that send them.
+/// The number of cores per thread that reads large responses. Equally many threads send those responses.
 const CORES_DIVISOR: usize = 2;
 
 /// The maximum number of waiting reads. It is never reached, because each read has to reserve its memory
@@ -28,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 static THREADS: Limit = Limit::new("threads for large responses", BUSY_CLIENTS);
 
 pub struct LargeReads {
-    /// This is `None` only while the value is being dropped.
+    /// `None` only while `LargeReads` is being dropped.
     runtime: Option<Runtime>,
     threads: FairPool,
 }
@@ -49,7 +49,8 @@ impl LargeReads {
         })
     }
 
-    /// Runs work for a response of this size, when it is its turn.
+    /// Waits for the requester's turn, then runs `work` on a large-read thread. `bytes` is the size of the
+    /// response.
     pub async fn run<T: Send + 'static>(
         &self,
         requester: &Requester,

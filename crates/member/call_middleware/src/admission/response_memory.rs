@@ -1,13 +1,13 @@
 //! Memory for responses.
 //!
-//! A client decides how much data it requests and how fast it reads the response, which stays in memory until
-//! then. Therefore each response above a few kilobytes reserves memory before it is read from the store, and
-//! releases it after its last byte is sent. A request for which there is no memory waits for its
-//! [turn](crate::admission::fair_pool). It fails with `TooManyRequests` if that takes too long, or if its
+//! A response stays in memory until the client has read it, and the client controls both its size and the
+//! reading speed. So each response above a few kilobytes reserves memory before it is read from the store,
+//! and releases the memory after its last byte is sent. If no memory is free, the request waits for its
+//! [turn](crate::admission::fair_pool). It fails with `TooManyRequests` if the wait is too long, or if its
 //! caller has too many waiting requests.
 //!
-//! There are three pools: single values and short lists don't wait for large responses, and deletions and
-//! other writes don't wait for reads.
+//! There are three pools: for medium reads, large reads and writes. So single values and short lists don't
+//! wait for large responses, and deletions and other writes don't wait for reads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,8 +25,7 @@ use crate::admission::fair_pool::{BUSY_CLIENTS, FairPool, Permit, Requester};
 /// all its streams and reads none of them.
 pub const UNCOUNTED_BYTES_MAX: u64 = 4 << 10;
 
-/// This much is reserved for a range before its size is known. Most ranges are smaller, so they are read only
-/// once.
+/// The memory reserved for a range before its size is known. Most ranges fit, so they are read only once.
 pub const LIST_BYTES_INITIAL: u64 = 64 << 10;
 
 /// Size of the pool for responses up to [`MEDIUM_BYTES_MAX`].
@@ -43,19 +42,19 @@ const LARGE_POOL_BYTES: u64 = 320 << 20;
 /// The size of the pool for responses to writes, which can contain the previous values.
 const WRITE_POOL_BYTES: u64 = 64 << 20;
 
-/// At most this many responses wait for each pool.
+/// The maximum number of responses that wait for each pool.
 const WAITING_MAX: usize = 4096;
 
-/// The longest time that a request waits for memory that other callers have. A response that its client does
-/// not read is dropped earlier.
+/// The longest time that a request waits for memory that other callers hold. An unread response is dropped
+/// sooner than this, which frees its memory.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A response is in memory twice: as it was read, and as it is sent.
 const COPIES: u64 = 2;
 
-/// Responses that are sent as JSON count this many times their size. The field names make a `KeyValue` of a
-/// few bytes seven times as long. Together with the message itself that is eight times its size, which is
-/// this factor times [`COPIES`].
+/// The factor by which a response counts larger if it is sent as JSON. Field names make a `KeyValue` of a few
+/// bytes seven times as long. With the protobuf message, that is eight times the size: `JSON_FACTOR` times
+/// [`COPIES`].
 const JSON_FACTOR: u64 = 4;
 
 /// The bytes that one unit of a pool stands for.
@@ -118,8 +117,8 @@ impl ResponseMemory {
     }
 }
 
-/// Reserved memory, which is released when the last clone is dropped. It is first an extension of the
-/// response, and then attached to the bytes that are sent.
+/// Memory reserved for a response, released when the last clone is dropped. The reservation travels as an
+/// extension of the response, and is then attached to the bytes that are sent.
 #[derive(Clone)]
 pub struct Reservation {
     permit: Arc<Permit>,
@@ -131,7 +130,7 @@ impl Reservation {
         self.permit.requester()
     }
 
-    /// The size of the response, as far as it was known before it was read.
+    /// The size of the response for which the memory is reserved.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -141,7 +140,8 @@ impl Reservation {
         self.bytes > INLINE_BYTES_MAX
     }
 
-    /// Releases what a response of this size doesn't need, if more was reserved.
+    /// Shrinks the reservation to a response of `bytes`. Returns `None` if such a response needs no
+    /// reservation.
     pub fn shrink(mut self, bytes: u64) -> Option<Reservation> {
         if bytes <= UNCOUNTED_BYTES_MAX {
             return None;
@@ -154,7 +154,7 @@ impl Reservation {
     }
 }
 
-/// A response with the memory that it has reserved until it is sent.
+/// A response and its memory reservation, which lasts until the response is sent.
 pub struct Reserved<T> {
     pub response: T,
     pub reservation: Option<Reservation>,
@@ -186,7 +186,7 @@ impl AsRef<[u8]> for ReservedBytes {
     }
 }
 
-/// Attaches a reservation to bytes. It ends when the last slice of the bytes is dropped.
+/// Attaches `reservation` to `bytes`. The memory is released when the last slice of `bytes` is dropped.
 pub fn release_when_sent(bytes: Bytes, reservation: Option<Reservation>) -> Bytes {
     match reservation {
         None => bytes,
@@ -194,7 +194,7 @@ pub fn release_when_sent(bytes: Bytes, reservation: Option<Reservation>) -> Byte
     }
 }
 
-/// Attaches a reservation to the last of some parts, which have `length` bytes together.
+/// Attaches `reservation` to the last of `parts`. `length` is their total size in bytes.
 pub fn release_when_parts_are_sent(
     parts: BodyParts,
     mut length: usize,

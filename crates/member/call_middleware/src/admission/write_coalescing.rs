@@ -13,16 +13,17 @@ use std::time::Duration;
 
 use replica::pending::PendingRequests;
 
-/// A thread pauses only if at least this many writes are pending.
+/// The minimum number of pending writes at which a thread pauses.
 const PENDING_MIN: usize = 8;
-/// If this many writes were pending before the last results, the finished ones still count as pending,
-/// because their callers are about to send the next ones. With fewer callers, that would cost throughput.
+/// Writes that have just finished still count as pending if at least `RECENTLY_PENDING_MIN` were pending
+/// before, because their callers are about to send the next writes. With fewer callers, counting them would
+/// cost throughput.
 const RECENTLY_PENDING_MIN: usize = 20;
 /// The pause grows with the number of pending writes, because the latency of each write does too.
 const PAUSE_PER_PENDING: Duration = Duration::from_micros(30);
 const PAUSE_MAX: Duration = Duration::from_millis(1);
-/// A thread pauses only after this many writes in a row. So at most one in this many requests is a delayed
-/// read.
+/// The number of consecutive writes after which a thread may pause. So a pause delays at most one read per
+/// `WRITES_IN_A_ROW_MIN` writes.
 const WRITES_IN_A_ROW_MIN: usize = 64;
 
 thread_local! {
@@ -31,7 +32,7 @@ thread_local! {
     static WRITES_IN_A_ROW: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Lets the runtime on which this runs pause.
+/// Enables pauses on the current thread's runtime.
 pub async fn enable(pending: Arc<PendingRequests>) {
     PENDING.with(|known| drop(known.set(pending)));
 }

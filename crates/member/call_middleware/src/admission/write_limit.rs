@@ -1,8 +1,8 @@
 //! Limits the writes of clients that are in progress on this member.
 //!
-//! Raft refuses proposals when too many are not applied yet, and one caller must not be able to cause that
-//! for all others. So the writes beyond half of the limit are counted by caller, and those beyond the limit
-//! wait for their [turn](crate::admission::fair_pool). Requests that free space have a limit of their own.
+//! Raft refuses proposals when too many are unapplied, and one caller must not be able to cause that for all
+//! others. So once half of the limit is in use, further writes are counted per caller. At the limit, writes
+//! wait for their [turn](crate::admission::fair_pool). Requests that free space have a separate limit.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,7 +21,7 @@ const WRITES_MAX: u64 = 5000;
 /// which all members share.
 const URGENT_WRITES_MAX: u64 = 1000;
 
-/// At most this many writes may wait. Each takes the same memory as it would while it is proposed.
+/// The maximum number of waiting writes. A waiting write takes as much memory as a proposed one.
 const PLACES: usize = 16_384;
 
 static WRITES: logging::Limit = logging::Limit::new("writes in progress on a member", BUSY_CLIENTS);
@@ -34,8 +34,8 @@ pub struct WriteLimit {
 }
 
 struct Limit {
-    /// This many writes, half of the limit, are not counted by caller. Counting adds to the cost of each
-    /// write, and matters only under load.
+    /// The number of writes, half of the limit, that are not counted per caller. Counting adds to the cost of
+    /// each write, and matters only under load.
     uncounted_max: u64,
     uncounted: AtomicU64,
     counted: FairPool,
@@ -50,7 +50,8 @@ impl WriteLimit {
         }
     }
 
-    /// Waits until a write may be proposed. It is in progress until the result is dropped.
+    /// Waits until a write may be proposed. The write counts as in progress until the returned `Write` is
+    /// dropped.
     ///
     /// # Errors
     /// `TooManyRequests` after the timeout, or if the caller has too many waiting writes.

@@ -1,4 +1,4 @@
-//! A line of the audit log. Whatever a client sends, it is one line of JSON of less than 64 KiB.
+//! Builds a line of the audit log. Whatever a client sends, the result is a single line of JSON below 64 KiB.
 
 use std::fmt::Write;
 
@@ -11,7 +11,7 @@ use crate::printable;
 const NAME_BYTES_MAX: usize = 512;
 /// Keys are cut at this length.
 const KEY_BYTES_MAX: usize = 1024;
-/// The keys of one line take at most this many bytes of JSON. Further keys are only counted.
+/// The maximum size of a line's keys, as JSON. Further keys are only counted.
 const KEYS_BYTES_MAX: usize = 32 << 10;
 
 /// This mark ends a text that was cut.
@@ -42,7 +42,7 @@ impl Line {
         self.add(field, shortened(name, NAME_BYTES_MAX));
     }
 
-    /// Adds as many keys as fit, and returns the number of the others.
+    /// Adds as many keys as fit, and returns how many were left out.
     pub(crate) fn add_keys(&mut self, field: &str, keys: &[Key]) -> usize {
         #[derive(Serialize)]
         struct Shown {

@@ -6,9 +6,10 @@ pub const MEMBER_PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MethodKind {
-    /// If the call has a proposal, that decides its result.
+    /// The result of the call's proposal, if it has one, is the result of the call.
     Single,
-    /// The handler makes further calls, and the result of one of them is not that of the whole.
+    /// The handler makes several inner calls, as for a lock. No single inner result is the result of the
+    /// call.
     Steps,
 }
 
@@ -50,7 +51,8 @@ const AUDITED: &[(&str, MethodKind, &[&str])] = &[
     ("keelson.v1.Repair", MethodKind::Single, &["Refetch", "Keep"]),
 ];
 
-/// The name in the log and the kind of the method at a gRPC path. `None` if its calls are not logged.
+/// Returns the audit log's name for the gRPC method at `path`, and the method's kind. `None` if the method is
+/// not audited.
 pub(crate) fn audited(path: &str) -> Option<(&'static str, MethodKind)> {
     let (service, method) = path.trim_start_matches('/').rsplit_once('/')?;
     let (_, kind, methods) = AUDITED.iter().find(|(name, ..)| *name == service)?;

@@ -1,4 +1,4 @@
-//! Lines for the changes of the membership that a member makes by itself, without a call.
+//! Audit lines for membership changes that a member makes by itself, without a client's call.
 
 use logging::QueuedLog;
 use state_machine::MemberChange;
@@ -6,7 +6,7 @@ use types::print::without_user;
 
 use super::line::Line;
 
-/// Adds the line that the equivalent call would have.
+/// Logs `change` with the same line that the equivalent client call would produce.
 pub fn add_own_change(log: &QueuedLog, change: &MemberChange) {
     let mut line = Line::default();
     line.add("time", logging::timestamp(tasks::unix_time()));

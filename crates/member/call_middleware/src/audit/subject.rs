@@ -1,5 +1,5 @@
-//! The parts of requests and results that the audit log shows. A field that is not named here never reaches
-//! it.
+//! The parts of requests and results that the audit log shows. A field that this module does not name is
+//! never logged.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use types::print::without_user;
 use super::line::{Key, Line};
 use super::methods::MethodKind;
 
-/// At most this many keys of a lease are copied, because a line has no room for more.
+/// The maximum number of keys copied from a revoked lease. A line has no room for more.
 const LEASED_KEYS_MAX: usize = 1024;
 
 /// A request that the audit log can describe.
@@ -44,8 +44,8 @@ pub struct Details {
     /// A transaction without a result yet.
     txn: Option<TxnRequest>,
     succeeded: Option<bool>,
-    /// The name in a login. It is shown only if such a user exists, because it may be a password that was
-    /// typed into the wrong field.
+    /// The user name of a login attempt. It is logged only if the user exists, because it may be a password
+    /// that was typed into the wrong field.
     login: Option<String>,
     /// The revision that the call has created.
     revision: Option<i64>,
@@ -80,13 +80,13 @@ impl Details {
 
     fn key(&mut self, op: &'static str, key: &Bytes, range_end: &Bytes) {
         let key = Key::new(op, key, range_end);
-        // A call and its step may name the same key.
+        // A lock or election call and one of its inner calls may name the same key.
         if self.keys.last() != Some(&key) {
             self.keys.push(key);
         }
     }
 
-    /// Shows the name of a login if it is that of a user.
+    /// Adds the login's name to the line, but only if a user with that name exists.
     pub(super) fn name_login(&mut self, is_user: impl FnOnce(&[u8]) -> bool) {
         if let Some(name) = self.login.take().filter(|name| is_user(name.as_bytes())) {
             self.name("name", name);

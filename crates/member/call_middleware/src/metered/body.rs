@@ -68,7 +68,6 @@ pub struct MeteredBody<B> {
     reservation: Option<Reservation>,
 }
 
-/// Whether a body belongs to a request or to a response.
 enum Direction {
     Request(&'static Method),
     Response(Call),

@@ -83,7 +83,8 @@ impl Call {
         self.span = Some(Box::new(span));
     }
 
-    /// Passes a record of the audit log to the handler, and keeps it for the status.
+    /// Adds `record` to the request's extensions for the handler, and keeps a clone to record the final
+    /// status.
     pub(crate) fn audit(&mut self, record: Option<AuditRecord>, request: &mut Extensions) {
         if let Some(record) = &record {
             request.insert(record.clone());
@@ -108,7 +109,7 @@ impl Call {
         self.end(code);
     }
 
-    /// Ends the call with this status code.
+    /// Records the end of the call. Only the first `code` counts.
     pub(crate) fn end(&mut self, code: usize) {
         if std::mem::replace(&mut self.ended, true) {
             return;

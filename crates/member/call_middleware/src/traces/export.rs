@@ -27,8 +27,8 @@ use super::{Item, Variables, attribute};
 /// exporter.
 const BATCH_MAX: usize = 512;
 const BATCH_DELAY: Duration = Duration::from_secs(5);
-/// Timeout for a batch, with all attempts. In the meantime, spans wait in the queue, and are dropped if it is
-/// full.
+/// Timeout for sending a batch, including retries. Meanwhile new spans wait in the queue, and are dropped if
+/// the queue is full.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after the first failed attempt. Each further one is twice as long.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -150,7 +150,7 @@ impl Exporter {
 
     async fn send_with_retries(&self, spans: Vec<Span>) -> Result<ExportTraceServiceResponse, Status> {
         let (deadline, mut pause) = (Instant::now() + EXPORT_TIMEOUT, RETRY_PAUSE);
-        // An error with a source is not from the collector, but from the connection to it.
+        // An error with a `source` comes from the connection, not from the collector.
         let is_transient = |error: &Status| RETRIED_CODES.contains(&error.code()) || error.source().is_some();
         loop {
             match timeout_at(deadline, self.send(spans.clone())).await {

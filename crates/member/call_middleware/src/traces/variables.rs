@@ -37,8 +37,8 @@ impl Variables {
     }
 }
 
-/// Converts the entries of a variable, which is given with its name. Invalid ones are left out with a
-/// warning.
+/// Parses a variable, given as its name and value, and converts each `name=value` entry. Invalid entries are
+/// skipped with a warning.
 fn entries<T, C>(variable: Option<(&str, String)>, convert: impl Fn(&str, &str) -> Option<T>) -> C
 where
     C: FromIterator<T>,

@@ -23,14 +23,15 @@ pub(crate) struct Kv {
     pub access: Arc<Access>,
     pub admission: Arc<Admission>,
     pub slow_requests: Arc<Mutex<SlowRequests>>,
-    /// A request that takes this long is recorded as slow.
+    /// The duration from which a request is recorded as slow.
     pub slow_after: Duration,
     pub txn_ops_max: usize,
     pub request_bytes_max: usize,
     pub change_limits: ChangeLimits,
 }
 
-/// The context of one KV call. Direct calls and tonic's service both use its methods.
+/// The context of one KV call. The handlers are its methods, so that direct calls and tonic's service share
+/// them.
 #[derive(Clone, Copy)]
 pub(crate) struct KvCall<'a> {
     pub(super) kv: &'a Kv,
@@ -58,7 +59,8 @@ impl KvCall<'_> {
         Requester::new(kind, identity, self.head, self.client)
     }
 
-    /// Reserves memory for a response of this size.
+    /// Reserves memory for a response of `bytes`. Returns `None` if the response is too small to need a
+    /// reservation.
     pub(super) async fn reserve(
         &self,
         requester: impl FnOnce() -> Requester,

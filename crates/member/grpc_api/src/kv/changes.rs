@@ -1,5 +1,5 @@
-//! Rejects writes whose changes would exceed the memory limit. This must happen before they enter the raft
-//! log: applying an entry that does not fit gets all members killed, and again at each restart.
+//! Rejects writes whose changes would exceed the memory limit. The check must precede the raft log: a
+//! committed entry that does not fit gets every member killed when it is applied, and again at each restart.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -17,8 +17,8 @@ use super::call::{Kv, KvCall};
 use super::write::Write;
 use crate::responses::blocking;
 
-/// A change counts as small if it needs at most the maximum change size divided by this. Small changes never
-/// wait and need no free memory, so that keys can still be deleted on a member whose memory is full.
+/// A change is small if it needs at most `changes_bytes_max / SMALL_DIVISOR`. Small changes never wait and
+/// need no free memory, so that keys can still be deleted on a member whose memory is full.
 const SMALL_DIVISOR: u64 = 32;
 
 /// Maximum time for which a large change waits for earlier large changes to finish.
@@ -30,8 +30,7 @@ const DELETION_BYTES: u64 = 300;
 /// Additional memory that a deleted key occupies until it is compacted.
 const TOMBSTONE_BYTES: u64 = 100;
 
-/// Free memory is measured again once the leased keys admitted since the last measurement exceed this many
-/// [`deletion_bytes`].
+/// The total [`deletion_bytes`] of leased keys that may be admitted before free memory is measured again.
 const UNMEASURED_BYTES_MAX: u64 = 256 << 10;
 
 /// The state of the memory checks for writes, shared by all requests.
@@ -48,7 +47,7 @@ impl Default for ChangeLimits {
     }
 }
 
-/// A guard for a request that has passed the memory check. It must be held until the request's changes are
+/// A guard for a request that has passed the memory check. Hold the guard until the request's changes are
 /// applied.
 #[derive(Default)]
 pub(super) struct Admitted<'a> {
@@ -72,8 +71,8 @@ impl<'a> KvCall<'a> {
         if leased_keys.is_empty() && !request.may_change_much() {
             return Ok(Admitted::default());
         }
-        // Skip the check for a request without permission. It then fails with the usual permission error,
-        // which reveals nothing about the keys.
+        // Skip the check if the user lacks permission. The request then fails with the usual permission
+        // error, which reveals nothing about the keys.
         if replica.status.auth_enabled()
             && replica.leases().caller(&replica.status.auth(), identity).may_run(&request.to_txn()).is_err()
         {
@@ -138,8 +137,8 @@ impl Kv {
         let Ok(Ok(turn)) = timeout(TURN_WAIT_MAX, self.change_limits.turn.acquire()).await else {
             return Err(status(ErrorKind::TooManyRequests));
         };
-        // Let earlier changes finish before measuring. The permit does not cover those proposed by another
-        // member, or by a caller that has given up.
+        // Let earlier changes finish before measuring. `turn` does not cover changes that another member
+        // proposed, or whose caller has given up.
         self.replica.reads().barrier().await.map_err(status)?;
         self.replica.wait_for_large_changes().await;
         let room = free_bytes(bytes_max, limit, used_bytes()).min(bytes_max);

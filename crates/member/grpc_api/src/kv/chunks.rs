@@ -20,8 +20,8 @@ const STREAM_FIRST_CHUNK: usize = 10;
 /// doesn't take too long.
 const STREAM_CHUNK_MAX: usize = 100_000;
 
-/// The memory that a stream reserves. It holds one message at a time, and reserves twice the target size of a
-/// message.
+/// The memory that a stream reserves: twice `message_bytes`, the target size of a message. A stream holds
+/// only one message at a time.
 pub(crate) fn reserved_bytes(message_bytes: usize) -> u64 {
     (message_bytes as u64).saturating_mul(2)
 }
@@ -113,8 +113,8 @@ impl RangeChunks {
     async fn read(&mut self, mut keys: usize) -> Result<Vec<Bytes>, Status> {
         let (range, target) = (&self.options.range, self.options.target);
         let keys_only = self.options.keys_only && target != SortTarget::Value;
-        // `keys` was chosen from the sizes of earlier values, and the next ones may be much larger. Under a
-        // memory limit, reduce it so that the message fits its reservation.
+        // Under a memory limit, reduce `keys` so that the message fits its reservation. The number was chosen
+        // from the sizes of earlier values, and the next values may be much larger.
         if self.access.replica.memory_limit().0.is_some() {
             let (view, range, cursor) = (self.view.clone(), range.clone(), self.cursor.clone());
             let max_bytes = reserved_bytes(self.message_bytes);

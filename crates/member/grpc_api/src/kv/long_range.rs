@@ -40,7 +40,6 @@ const MORE: [u8; 2] = [3 << 3, 1];
 const MORE_PADDED: [u8; 3] = [3 << 3, 0x81, 0];
 
 pub(crate) struct LongRange {
-    /// The length of the message.
     length: usize,
     state: State,
 }
@@ -199,8 +198,8 @@ fn encoded_len(kvs: &[Bytes]) -> usize {
     kvs.iter().map(|kv| encoded_kv_len(kv)).sum()
 }
 
-/// Returns the next piece of padding for a failed message that still lacks `missing` bytes. Those bytes stand
-/// for whole fields, so `missing` is at least 2.
+/// Returns the next piece of padding for a failed message that still lacks `missing` bytes. `missing` is at
+/// least 2, because only whole fields are missing.
 fn filler(missing: usize) -> Vec<u8> {
     if missing % MORE.len() == 1 {
         MORE_PADDED.to_vec()

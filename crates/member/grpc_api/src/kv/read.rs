@@ -1,7 +1,7 @@
 //! Serves ranges and read-only transactions.
 //!
-//! They use a view of the store and run on the connection's thread. If a read is large or has to wait for the
-//! disk, it moves to another thread.
+//! Reads use a view of the store (the store at one revision) and run on the connection's thread. A read moves
+//! to another thread if it is large or has to wait for the disk.
 
 use std::time::Instant;
 
@@ -40,7 +40,6 @@ pub(crate) enum Encoder {
     Tonic,
 }
 
-/// The response to a range.
 pub(crate) enum RangeReply {
     Whole(Reserved<raw::RangeResponse>),
     /// A response that is read piece by piece while it is sent. Used only with [`Encoder::Direct`] under a

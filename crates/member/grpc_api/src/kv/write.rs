@@ -56,8 +56,8 @@ impl KvCall<'_> {
         Ok(Reserved { response, reservation })
     }
 
-    /// Rejects a request whose response can't fit into the memory limit. If `estimate` is too large, the
-    /// response is measured, and only that measurement can reject it.
+    /// Rejects a request whose response can't fit into the memory limit. A large `estimate` alone rejects
+    /// nothing: it triggers a measurement of the response, which decides.
     pub(super) async fn check_fit(&self, request: &impl Write, estimate: u64) -> Result<(), Status> {
         let bytes_max = self.copied_response_bytes_max();
         if estimate <= bytes_max {
@@ -99,7 +99,7 @@ pub(crate) trait Write: Subject + Send + Sync + Sized + 'static {
 
     fn begin_span(&self, head: &CallHead) -> HandlerSpan;
 
-    /// Whether members would disagree about whether the user may make this request. See
+    /// Whether members would disagree on the user's permission for this request. See
     /// [`auth::Auth::is_disputed`].
     fn is_disputed(&self, _access: &Access, _identity: &Principal) -> bool {
         false

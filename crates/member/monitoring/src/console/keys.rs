@@ -66,7 +66,7 @@ fn list(access: &Access, identity: &Principal, query: &Query) -> Result<HttpResp
     Ok(json(&listing.into_page(count, view.revision())))
 }
 
-/// The error to return for a failed read.
+/// Maps a read error to its `ErrorKind`. An error without a kind means damaged data.
 fn kind(error: RangeError) -> ErrorKind {
     error.kind().unwrap_or(ErrorKind::Corrupt)
 }

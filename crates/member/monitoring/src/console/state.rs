@@ -39,7 +39,8 @@ struct State {
     events: Vec<Event>,
 }
 
-/// Whether the response includes the details (names, addresses, paths and flags), or why they are hidden.
+/// Whether the response includes sensitive details (names, addresses, paths and flags), or why they are
+/// hidden.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Details {
@@ -57,12 +58,12 @@ struct ConsoleMember {
     /// `None` if the member can't be reached, or runs etcd rather than Keelson.
     report: Option<MemberReport>,
     is_reachable: bool,
-    /// When the serving member lost its connection to this member, in Unix seconds. `None` if the connection
-    /// is up, or never was.
+    /// When the member that serves the console lost its connection to the listed member, in Unix seconds.
+    /// `None` if the connection is up, or never was.
     down_since: Option<u64>,
     /// The member's version, if it runs etcd rather than Keelson.
     etcd_version: Option<String>,
-    /// Empty for a caller that may not see details.
+    /// Empty if the caller may not see sensitive details such as addresses.
     client_urls: Vec<String>,
     peer_urls: Vec<String>,
 }
@@ -105,8 +106,8 @@ pub(crate) async fn respond(insight: &Insight, request: &Parts, hidden: Option<D
     })
 }
 
-/// Whether a linearizable read succeeds. The read is skipped if there is no leader, because it would only
-/// wait for one.
+/// Whether a linearizable read succeeds. Without a leader, returns false at once, because the read would only
+/// wait.
 async fn can_read(replica: &Replica) -> bool {
     replica.leader().is_some()
         && tokio::time::timeout(PROBE_TIMEOUT, replica.reads().probe(true)).await == Ok(Ok(()))

@@ -18,10 +18,10 @@ use serde::Serialize;
 use super::Inner;
 use crate::member_status::RaftStatus;
 
-/// Path of Go's profiler.
+/// The path prefix of the profiling pages, the same as in Go's pprof.
 const PPROF: &str = "/debug/pprof/";
 
-/// If raft does not respond in this time, the other variables are returned without its state.
+/// How long `/debug/vars` waits for raft's status. After that, it responds without the status.
 const RAFT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The response of `/debug/vars`, with its fields in alphabetical order.
@@ -45,8 +45,8 @@ impl Inner {
             None => self.vars().await,
             Some(name) => tokio::select! {
                 page = diagnostics::page(name, request.uri.query().unwrap_or_default()) => page,
-                // A profile runs for as long as the request specifies, and blocks the next profile. So cancel
-                // it if the client disconnects.
+                // Cancel the profile if the client disconnects. Otherwise it would run for the whole
+                // requested time, and block the next profile.
                 () = half_closed(request.extensions.get::<HalfClose>()) => not_found(),
             },
         }

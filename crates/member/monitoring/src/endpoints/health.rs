@@ -1,7 +1,7 @@
 //! `/health`, `/livez` and `/readyz`.
 //!
 //! `/health` reports whether clients can be served: there is no alarm, there is a leader, a read succeeds,
-//! and the writes in progress complete. If not, it names the first problem.
+//! and the writes in progress complete. Otherwise the response names the first problem.
 //!
 //! `/livez` (would a restart help?) and `/readyz` (can this member serve requests?) are sets of named checks.
 //! A request runs all checks of a set. Each check also has its own path.
@@ -43,7 +43,7 @@ pub(crate) struct Checks {
     /// `livez` or `readyz`.
     set: &'static str,
     checks: Vec<Check>,
-    /// Whether the path names a single check. Then `exclude` has no effect.
+    /// Whether the path names a single check. If so, the query parameter `exclude` has no effect.
     is_single: bool,
 }
 
@@ -65,7 +65,6 @@ impl Query {
     }
 }
 
-/// The response of `/health` if clients can't be served.
 pub(crate) fn unhealthy(reason: &str) -> HttpResponse {
     let reason = serde_json::Value::from(reason);
     let body = format!("{{\"health\":\"false\",\"reason\":{reason}}}\n");

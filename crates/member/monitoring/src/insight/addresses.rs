@@ -1,7 +1,8 @@
 //! Probes the URLs that members advertise, to find unreachable URLs and certificates that expire soon.
 //!
-//! Members that run etcd send no report, so this is how their certificates become known. The TLS handshake is
-//! completed where possible, because the other member logs a warning about an incomplete one.
+//! Probing is the only way to learn the certificates of members that run etcd, because they send no report. A
+//! probe completes the TLS handshake where possible, because the other member would log a warning about an
+//! incomplete handshake.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use settings::{Allowed, Config, Trust};
 use tasks::join_all;
 use types::print::without_user;
 
-/// Probe results are refreshed once they are this old, but only while the console is open.
+/// The age at which probe results are refreshed. Refreshing happens only while the console is open.
 const AGE_MAX: Duration = Duration::from_secs(30);
 /// Timeout for connecting, including the TLS handshake.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -86,7 +87,7 @@ async fn connect(config: &Config, (port, url): &Address) -> Response {
         allowed: Allowed::Any,
         ..tls.settings.clone()
     };
-    // An error in the TLS settings is ignored here: it also breaks connections between members, and is logged
+    // Ignore an error in the TLS settings. The same error breaks connections between members, and is logged
     // there.
     let client = (url.scheme() == Scheme::Https).then(|| tls::Client::new(&settings, tls::HTTP).ok());
     let server = http_probe::Server {
@@ -105,9 +106,10 @@ async fn connect(config: &Config, (port, url): &Address) -> Response {
     Ok(certificates.collect())
 }
 
-/// Adds the probe results for a member's URLs to its facts. `is_own` marks the member that did the probing.
-/// Its failures are ignored, because behind NAT a member may be unable to reach its own URL while all others
-/// can.
+/// Adds the probe results for a member's URLs to `facts`.
+///
+/// `is_own` means that the member has probed itself. Failed probes are then ignored, because behind NAT a
+/// member may be unable to reach its own URL while all others can.
 pub(crate) fn add_to(
     facts: &mut MemberFacts,
     member: &etcdserverpb::Member,

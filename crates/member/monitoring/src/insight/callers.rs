@@ -25,7 +25,7 @@ struct Load {
 /// The user, the name in the certificate, and the address.
 type Caller = (Bytes, Option<Arc<str>>, Option<IpAddr>);
 
-/// The load of each caller in the last intervals.
+/// Each caller's load in the last `RATE_INTERVALS` sample intervals.
 #[derive(Default)]
 pub(crate) struct Callers {
     by_caller: HashMap<Caller, [Load; RATE_INTERVALS]>,

@@ -1,4 +1,5 @@
-//! Reports the free space on this member's disks, and the old data that the member has moved aside on them.
+//! Reports the free space on this member's disks, and the old data that the member has moved aside (renamed
+//! instead of deleted).
 
 use std::path::Path;
 
@@ -21,8 +22,7 @@ fn directory(path: &Path, member: &str) -> Option<Directory> {
     Some(Directory { member: member.to_owned(), ..directory })
 }
 
-/// Hides the paths from callers who may not see them, by replacing each with the name of the flag that sets
-/// it.
+/// Replaces each path with the name of the flag that sets it, for callers who may not see paths.
 pub(crate) fn without_paths(directories: &mut [Directory]) {
     for (directory, flag) in directories.iter_mut().zip(["--data-dir", "--wal-dir"]) {
         flag.clone_into(&mut directory.path);

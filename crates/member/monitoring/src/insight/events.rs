@@ -1,5 +1,5 @@
-//! Events of the cluster as this member has seen them: elections, lost connections, member changes, alarms
-//! and compactions. They are the differences between successive observations, and are kept in memory.
+//! Cluster events as this member has seen them: elections, lost connections, membership changes, alarms and
+//! compactions. Events are derived by comparing successive observations, and are kept in memory.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
@@ -21,14 +21,14 @@ pub struct Event {
     time: u64,
     #[serde(flatten)]
     kind: Kind,
-    /// The name of the member concerned, or its ID while it has none.
+    /// The name of the member that the event concerns, or its ID if it has no name yet.
     member: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 enum Kind {
-    /// This member has become ready. It knows no earlier events.
+    /// This member has become ready. No earlier events are known.
     Started,
     Elected {
         term: Term,
@@ -137,7 +137,8 @@ impl Events {
             let member = known.find_map(|known| known.name(id)).map_or_else(|| id.to_string(), str::to_owned);
             self.push(Event { time, kind, member });
         }
-        // A new member has no name until its first start. Once it has one, replace its ID in earlier events.
+        // A new member has no name until its first start. Once the name is known, replace the ID with it in
+        // earlier events.
         for (id, member) in &now.members {
             let had_name = before.as_ref().is_some_and(|before| before.name(*id).is_some());
             if !had_name && !member.name.is_empty() {

@@ -9,12 +9,13 @@ use types::MemberId;
 use super::members::{MemberStatus, Statuses};
 use super::{Insight, addresses};
 
-/// Minimum number of syncs for reporting a percentile. With fewer, one slow sync would determine it.
+/// The minimum number of raft log syncs for reporting a latency percentile. With fewer, one slow sync would
+/// determine the percentile.
 const SYNCS_MIN: u64 = 100;
 
-/// Runs the checks on the cluster. Unless `shows_details` is set, URLs and certificate names are left out of
-/// the facts, so that the findings can't contain them. [`super::member_reports`] has done the same for the
-/// flags and paths in `statuses`.
+/// Runs the checks of crate `doctor` on the cluster. Unless `shows_details` is set, URLs and certificate
+/// names are left out of the checks' input, so that the findings can't contain them.
+/// [`super::member_reports`] has already removed the flags and paths from `statuses`.
 pub fn find(insight: &Insight, statuses: &Statuses, shows_details: bool) -> Vec<FindingReport> {
     let replicated = insight.replica.status.replicated();
     let status = |member: &etcdserverpb::Member| statuses.get(&member.id).cloned().unwrap_or_default();

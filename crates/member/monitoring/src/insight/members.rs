@@ -1,4 +1,4 @@
-//! The reports of all members, which this member requests from the others.
+//! Collects the status reports of all members, by requesting them from the peers.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,10 +12,11 @@ use tasks::{join_all, unix_time};
 use super::{Insight, member_report, with_details};
 use crate::routes::REPORT_PATH;
 
-/// Reports are cached for this long, so that more open console pages cause no more requests to other members.
+/// How long reports are cached, so that additional console pages cause no additional requests to other
+/// members.
 const AGE_MAX: Duration = Duration::from_secs(2);
 
-/// The last report of another member.
+/// The result of the last request for a member's report.
 #[derive(Clone, Debug, Default)]
 pub struct MemberStatus {
     /// `None` if the member can't be reached, or runs etcd rather than Keelson.
@@ -44,7 +45,7 @@ pub async fn member_reports(insight: &Insight, shows_details: bool) -> Statuses 
     statuses
 }
 
-/// Requests the statuses, unless those in the cache are recent enough.
+/// Returns the cached statuses, or requests new ones from all members if the cache is older than `AGE_MAX`.
 async fn recent_statuses(insight: &Insight) -> Statuses {
     // The lock is held while the members respond, so that only one round of requests runs at a time.
     let mut known = insight.member_reports.0.lock().await;

@@ -33,7 +33,6 @@ const FAMILIES: [Family; 6] = [
     ),
 ];
 
-/// Adds the metrics of these prefixes to a response.
 pub fn write(usages: &[PrefixUsage], out: &mut Text) {
     for (name, kind, help, value) in FAMILIES {
         out.family(name, kind, help);

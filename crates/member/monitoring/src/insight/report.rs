@@ -11,7 +11,7 @@ use settings::{KEELSON_VERSION, VERSION};
 use super::samples::RequestRate;
 use super::{Insight, disks};
 
-/// The state of this member.
+/// The state and load of this member, as `/keelson/insight` returns them.
 #[derive(Serialize)]
 pub struct InsightReport {
     pub member: MemberReport,
@@ -40,8 +40,8 @@ pub(crate) struct PrefixReport {
     reads_per_sec: f64,
     written_bytes_per_sec: f64,
     watchers: u64,
-    /// The change in size within the last hour, or since the member started if that is more recent. It is not
-    /// extrapolated to a full hour. Missing in the first minute.
+    /// The change in size over the last hour, or since the member started if that is more recent. Never
+    /// extrapolated to a full hour. `None` in the first minute.
     #[serde(skip_serializing_if = "Option::is_none")]
     growth_bytes_per_hour: Option<i64>,
 }
@@ -89,7 +89,7 @@ impl PrefixReport {
     }
 }
 
-/// Leaves flags and paths out if the client may not see details.
+/// Removes flags, paths and URLs from `report`, unless `shows_details` is set.
 pub fn with_details(mut report: MemberReport, shows_details: bool) -> MemberReport {
     if !shows_details {
         report.flags = None;

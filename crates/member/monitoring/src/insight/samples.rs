@@ -8,10 +8,10 @@ use serde::Serialize;
 
 /// Time between two samples.
 pub(crate) const SAMPLE_INTERVAL_MS: u64 = 2000;
-/// Rates are averaged over this many sample intervals.
+/// The number of sample intervals over which rates are averaged.
 pub(crate) const RATE_INTERVALS: usize = 5;
-/// The sync latency percentile covers this many sample intervals. The window is longer than for rates,
-/// because syncs of the raft log may be rare.
+/// The number of sample intervals that the sync latency percentile covers. The window is longer than for
+/// rates, because syncs of the raft log may be rare.
 const SYNC_INTERVALS: usize = 30;
 
 /// A snapshot of this member's statistics. The request and sync counters are cumulative.

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use crate::pacer::Pacer;
 use crate::replica::Replica;
 
-/// The shortest time between two censuses.
+/// The shortest time between two censuses (counts of all keys by prefix).
 const CENSUS_PAUSE_MIN: Duration = Duration::from_secs(5);
 
-/// The pause after a census is this many times as long as the census took, so that it uses at most 1/200 of a
-/// core.
+/// The pause after a census is at least the census's duration times this factor, so counting uses at most
+/// 1/200 of a core.
 const CENSUS_PAUSE_FACTOR: u32 = 200;
 
 /// Even a store without changes is counted this often, because the reported growth is that of the last hour.
@@ -28,8 +28,8 @@ pub(crate) async fn count_prefixes(replica: Arc<Replica>) {
             let census = move || running.prefix_counts.take_census(&running.mvcc, &pacer, running.now_ms());
             match tasks::run_blocking(census).await {
                 Ok(Ok(())) => counted = Some(revision),
-                // The next census tries again. If the files are damaged, the next read of the value reports
-                // that.
+                // The next census tries again. If the files are damaged, the next read of a damaged value
+                // reports the error.
                 Ok(Err(error)) => tracing::debug!(%error, "could not count the keys by prefix"),
                 Err(_) => return,
             }

@@ -11,14 +11,14 @@ use types::ErrorKind;
 
 use crate::replica::Replica;
 
-/// In revision mode, the leader compacts at this interval.
+/// With `--auto-compaction-mode=revision`, the leader compacts at this interval.
 const REVISION_COMPACTION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// The maximum time between two periodic compactions, after the first one.
 const PERIODIC_COMPACTION_MAX: Duration = Duration::from_secs(60 * 60);
 /// The revision is sampled this many times between two compactions.
 const SAMPLES_PER_COMPACTION: u32 = 10;
 
-/// As the leader, compacts as configured.
+/// Runs the configured automatic compaction. Only the leader proposes compactions.
 pub(crate) async fn compact(replica: Arc<Replica>) {
     match replica.config.auto_compaction {
         AutoCompaction::Off => {}
@@ -37,7 +37,7 @@ async fn compact_by_revision(replica: Arc<Replica>, keep: u64) {
     }
 }
 
-/// Samples the revision, and compacts to the one that was current a period ago.
+/// Samples the current revision regularly, and compacts to the revision that was current one `period` ago.
 async fn compact_by_period(replica: Arc<Replica>, period: Duration) {
     let sample_interval = period.min(PERIODIC_COMPACTION_MAX) / SAMPLES_PER_COMPACTION;
     let mut samples = Samples::new(period, replica.mvcc.current());
@@ -88,8 +88,8 @@ impl Samples {
     }
 }
 
-/// Proposes a compaction, if this member leads and there is something to compact. Returns `false` if it
-/// fails.
+/// Proposes a compaction to `revision`, if this member leads and has not compacted that far. Returns `false`
+/// only if the proposal fails.
 async fn compact_to(replica: &Replica, revision: i64) -> bool {
     if !replica.status.raft().leads || revision <= replica.mvcc.compacted() {
         return true;

@@ -17,13 +17,15 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 const EXPIRED_PER_INTERVAL: usize = 500;
 /// At most this many revocations are in progress at the same time.
 const REVOKES_IN_FLIGHT: usize = 16;
-/// Under a memory limit, leases that together have more keys than this are revoked one at a time.
+/// Under a memory limit, a group of expired leases with more keys than this in total is revoked one lease at
+/// a time.
 const KEYS_IN_FLIGHT: usize = 3000;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
-/// One log entry with checkpoints covers at most this many leases.
+/// The maximum number of lease checkpoints in one log entry.
 const CHECKPOINTS_PER_ENTRY: usize = 1000;
 
-/// As the leader, revokes expired leases. `report` gets each revocation that has taken effect, or may have.
+/// As the leader, revokes expired leases. Calls `report` for each revocation that took effect or whose
+/// outcome is unknown.
 pub(crate) async fn expire_leases(replica: Arc<Replica>, report: impl Fn(LeaseId, &ProposalResult) + Sync) {
     loop {
         tasks::next_period(EXPIRY_INTERVAL).await;
@@ -58,15 +60,17 @@ async fn revoke(replica: &Replica, term: Term, lease: LeaseId, report: &impl Fn(
     let result = replica.proposals().propose_as(Proposer::Leader(term), request).await;
     match &result {
         Ok(_) => replica.metrics.debugging_server_lease_expired_total.inc(),
-        // The client has revoked the lease, another member leads, or this one is stopping. After any other
-        // error, the lessor reports the lease as expired again, so the revocation is retried.
+        // Nothing to report: the client has revoked the lease, another member leads, or this member is
+        // stopping. After any other error, the lessor lists the lease as expired again, so the revocation is
+        // retried.
         Err(ErrorKind::LeaseNotFound | ErrorKind::NotPrimary | ErrorKind::Stopped) => return,
         Err(error) => tracing::warn!("lease-id" = %lease, %error, "failed to revoke lease"),
     }
     report(lease, &result);
 }
 
-/// As the leader, records how much time long leases have left. The next leader continues from there.
+/// As the leader, periodically records the remaining time of long leases in the log, so that the next leader
+/// continues from that time.
 pub(crate) async fn checkpoint_leases(replica: Arc<Replica>) {
     if !replica.config.feature_gates.enabled(Gate::LeaseCheckpoint) {
         return;
@@ -96,8 +100,8 @@ pub async fn checkpoint_all(replica: &Replica, interval: Duration) -> Result<(),
     }
 }
 
-/// Returns a request that records how many seconds each lease has left. The value 0 removes the record of a
-/// lease.
+/// Returns a request that checkpoints the remaining seconds of each lease. A value of 0 clears the lease's
+/// checkpoint.
 pub fn lease_checkpoints(left: impl IntoIterator<Item = (LeaseId, i64)>) -> InternalRaftRequest {
     let checkpoint = |(id, remaining_ttl): (LeaseId, i64)| LeaseCheckpoint { id: id.0, remaining_ttl };
     InternalRaftRequest {

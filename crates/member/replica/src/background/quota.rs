@@ -1,4 +1,5 @@
-//! Warns before the store is full, and tracks the backlog of entries that does not count against the quota.
+//! Warns before the store is full. Also tracks backlogs: entries applied while catching up, whose data does
+//! not count against the quota until it is compressed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -43,16 +44,17 @@ pub(crate) async fn warn_before_full(replica: Arc<Replica>) {
     }
 }
 
-/// Treats all entries as a backlog from the moment a leader is lost until this member has caught up with the
-/// next one. This is needed because messages that a stalled network has delayed show no lag: their commit
-/// index is as old as their entries.
+/// Marks all entries as a backlog (exempt from the quota until compressed), from the loss of a leader until
+/// this member has caught up with the next leader. Messages delayed by a stalled network would not reveal the
+/// lag, because their commit index is as old as their entries.
 pub(crate) async fn mark_backlogs(replica: Arc<Replica>) {
     let status = &replica.status;
     loop {
         status.leader_change(status.raft().leader).await;
         status.backlog_index.store(u64::MAX, Relaxed);
         status.wait_leader().await;
-        // If the backlog lasts longer than this barrier, the leader's later messages show the lag.
+        // If this member still lags after the barrier, the commit index in the leader's later messages
+        // reveals the lag.
         let _ = replica.reads().barrier().await;
         status.backlog_index.store(0, Relaxed);
     }

@@ -3,9 +3,9 @@
 //! It applies all queued entries as one batch, appends the batch to the store in memory, publishes the new
 //! revision, and only then returns the results. It does no I/O except to read values for transactions.
 //!
-//! The loop has a thread, but waking it costs as much as applying ten entries. So the log thread, which has
-//! just learned that a short batch is committed, applies it itself. The order of the entries is
-//! kept, because a thread takes them from the queue only while it holds the lock on the [`Applier`].
+//! The loop has a thread, but waking that thread costs as much as applying ten entries. So the log thread,
+//! which learns of commits first, applies short batches itself. Entries stay in order, because a thread takes
+//! them from the queue only while it holds the lock on the [`Applier`].
 
 mod applier;
 mod entry_metrics;
@@ -25,8 +25,8 @@ use crate::queue::Queue;
 
 pub(crate) use self::applier::Applier;
 
-/// The maximum number of queued entries. It is larger than the backlog at which requests are refused, so
-/// clients get an error before the raft loop has to wait. After a snapshot there may be more: see
+/// The maximum number of queued entries. It exceeds the backlog at which requests are refused, so clients get
+/// an error before the raft loop has to wait. After a snapshot, the queue may grow beyond this limit: see
 /// `raft::apply_queue`.
 pub(crate) const COMMITTED_MAX: usize = 2 * raft_node::BACKLOG_MAX as usize;
 
@@ -35,8 +35,8 @@ pub(crate) const COMMITTED_MAX: usize = 2 * raft_node::BACKLOG_MAX as usize;
 const LOG_THREAD_ENTRIES_MAX: usize = 128;
 const LOG_THREAD_BYTES_MAX: usize = 96 << 10;
 
-/// An entry that needs a damaged value waits for the repair, and tries again after each pause. After ten
-/// seconds in all, the loop fails.
+/// An entry that needs a damaged value retries after each pause until the value is repaired. After ten
+/// seconds in total, the apply loop fails.
 const REPAIR_PAUSE: Duration = Duration::from_millis(20);
 const REPAIR_PAUSES_MAX: u32 = 500;
 
@@ -70,8 +70,8 @@ impl ApplyLoop {
         }
     }
 
-    /// Applies the queued entries on the calling thread, which is the log thread. Wakes the apply thread
-    /// instead if they are many or large, or if applying them could have to wait.
+    /// Applies the queued entries on the calling log thread. Wakes the apply thread instead if the entries
+    /// are many or large, or if applying them could block.
     pub(crate) fn apply_here(&self) {
         let mut committed = Vec::new();
         if let Some(mut locked) = self.applier.try_lock()

@@ -1,10 +1,10 @@
 //! The log loop: owns the raft log on disk (WAL).
 //!
-//! It writes all queued appends with one write and one fdatasync, and reports them to the raft loop. Messages
-//! that depend on an append are sent after that.
+//! The loop writes all queued appends with one write and one fdatasync, and reports them to the raft loop.
+//! Messages that depend on an append are sent only after the sync.
 //!
-//! A snapshot from the leader arrives as part of an append. First its file is written, then the record of it
-//! in the log, then the rest. With a record but no file, the member could not start.
+//! A snapshot from the leader arrives as part of an append. The loop writes the snapshot's file first, then
+//! its WAL record, then the rest of the append. With a record but no file, the member could not start.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,15 +21,15 @@ use crate::loops::work::{LogWrite, MaintenanceTask};
 use crate::queue::Queue;
 use crate::replica::Replica;
 
-/// The maintenance loop has to wait once this many writes are queued. Appends are always added, because their
+/// The maintenance loop blocks once this many writes are queued. Appends ignore the limit, because their
 /// entries are in memory anyway.
 pub(crate) const WRITES_MAX: usize = 4096;
 
-/// A sync that takes longer is logged. The limit is the same as in etcd.
+/// A sync that takes longer than this is logged, as in etcd.
 const SLOW_FSYNC: Duration = Duration::from_secs(1);
 
-/// Old snapshot files are removed only this long after a new one is saved, as in etcd, whose tools may still
-/// be reading them.
+/// The delay between saving a snapshot and removing old snapshot files. etcd has the same delay, and its
+/// tools may still be reading the old files.
 const PURGE_DELAY: Duration = Duration::from_secs(30);
 
 pub(crate) struct LogLoop {
@@ -145,7 +145,8 @@ impl LogLoop {
         self.replica.status.add_logged_bytes(synced.bytes);
         let metrics = &self.replica.metrics;
         metrics.disk_wal_write_bytes_total.add(synced.bytes as i64);
-        // One system call writes and syncs most appends, so its duration counts for both.
+        // One system call writes and syncs most appends, so `took` serves as both the write and the fsync
+        // duration.
         if synced.bytes > 0 {
             metrics.disk_wal_write_duration_seconds.observe_duration(took);
         }
@@ -157,8 +158,8 @@ impl LogLoop {
         Ok(())
     }
 
-    /// Removes log segments that this snapshot makes unnecessary. The record of the
-    /// snapshot has to be durable: otherwise a member that crashes could have nothing to start from.
+    /// Removes the log segments that `snapshot` makes unnecessary. The snapshot's WAL record must be durable,
+    /// or a crash could leave the member with nothing to start from.
     fn remove_old_segments(&mut self, snapshot: &raftpb::SnapshotMetadata) {
         match self.wal.release_to(snapshot.index) {
             Ok(0) => {}
@@ -167,13 +168,14 @@ impl LogLoop {
                 warn!(%error, "failed to remove old log files; will try again");
             }
         }
-        // In etcd, only the leader's snapshots have this failpoint.
+        // As in etcd, this failpoint is hit only after a snapshot from the leader.
         if std::mem::take(&mut self.has_received_snapshot) {
             failpoint::hit("raftAfterWALRelease");
         }
     }
 
-    /// Removes the oldest snapshot files before this one, whose record has to be durable.
+    /// Removes snapshot files older than `snapshot`, beyond `--max-snapshots`. The WAL record of `snapshot`
+    /// must be durable.
     fn remove_old_snapshots(&self, snapshot: &raftpb::SnapshotMetadata) {
         if let Some(kept) = self.replica.config.max_snapshots
             && let Err(error) = self.snaps.purge(snapshot, kept)
@@ -182,7 +184,7 @@ impl LogLoop {
         }
     }
 
-    /// Adds a record of a saved snapshot.
+    /// Adds a WAL record for a snapshot whose file is saved.
     fn record_snapshot(&mut self, snapshot: &raftpb::SnapshotMetadata) {
         self.wal.save_snapshot(&walpb::Snapshot {
             index: snapshot.index,

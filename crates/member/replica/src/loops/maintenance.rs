@@ -29,17 +29,16 @@ use crate::shared_status::Replicated;
 /// The nominal capacity of the queue. It need not be enforced, because there is at most one task for each
 /// compaction, raft snapshot and log segment.
 pub(crate) const MAINTENANCE_TASKS_MAX: usize = 1024;
-/// One step of a compaction visits this many keys. It locks the index for about 50 µs.
+/// The number of keys that one compaction step visits. A step locks the key index for about 50 µs.
 const COMPACT_KEYS: usize = 100;
-/// A removed file is freed in slices of this size. The raft log has to wait for each slice, for up to a
-/// millisecond.
+/// A removed file is freed in slices of this size. Each slice can delay the raft log by up to a millisecond.
 const SLICE_BYTES: u64 = 2 << 20;
-/// Up to this size of the store, every compaction is hashed even if the gate `CompactHashCheck` is off, which
-/// takes a fraction of a second. `HashKV` at the compacted revision then responds as etcd does, which reads
-/// everything for a compaction anyway.
+/// In a store up to this size, every compaction is hashed even if the gate `CompactHashCheck` is off. Hashing
+/// takes a fraction of a second, and lets `HashKV` at the compacted revision respond as in etcd. (etcd reads
+/// everything for a compaction anyway.)
 const ALWAYS_HASHED_BYTES_MAX: u64 = 64 << 20;
-/// The pause between two writes to the next segment of the raft log, and between freeing two slices of a
-/// file.
+/// The pause between two writes that prepare the next raft log segment, and between freeing two slices of a
+/// removed file.
 const DISK_PAUSE: Duration = Duration::from_millis(2);
 
 pub(crate) struct MaintenanceLoop {
@@ -147,9 +146,9 @@ impl MaintenanceLoop {
         is_open
     }
 
-    /// Creates the next segment of the raft log. If the disk has no room, it does not even try, because a
-    /// failed attempt would briefly take the last free bytes. On a slow disk the file takes minutes, so other
-    /// tasks run between its writes.
+    /// Creates the next segment of the raft log, unless the disk has no room: a failed attempt would briefly
+    /// take the last free bytes. Creating the file takes minutes on a slow disk, so other tasks run between
+    /// the writes.
     fn prepare_log(&mut self, maintenance: &mut Maintenance) {
         if !self.replica.log_preparer.is_ready() && !self.replica.log_preparer.has_room() {
             return;
@@ -174,8 +173,8 @@ impl MaintenanceLoop {
     fn free_removed_files(&self) {
         let (log, store) = (&self.removed_log_files, self.replica.store.removed_files());
         while log.free_slice(SLICE_BYTES) || store.free_slice(SLICE_BYTES) {
-            // Waiting tasks indicate a heavy load. There is no pause then, or files would be removed faster
-            // than their space is freed.
+            // Skip the pause while tasks are waiting, which indicates a heavy load. Otherwise files would be
+            // removed faster than their space is freed.
             if self.queue.is_empty() && !self.queue.is_closed() && self.disk.pace() != DiskPace::Urgent {
                 std::thread::sleep(DISK_PAUSE);
             }
@@ -224,14 +223,14 @@ impl MaintenanceLoop {
             failpoint::hit("compactBeforeCommitBatch");
             failpoint::hit("compactAfterCommitBatch");
             self.measure_disk();
-            // On a nearly full disk there is no pause, because rewriting can free no space before the
-            // compaction is finished.
+            // Don't pause on a nearly full disk: rewriting segments can free no space until the compaction is
+            // finished.
             if !self.disk.is_disk_nearly_full() {
                 self.pacer.pause();
             }
         }
         failpoint::hit("compactBeforeSetFinishedCompact");
-        // Each step removes history up to the newest compaction, which may be newer than this one.
+        // Each step removes history up to the newest compact revision, which may be later than `revision`.
         self.index_compacted = self.replica.mvcc.compacted();
         self.replica.compactions.finish(revision);
         failpoint::hit("compactAfterSetFinishedCompact");
@@ -252,9 +251,10 @@ impl MaintenanceLoop {
         );
     }
 
-    /// Hashes the history for this compaction, unless a part of it is already gone.
+    /// Hashes the history up to `revision` before it is compacted, unless a part of that history is already
+    /// removed.
     fn hash_compaction(&self, revision: i64) {
-        // A snapshot from the leader may contain the history as it is after this compaction.
+        // An installed snapshot may already be compacted to `revision`, so check `finished()` too.
         let compacted = self.index_compacted.max(self.replica.compactions.finished());
         let is_wanted = self.replica.config.feature_gates.enabled(Gate::CompactHashCheck)
             || self.replica.store.size_in_use() <= ALWAYS_HASHED_BYTES_MAX;
@@ -296,8 +296,8 @@ impl MaintenanceLoop {
             }
             Err(error) => return self.failure.report("cannot write the store to disk", error),
         }
-        // Changes received from the leader may be obsolete, because this member has since got the same ones
-        // from the log.
+        // Changes that the leader sent instead of a snapshot may be obsolete, if this member has since
+        // applied the same changes from the log.
         if let Err(error) = self.replica.received.remove_installed(&self.replica.store) {
             warn!(%error, "failed to remove received changes that are no longer needed");
         }

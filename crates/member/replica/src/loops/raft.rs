@@ -5,9 +5,9 @@
 //! wait for them. A round never touches a disk.
 //!
 //! A round is short, and the thread that has something for raft is awake anyway. So instead of waking a raft
-//! thread, **the thread that adds a command runs the round**. If another thread is running one at that
-//! moment, that thread adds another round. For a single put, the connection's thread proposes it, and the log
-//! thread runs the round that commits it after the sync.
+//! thread, **the thread that adds a command runs the round**. If another thread is already running a round,
+//! that thread runs one more. For a single put, the connection's thread proposes it, and the log thread runs
+//! the round that commits it after the sync.
 //!
 //! While an append is being synced, proposals stay in the queue. The round after the sync takes all of them
 //! as one append, which is a group commit. Under load, they wait a little longer: see module `group_commit`.
@@ -44,13 +44,13 @@ const COMMANDS_MAX: usize = 16_384;
 pub(crate) struct RaftLoop {
     queue: Queue<Command>,
     driver: Mutex<Driver>,
-    /// Whether proposals stay in the queue, because an append is being synced. A round
-    /// stores this before it checks the queue for the last time, and [`submit`](Self::submit) reads it after
-    /// adding a command. So if `submit` reads an outdated `true`, the round still finds the command.
+    /// Whether an append is being synced, in which case proposals stay in the queue. A round stores this flag
+    /// before its last check of the queue, and [`submit`](Self::submit) reads the flag after adding a
+    /// command. So if `submit` reads an outdated `true`, the round still finds the command.
     is_syncing: AtomicBool,
     group_commit: Mutex<GroupCommit>,
     committed: Arc<Queue<Committed>>,
-    /// Requests for a round on the clock thread. Closing it ends that thread.
+    /// Requests for a round on the clock thread. Closing this queue ends the thread.
     clock: Queue<()>,
     tick: Duration,
 }
@@ -75,8 +75,8 @@ impl RaftLoop {
         let waits_for_others = match command.proposals() {
             0 => self.queue.try_push(command).map(|()| false)?,
             proposals => {
-                // Both steps happen under one lock, so that the round that takes the last command of a group
-                // also sees that the gathering has ended.
+                // Queue and count the command under one lock, so that the round that takes a group's last
+                // command also sees that the group is complete.
                 let mut group_commit = self.group_commit.lock();
                 self.queue.try_push(command)?;
                 group_commit.add(proposals)
@@ -99,18 +99,18 @@ impl RaftLoop {
         self.queue.push_unbounded_no_wake(command);
     }
 
-    /// Adds a command, and has the clock thread run a round soon. The apply loop uses this because it must
-    /// not run a round itself: if the queue of committed entries was full, the round would wait for the apply
-    /// loop forever.
+    /// Adds a command, and has the clock thread run a round soon. The apply loop must use this instead of
+    /// `send`: if it ran a round while the queue of committed entries is full, it would wait for itself
+    /// forever.
     pub(crate) fn send_via_clock(&self, command: Command) {
         self.queue.push_unbounded_no_wake(command);
-        // If that queue is full, a round has been requested already.
+        // If `clock` is full, a round has already been requested.
         let _ = self.clock.try_push(());
     }
 
-    /// Reports that all appends up to `number` are durable, and runs a round. The caller, which is the log
-    /// loop, then has to call [`ApplyLoop::apply_here`](super::apply::ApplyLoop::apply_here) for the entries
-    /// that were committed by that.
+    /// Reports that all appends up to `number` are durable, and runs a round. The calling log loop must then
+    /// call [`ApplyLoop::apply_here`](super::apply::ApplyLoop::apply_here) to apply the entries that the
+    /// round committed.
     pub(crate) fn persisted(&self, number: u64, has_entries: bool) {
         if has_entries {
             self.group_commit.lock().synced(Instant::now());
@@ -119,8 +119,8 @@ impl RaftLoop {
         self.run_rounds();
     }
 
-    /// Runs a round if proposals have waited long enough for others. Returns when to call this again. The log
-    /// loop calls it whenever it is about to wait.
+    /// Runs a round if the deadline of the group commit has passed. Otherwise returns that deadline, if there
+    /// is one. The log loop calls this before each wait.
     pub(crate) fn release_gathered(&self) -> Option<Instant> {
         let deadline = self.group_commit.lock().deadline()?;
         if Instant::now() < deadline {

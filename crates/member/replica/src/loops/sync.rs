@@ -1,7 +1,7 @@
-//! The sync loop: makes what was applied durable in the files of the store.
+//! The sync loop: writes applied changes durably to the store's files.
 //!
-//! No request waits for it, because the raft log has every entry after the last synced commit. It writes
-//! large pieces, so that many small batches cost one write and one fsync.
+//! No request waits for this loop, because the raft log has every entry that the store has not synced. Many
+//! small batches share one write and one fsync.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -57,8 +57,8 @@ impl SyncSignals {
         }
     }
 
-    /// From now on, a full disk is a failure. Otherwise the apply loop could wait for room forever, and never
-    /// stop.
+    /// Makes a full disk a fatal error from now on. Otherwise the apply loop could wait for room forever, and
+    /// block the shutdown.
     pub(crate) fn begin_stop(&self) {
         self.state.lock().stopping = true;
     }
@@ -107,7 +107,7 @@ impl SyncSignals {
     }
 }
 
-/// Runs the sync loop until it is closed. At the end, the store is synced and has a checkpoint.
+/// Runs the sync loop until `signals` is closed. At the end, the store is synced and has an index checkpoint.
 pub(crate) fn run(store: Arc<Store>, signals: Arc<SyncSignals>, metrics: Arc<Metrics>, failure: Failure) {
     loop {
         let open = signals.wait();

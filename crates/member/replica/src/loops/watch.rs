@@ -1,8 +1,8 @@
 //! The watch loop: owns the watch hub.
 //!
-//! The apply loop sends it every batch of changes after publishing it. Streams send it the requests of their
-//! clients. The number of queued batches is limited. If the hub lags, the apply loop does not wait for it,
-//! but records up to which revision changes are missing. Watchers then get those from the store.
+//! The apply loop sends this loop every batch of changes after publishing the batch. Watch streams send their
+//! clients' requests. The number of queued batches is limited. If the hub lags, the apply loop does not wait,
+//! but records up to which revision changes are missing. Watchers then get those changes from the store.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::SeqCst};
@@ -25,22 +25,22 @@ use crate::prefix_counts::prefix_of;
 use crate::queue::Queue;
 use metrics::Metrics;
 
-/// Once this many requests are queued, further changes are left out. Queued changes are only slices of what
-/// the store keeps in memory anyway, but beyond this number it is faster to read them from the store in large
-/// pieces.
+/// Once this many requests are queued, further changes are skipped, and watchers read them from the store.
+/// Queued changes only reference memory that the store keeps anyway, but beyond this number, large reads from
+/// the store are faster.
 const QUEUE_MAX: usize = 1024;
 
-/// The loop pauses after a round with at least this many revisions and responses.
+/// The loop pauses to batch changes after a round with at least `BUSY_REVISIONS` revisions and
+/// `BUSY_RESPONSES` responses.
 const BUSY_REVISIONS: i64 = 8;
 const BUSY_RESPONSES: usize = 32;
-/// The loop does not pause after a round with more bytes of changes than this, because the outboxes could not
-/// take much more at once.
+/// The loop does not pause after a round with more bytes of changes than this, because the streams' response
+/// queues could not take a much larger batch.
 const PAUSE_BYTES_MAX: usize = 64 << 10;
 const PAUSE_PER_RESPONSE: Duration = Duration::from_micros(100);
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 
 pub enum Request {
-    /// A stream was opened.
     Open(Outbox),
     /// Create a watcher. The number is the current revision at the time of the request.
     Create(StreamId, Create, i64),
@@ -62,13 +62,13 @@ pub enum Request {
     Term(u64),
     /// The memory limit has changed: see [`watch::Limits::revision_bytes`].
     RevisionBytesMax(usize),
-    /// A full outbox has room again, or its reader is gone.
+    /// A stream's full outbox (response queue) has room again, or its reader is gone.
     Woken,
     /// Count the watchers by prefix.
     Count(WatcherCount),
 }
 
-/// A count of the watchers of each prefix, while it is in progress.
+/// An unfinished count of the watchers of each prefix.
 pub struct WatcherCount {
     prefixes: Arc<Prefixes>,
     by_prefix: Vec<u64>,
@@ -77,7 +77,7 @@ pub struct WatcherCount {
     reply: oneshot::Sender<Vec<u64>>,
 }
 
-/// One step counts this many watchers. No events are sent in the meantime, but a step takes less than a
+/// The number of watchers counted in one step. No events are sent during a step, which takes less than a
 /// millisecond.
 const COUNTED_IN_ONE_STEP: usize = 4096;
 
@@ -108,7 +108,7 @@ impl Wake for Shared {
 /// The request side of an open stream.
 pub struct OpenStream {
     pub id: StreamId,
-    /// The stream waits for room in its outbox before it sends each request.
+    /// The stream's response queue. The stream waits for room in it before sending each request.
     pub outbox: Outbox,
     shared: Arc<Shared>,
 }
@@ -121,7 +121,7 @@ impl OpenStream {
     }
 }
 
-/// Counts a stream as open until it is dropped.
+/// Keeps a stream counted as open until this guard is dropped.
 pub struct StreamGuard(Arc<Shared>);
 
 impl Drop for StreamGuard {
@@ -145,13 +145,14 @@ impl WatchHandle {
         (OpenStream { id: outbox.id(), outbox, shared: self.shared.clone() }, frames, guard)
     }
 
-    /// Wakes the streams of a connection runtime, and never returns. It has to run on this runtime.
+    /// Wakes the streams of connection runtime number `runtime`, and never returns. Must be spawned on that
+    /// runtime.
     pub async fn wake_streams(self, runtime: usize) {
         self.stream_wakers[runtime].clone().run().await;
     }
 
-    /// Sends changes to the hub, unless there are no streams. The changes must already be visible in the
-    /// store. So if a new stream is not counted here yet, the hub finds them there when it opens the stream.
+    /// Sends changes to the hub, unless no stream is open. The changes must already be visible in the store,
+    /// so that the hub can read them there for a new stream that is not counted yet.
     pub fn publish(&self, revision: i64, changes: Vec<mvcc::Change>) {
         if self.shared.streams.load(SeqCst) == 0 {
             return;
@@ -163,7 +164,8 @@ impl WatchHandle {
         self.shared.queue.push_unbounded(Request::Published(revision, changes));
     }
 
-    /// The store was replaced by a snapshot at `revision`. Watchers get the changes up to it from the store.
+    /// Reports that a snapshot at `revision` has replaced the store. Watchers read the changes up to
+    /// `revision` from the store.
     pub(crate) fn store_replaced(&self, revision: i64, compacted: i64) {
         self.shared.skipped.fetch_max(revision, SeqCst);
         self.shared.queue.push_unbounded(Request::Compacted(compacted));
@@ -252,7 +254,7 @@ impl WatchLoop {
         let mut requests = Vec::new();
         loop {
             let deadline = match self.hub.next_job() {
-                // Some watchers are catching up: take the requests, but do not wait for them.
+                // Some watchers are catching up, so take only the requests that are already queued.
                 Some(_) => Some(Instant::now()),
                 None => self.hub.next_tick_ms().map(|due| self.started + Duration::from_millis(due)),
             };
@@ -287,7 +289,7 @@ impl WatchLoop {
         }
     }
 
-    /// Passes the time to the hub. Records how long that takes when progress notifications are due.
+    /// Advances the hub's clock. If progress notifications are due, records how long sending them takes.
     fn tick(&mut self) {
         let (began, now_ms) = (Instant::now(), self.now_ms());
         let is_due = self.hub.next_tick_ms().is_some_and(|due| due <= now_ms);
@@ -306,7 +308,7 @@ impl WatchLoop {
     fn handle(&mut self, request: Request) -> Result<(), prost::DecodeError> {
         match request {
             Request::Open(outbox) => {
-                // While no stream was open, no changes were queued.
+                // Changes are not queued while no stream is open, so the hub may have missed some.
                 self.hub.overflow(self.mvcc.current());
                 self.hub.open(outbox, self.now_ms());
             }
@@ -336,7 +338,7 @@ impl WatchLoop {
         Ok(())
     }
 
-    /// Counts the next watchers by prefix, and lets other requests go first before it continues.
+    /// Counts the next batch of watchers by prefix, and requeues the rest of the count behind other requests.
     fn count(&self, mut count: WatcherCount) {
         let end = count.visited + COUNTED_IN_ONE_STEP;
         for (key, range_end) in self.hub.ranges(count.visited..end) {
@@ -346,7 +348,7 @@ impl WatchLoop {
         if end < self.hub.watcher_slots() {
             self.shared.queue.push_unbounded(Request::Count(count))
         } else {
-            // The result is not needed if the receiver no longer exists.
+            // The caller may have stopped waiting.
             drop(count.reply.send(count.by_prefix))
         }
     }
@@ -357,7 +359,7 @@ impl WatchLoop {
             return Ok(());
         };
         let (changes, reached) = match self.mvcc.whole_revisions(job.from, job.upto, job.max_bytes) {
-            // `compacted` below makes the hub cancel these watchers.
+            // The hub cancels these watchers when it sees `MissedEvents::compacted` below.
             Err(RangeError::Compacted) => (Vec::new(), job.from - 1),
             Err(RangeError::Read(error)) => {
                 tracing::error!(%error, revision = job.from, "cannot read a change for watchers");
@@ -374,7 +376,7 @@ impl WatchLoop {
     }
 }
 
-/// Joins batches that follow each other, so that a watcher gets one response for them.
+/// Merges consecutive batches, so that a watcher gets one response for all of them.
 fn join_published(requests: &mut Vec<Request>) {
     requests.dedup_by(|later, earlier| match (earlier, later) {
         (Request::Published(revision, changes), Request::Published(later, more)) => {
@@ -386,9 +388,9 @@ fn join_published(requests: &mut Vec<Request>) {
     });
 }
 
-/// Returns how long to collect further changes, after a round in which this many revisions have led to this
-/// many responses. A response costs the server and its client far more than one more event within it. Single
-/// writes and few watchers never cause a pause.
+/// Returns how long to collect further changes after a round in which `revisions` revisions caused
+/// `responses` responses. Batching pays off because a response costs server and client far more than an extra
+/// event in it. Single writes and few watchers never cause a pause.
 fn pause_after(revisions: i64, bytes: usize, responses: usize) -> Duration {
     if revisions >= BUSY_REVISIONS && responses >= BUSY_RESPONSES && bytes <= PAUSE_BYTES_MAX {
         PAUSE_PER_RESPONSE.saturating_mul(responses as u32).min(PAUSE_MAX)
@@ -401,8 +403,8 @@ fn events(changes: Vec<mvcc::Change>) -> Result<Vec<Event>, prost::DecodeError> 
     changes.into_iter().map(|change| Event::parse(change.rev.main, change.tombstone, change.kv)).collect()
 }
 
-/// The value of a key at `revision`, which is the one before a change. As in etcd, a compacted value is left
-/// out.
+/// Returns the `prev_kv` for an event: the value of `key` at `revision`, the last revision before the event.
+/// As in etcd, a compacted value is left out.
 fn previous(mvcc: &Mvcc, key: &[u8], revision: i64) -> Result<Option<Bytes>, Unreadable> {
     mvcc.previous(key, revision + 1, Wait::Yes).map_err(|error| {
         tracing::error!(%error, "cannot read the previous value of a watched key");

@@ -9,9 +9,10 @@ use crate::shared_status::Replicated;
 
 /// An item in the log loop's queue.
 pub(crate) enum LogWrite {
-    /// Write this, and report it to the raft loop.
+    /// Write this append to the WAL, and then report it to the raft loop as durable.
     Append(Append),
-    /// This member has saved a raft snapshot: record it, and then remove files that are no longer needed.
+    /// This member has saved a raft snapshot. Record the snapshot in the WAL, and then remove the files that
+    /// it makes obsolete.
     Snapshot(raftpb::SnapshotMetadata),
 }
 
@@ -28,13 +29,14 @@ pub(crate) enum MaintenanceTask {
     /// Save a raft snapshot of an applied entry.
     RaftSnapshot {
         metadata: raftpb::SnapshotMetadata,
-        /// The members as of that entry.
+        /// The members as of the snapshot's entry.
         replicated: Arc<Replicated>,
-        /// Whether older entries must not be sent to any member after that.
+        /// Whether entries before the snapshot must never again be sent to a member, as after a downgrade.
         drops_all_entries: bool,
     },
     /// Create the next segment of the raft log.
     PrepareLog,
-    /// Segments were removed from the raft log. The loop frees their space after all tasks.
+    /// Segments were removed from the raft log. The maintenance loop frees their space after running the
+    /// queued tasks.
     FreeLogFiles,
 }

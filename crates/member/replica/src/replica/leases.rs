@@ -13,12 +13,13 @@ use super::Replica;
 pub struct Leases<'a>(pub(super) &'a Replica);
 
 impl<'a> Leases<'a> {
-    /// Read access to all leases. The apply loop waits until it is dropped.
+    /// Locks the leases for reading. The apply loop may block until the returned guard is dropped.
     pub fn view(self) -> impl Deref<Target = Lessor> + 'a {
         self.0.lessor.lock()
     }
 
-    /// Restarts the time of a lease. A quorum must have confirmed this leader since the request arrived.
+    /// Restarts the TTL of a lease. A quorum must have confirmed this member's leadership since the request
+    /// arrived.
     pub fn renew(self, id: LeaseId) -> Result<Renewed, RenewError> {
         self.0.lessor.lock().renew(id, self.0.now_ms())
     }
@@ -31,7 +32,7 @@ impl<'a> Leases<'a> {
         }
     }
 
-    /// A positive ID for a lease whose client did not choose one. This member knows no other lease with it.
+    /// Returns a positive lease ID that is unused on this member, for a client that did not choose an ID.
     pub fn new_id(self) -> LeaseId {
         loop {
             let id = LeaseId((self.0.ids.next() & i64::MAX as u64) as i64);
@@ -41,7 +42,8 @@ impl<'a> Leases<'a> {
         }
     }
 
-    /// The permission checks for a user. Those of a lease depend on its keys.
+    /// Returns the permission checker for `identity`. It needs the lessor, because access to a lease depends
+    /// on the lease's keys.
     pub fn caller(self, auth: &'a Auth, identity: &'a Principal) -> Caller<'a> {
         Caller { auth, identity, lessor: &self.0.lessor }
     }

@@ -1,4 +1,4 @@
-//! Proposals: the checks before them, and waiting for their results.
+//! Checks and submits proposals, and waits for their results.
 //!
 //! A future is as large as the largest one that it awaits, and is copied for each request. So the futures of
 //! rare steps are boxed.
@@ -27,12 +27,12 @@ use crate::loops::raft::Command;
 use crate::pending::{PendingRequests, ProposalResult, RequestId};
 use crate::request_time::TimeSpent;
 
-/// A proposal may time out this much after its deadline, so that one pass over the pending proposals expires
-/// many of them.
+/// A proposal may time out up to this long after its deadline, so that one pass over the pending proposals
+/// expires many of them.
 const EXPIRY_DELAY: Duration = Duration::from_millis(10);
 
-/// Without a leader, proposals time out this many ticks later. By then the raft node has refused those that
-/// it never passed to raft, with an error that lets clients retry.
+/// Without a leader, the timeout of proposals is longer by this many ticks. By then, the raft node has
+/// refused the proposals that never reached raft, with an error that lets clients retry.
 const LEADERLESS_DELAY_TICKS: u32 = 3;
 
 thread_local! {
@@ -50,11 +50,11 @@ const IGNORE_SLOW: OnSlow<'static> = &|_, _| {};
 pub trait Witness: Sync {
     fn completed(&self, result: &ProposalResult);
 
-    /// The caller has given up, but raft may have the proposal. The receiver gets its result, or a timeout.
+    /// Called when the caller gives up on a proposal that raft may still commit. `result` will receive the
+    /// outcome, or a timeout error.
     fn abandoned(&self, result: oneshot::Receiver<ProposalResult>);
 }
 
-/// The origin of a proposal.
 pub enum Proposer<'a> {
     /// This member itself.
     Member,
@@ -68,7 +68,7 @@ pub enum Proposer<'a> {
 }
 
 impl<'a> Proposer<'a> {
-    /// A user whose slow requests are only logged.
+    /// A client's proposal, without a callback for slow requests. Slow requests are still logged.
     pub fn user(identity: Principal, witness: Option<&'a dyn Witness>) -> Self {
         Proposer::User { identity, witness, on_slow: IGNORE_SLOW }
     }
@@ -87,7 +87,7 @@ pub fn alarm_request(
 pub struct Proposals<'a>(pub(super) &'a Replica);
 
 impl<'a> Proposals<'a> {
-    /// Proposes a request of this member itself, and waits until it is applied.
+    /// Proposes a request on this member's own behalf, and waits until the request is applied.
     pub fn propose<R: Proposable>(
         self,
         request: R,
@@ -121,9 +121,9 @@ impl<'a> Proposals<'a> {
         self.submit_proposal(id, Payload::ConfChange(change), true, None, Instant::now())?.await
     }
 
-    /// Refuses a write that would take the store over its quota, and raises the NOSPACE alarm, which stops
-    /// writes on all members. The size of the store differs between members, so it is checked here and never
-    /// in apply.
+    /// Refuses a write of `cost` bytes that would take the store over its quota, and raises the NOSPACE
+    /// alarm, which stops writes on all members. Store sizes differ between members, so the quota must be
+    /// checked before proposing, never in apply.
     pub async fn check_quota(self, cost: u64) -> Result<(), ErrorKind> {
         let Some(quota) = self.0.config.quota_backend_bytes else {
             return Ok(());
@@ -131,8 +131,8 @@ impl<'a> Proposals<'a> {
         if cost == 0 || self.0.store.size() + cost < quota {
             return Ok(());
         }
-        // Data that this member has applied as a backlog but not compressed yet does not count. The other
-        // members have compressed it already, and it fitted their quota.
+        // Exempt data that this member applied while catching up and has not compressed yet. The other
+        // members have already compressed that data, and it fitted their quota.
         let backlog = self.0.store.uncompressed_bytes(self.0.backlog_end.load(Ordering::Relaxed));
         if self.0.store.size() + cost < quota.saturating_add(backlog) {
             return Ok(());
@@ -157,7 +157,8 @@ impl<'a> Proposals<'a> {
     }
 
     /// While an alarm is active, refuses a request that apply would refuse because of the alarm or for lack
-    /// of permission: see [`state_machine::admits`]. A refusal counts only if this member is up to date.
+    /// of permission: see [`state_machine::admits`]. Before refusing, it catches up and checks again, because
+    /// the local state may be stale.
     async fn check_alarms(self, data: &Bytes) -> Result<(), ErrorKind> {
         let admits = || state_machine::admits(data, &self.0.alarms(), &self.0.status.auth(), &self.0.lessor);
         if admits().is_ok() {
@@ -193,8 +194,8 @@ impl<'a> Proposals<'a> {
         let mut submitted_at = start.at;
         if !is_leaders_own && self.0.status.has_alarms() {
             Box::pin(self.check_alarms(&proposal.data)).await?;
-            // The check may have waited for a new leader. With the earlier time, the proposal could count as
-            // lost.
+            // Restart the clock, because the check may have waited for a new leader. With the earlier time,
+            // the proposal could count as lost with the old leader.
             submitted_at = Instant::now();
         }
         let backlog_max =
@@ -236,7 +237,8 @@ impl<'a> Proposals<'a> {
         began: Instant,
     ) -> Result<PendingProposal<'a>, ErrorKind> {
         match self.0.status.out_of_service() {
-            // Logins are allowed during a halt, because the operator has to log in to end it.
+            // Logins are allowed while the member is halted by a conflict of lineages, because the operator
+            // must log in to end the halt.
             Some(ErrorKind::TwoLineages) if is_login(&payload) => {}
             Some(reason) => return Err(reason),
             None => {}
@@ -258,8 +260,8 @@ impl<'a> Proposals<'a> {
         self.0.pending.clone()
     }
 
-    /// Fails the proposals that get no result in time, and never returns. One timer for all costs less than
-    /// one for each.
+    /// Fails proposals that time out, and never returns. One shared timer costs less than a timer per
+    /// proposal.
     pub async fn expire(self) {
         loop {
             let timeout = match self.0.leader() {
@@ -277,8 +279,8 @@ impl<'a> Proposals<'a> {
         }
     }
 
-    /// The error for a request that got no result in time. It may be in a log, even if there is no leader
-    /// now.
+    /// Returns the error for a request that timed out. The request may be in a member's log, even if there is
+    /// no leader now.
     fn timeout_error(self, started_ms: u64) -> ErrorKind {
         let raft = self.0.status.raft();
         let status = raft_node::Status {
@@ -316,8 +318,8 @@ struct Proposal {
     data: Bytes,
 }
 
-/// Waits for the result of a proposal. If the caller gives up and drops this, the proposal is no longer
-/// pending, unless it has a witness.
+/// A future for the result of a proposal. Dropping it unregisters the proposal, or hands the result to the
+/// `Witness` if there is one.
 struct PendingProposal<'a> {
     pending: &'a PendingRequests,
     id: RequestId,

@@ -20,7 +20,7 @@ impl RaftGroup<'_> {
         Ok(self.status().await?.1)
     }
 
-    /// The state of raft, and the replication progress of every member if this one leads.
+    /// Returns the state of raft and, on the leader, the replication progress of every member.
     pub async fn status(
         self,
     ) -> Result<(consensus::Status, BTreeMap<MemberId, FollowerProgress>), ErrorKind> {
@@ -29,7 +29,7 @@ impl RaftGroup<'_> {
         status.await.map_err(|_| ErrorKind::Stopped)
     }
 
-    /// Transfers the leadership to another voter, and waits until it leads.
+    /// Transfers the leadership to voter `to`, and waits until that voter leads.
     pub async fn transfer_leader(self, to: MemberId) -> Result<(), ErrorKind> {
         let (reply, outcome) = oneshot::channel();
         self.0.submit(Command::Transfer { to, reply })?;
@@ -59,7 +59,8 @@ impl RaftGroup<'_> {
         }
     }
 
-    /// Whether the leader has been connected since then, or a quorum if this member leads.
+    /// Whether this member has been connected to the leader since `since_ms`. If it leads or knows no leader,
+    /// checks the connection to a quorum instead.
     pub(super) fn was_connected_since(self, since_ms: u64) -> bool {
         let since = self.0.started + Duration::from_millis(since_ms);
         match self.0.leader() {
@@ -71,13 +72,14 @@ impl RaftGroup<'_> {
         }
     }
 
-    /// The number of voters that have been connected since then, including this member.
+    /// Counts the voters that have been connected continuously since `since`, including this member.
     pub fn connected_since(self, since: Instant) -> usize {
         let replicated = self.0.status.replicated();
         replicated.membership.voters().filter(|voter| self.is_connected_since(voter.id, since)).count()
     }
 
-    /// Whether a member has been connected since then. Always true for this member.
+    /// Whether member `id` has been connected continuously since `since`. Always true for this member's own
+    /// ID.
     pub fn is_connected_since(self, id: MemberId, since: Instant) -> bool {
         id == self.0.id || self.0.peers.active_since(id).is_some_and(|active| active <= since)
     }
@@ -87,7 +89,7 @@ impl RaftGroup<'_> {
         self.0.received.progress(self.0.mvcc.current())
     }
 
-    /// A sentence about each transfer of this member's state to another.
+    /// Describes each running transfer of this member's state to a peer, one sentence per transfer.
     pub fn outgoing_transfers(self) -> Vec<String> {
         self.0.transfers.describe()
     }

@@ -11,7 +11,8 @@ use types::{ErrorKind, Index, KeyRange};
 use super::Replica;
 use crate::loops::raft::Command;
 
-/// A slower request for a read index is logged. The raft node repeats the request about as often.
+/// A read index request that takes longer than this is logged. The raft node retries at about the same
+/// interval.
 const SLOW_READ_INDEX: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy)]
@@ -23,7 +24,7 @@ impl Reads<'_> {
         self.wait(true)
     }
 
-    /// Waits until a quorum has confirmed the leader. Unlike a read, it does not wait for entries to be
+    /// Waits until a quorum has confirmed the leader. Unlike `barrier`, does not wait for entries to be
     /// applied.
     pub fn confirm_leader(self) -> impl Future<Output = Result<(), ErrorKind>> + Send {
         self.wait(false)
@@ -75,9 +76,9 @@ impl Reads<'_> {
         index.map_err(|_| ErrorKind::Stopped)?
     }
 
-    /// Does the read of a health check, which succeeds if a range request would. A linearizable check also
-    /// waits for the writes in progress, because a read index alone would not notice a hanging disk. The
-    /// caller sets a timeout.
+    /// Runs the read for a health check, which succeeds if a range request would. A linearizable check also
+    /// waits for the writes in progress, because a read index alone would not reveal a hanging disk. The
+    /// caller must set a timeout.
     pub async fn probe(self, linearizable: bool) -> Result<(), ErrorKind> {
         if linearizable {
             if let Some(stall) = self.0.status.raft().stall {

@@ -35,13 +35,13 @@ pub(crate) struct SharedData {
     pub received: Arc<Received>,
     pub lessor: Arc<Mutex<Lessor>>,
     pub status: Arc<SharedStatus>,
-    /// The position of the store.
+    /// The store's applied index and revision.
     pub commit: Commit,
     /// The contents of the raft log.
     pub restored: Restored,
     pub keys: i64,
-    /// This digest distinguishes restored members that have the same number of keys but other contents. Such
-    /// members must not form a cluster.
+    /// A digest of the restored data. It distinguishes members restored from backups with equally many keys
+    /// but different contents, which must not form a cluster.
     pub restored_digest: i64,
 }
 
@@ -70,7 +70,8 @@ pub(crate) fn open(
     let Storage { disk, id, cluster_id, wal, snaps, store, received, recovered, restored } =
         Storage::open(disk, &dir, storage_options, bootstrap, SystemTime::now())?;
     if config.archive.is_some() {
-        // All compacted changes are held, because it is not known yet where the archive ends.
+        // Keep all compacted changes for the archive (the continuous backup), until it is known which changes
+        // the archive already has.
         store.hold(0, 0);
     }
     let restored_digest = state_transfer::restored_digest(&recovered.tables);
@@ -113,7 +114,6 @@ pub(crate) fn open(
     Ok((shared, for_loops))
 }
 
-/// The data directory in this configuration.
 pub fn data_dir_of(config: &Config) -> DataDir {
     DataDir::new(&config.data_dir, config.wal_dir.as_deref())
 }

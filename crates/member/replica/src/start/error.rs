@@ -16,7 +16,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Whether the state of another member would let this one start.
+    /// Whether replacing the store with another member's would let this member start.
     pub fn needs_another_store(&self) -> bool {
         match self {
             StartError::Storage(error) => error.needs_another_store(),

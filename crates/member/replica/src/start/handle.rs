@@ -154,7 +154,7 @@ fn peers(
     Arc::new(peers)
 }
 
-/// `chance` is a random number, which spreads the notifications of different members over time.
+/// `chance` is a random number that staggers the progress notifications of different members.
 fn watch_options(config: &Config, chance: u64) -> watch::Options {
     let progress_ms = config.watch_progress_notify_interval.as_millis() as u64;
     watch::Options {

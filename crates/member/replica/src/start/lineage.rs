@@ -1,5 +1,5 @@
-//! The second phase of a start: derives from a member's data the identity of its lineage, and whether others
-//! have to confirm its ID.
+//! The second phase of a start: derives from the member's data the identity of its lineage, and whether peers
+//! must confirm its member ID.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ use super::error::StartError;
 use super::options::StartOptions;
 use crate::lineages::{self, Lineages};
 
-/// Returns the lineages, and this member if another one has to confirm its ID.
+/// Returns the lineage tracker. Also returns a description of this member if a peer must confirm its ID
+/// before it takes part in raft.
 pub(crate) fn determine(
     config: &Config,
     options: &StartOptions,
@@ -60,8 +61,8 @@ pub(crate) fn determine(
     Ok((Arc::new(Lineages::new(lineage, sources)), unconfirmed))
 }
 
-/// Describes the member in this configuration for the ID check, assuming that its log has not taken part in
-/// raft yet.
+/// Describes this member for the ID check by its peers, assuming that the member has not taken part in raft
+/// yet.
 pub fn unconfirmed_member(
     config: &Config,
     id: MemberId,
@@ -84,11 +85,11 @@ struct LineageFacts<'a> {
     membership: &'a Membership,
     pub revision: i64,
     pub keys: i64,
-    /// The identity in the store's file.
+    /// The lineage identity that is saved with the store.
     stored: Option<Lineage>,
-    /// The record that an earlier process has left while it was bootstrapping.
+    /// The record of an earlier process that was bootstrapping from this data directory.
     recorded: Option<BootstrapRecord>,
-    /// The identity of the members that this one has joined, if it had no data.
+    /// The lineage identity of the cluster that this member joined, if it started without data.
     joined: Option<LineageIdentity>,
 }
 
@@ -101,8 +102,8 @@ impl LineageFacts<'_> {
         }
     }
 
-    /// Returns the bootstrap that this member is taking part in. It is `None` if the lineage has an identity,
-    /// or may have one that this member has missed.
+    /// Returns the bootstrap that this member is taking part in. Returns `None` if the lineage already has an
+    /// identity, or may have one that this member missed.
     fn bootstrap_record(&self) -> Option<BootstrapRecord> {
         let (origin, member_count) = match (self.stored, bootstrap_member_count(self.restored), self.joined) {
             (Some(_), ..) => return None,
@@ -114,8 +115,9 @@ impl LineageFacts<'_> {
         Some(BootstrapRecord { origin, member_count })
     }
 
-    /// Returns the origin of a log that has only the bootstrap members. A snapshot after them shows that
-    /// `etcdutl snapshot restore` has written it.
+    /// Returns whether the cluster starts empty or from a backup. The log must have only the entries that add
+    /// the bootstrap members. A snapshot after those entries shows that `etcdutl snapshot restore` wrote the
+    /// log.
     fn origin(&self) -> Origin {
         if self.restored.snapshot.index == 0 && self.revision <= Revision::FIRST {
             Origin::Nothing
@@ -124,9 +126,9 @@ impl LineageFacts<'_> {
         }
     }
 
-    /// Whether the recorded bootstrap is still in progress. It is not after a later snapshot, which may stand
-    /// for the entry with the identity. Nor is it after writes or the member's own publication, which show
-    /// that etcd members or an older release have served this lineage.
+    /// Whether the bootstrap in `record` is still in progress. A later snapshot ends it, because the snapshot
+    /// may cover the entry with the lineage identity. So do writes and this member's published URLs, which
+    /// show that etcd members or an older release have served this lineage.
     fn is_unfinished(&self, record: &BootstrapRecord) -> bool {
         let (snapshot_index, revision) = match record.origin {
             Origin::Backup { revision, .. } => (record.member_count, revision),
@@ -138,7 +140,8 @@ impl LineageFacts<'_> {
             && own.is_none_or(|own| own.client_urls.is_empty())
     }
 
-    /// Returns the kind of data in the data directory, if another member has to confirm the ID of this one.
+    /// Returns the kind of data in the data directory if a peer must confirm this member's ID, and `None`
+    /// otherwise.
     fn unconfirmed_data(&self, config: &Config) -> Option<LocalData> {
         if config.force_new_cluster {
             return None;

@@ -113,13 +113,12 @@ fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle<
     Builder::new().name(name.to_owned()).spawn(body).map_err(StartError::Thread)
 }
 
-/// A started member.
 pub struct Running {
     pub replica: Arc<Replica>,
     /// Reports when a loop has failed.
     pub failure: Failure,
-    /// This is set if another member has to confirm the ID of this one first. Until [`Replica::take_part`] is
-    /// called, this member ignores all messages.
+    /// Set if a peer must confirm this member's ID before it takes part in raft. The member ignores all
+    /// messages until [`Replica::take_part`] is called.
     pub unconfirmed: Option<UnconfirmedMember>,
     channels: Channels,
     clock_thread: JoinHandle<()>,

@@ -8,10 +8,9 @@ use thiserror::Error;
 /// ports and everything else.
 pub(crate) const RESERVED_FILES: u64 = 150;
 
-/// Why the server can't listen on its ports.
 #[derive(Debug, Error)]
 pub enum ListenError {
-    /// The message begins like Go's, because scripts search for that text.
+    /// The message begins like etcd's, because scripts search for that text.
     #[error("listen {address}: bind: {problem} ({flag}: {advice})")]
     Bind { address: String, kind: std::io::ErrorKind, problem: String, flag: &'static str, advice: String },
     #[error("listen tcp: {error} ({flag})")]

@@ -11,11 +11,11 @@ use tracing::info;
 use super::error::{ListenError, RESERVED_FILES};
 use super::secure::{security, tls_acceptor, warn_about_unused_tls_flags};
 
-/// The bound sockets of all ports. Clones share them, and a socket is closed with its last clone.
+/// The bound sockets of all ports. Clones share the sockets, which close when the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct Listeners {
     pub peer: Vec<Listener>,
-    /// For gRPC and HTTP. If there are `client_http` listeners, for gRPC only.
+    /// Serve gRPC and HTTP, or only gRPC if there are `client_http` listeners.
     pub client: Vec<Listener>,
     pub client_http: Vec<Listener>,
     pub metrics: Vec<Listener>,
@@ -24,7 +24,6 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    /// Binds the sockets for all URLs of the configuration.
     pub(crate) fn bind(config: &Config) -> Result<Self, ListenError> {
         let files = connections::raise_file_limit();
         let client_connections_max = files.saturating_sub(RESERVED_FILES) as usize;
@@ -131,7 +130,7 @@ pub(crate) fn bind_all(
 }
 
 /// If a bind failed because this server already listens on the port, makes the error name the conflicting
-/// URL. This can happen because `0.0.0.0` and `[::]` include all other addresses.
+/// URL. Different URLs can conflict, because `0.0.0.0` and `[::]` include all other addresses.
 fn explain_own_listener(error: ListenError, listeners: &[Listener], url: &Url) -> ListenError {
     let has_port = |bound: &&Listener| url.port().is_some() && bound.url.port() == url.port();
     match (error, listeners.iter().find(has_port)) {
@@ -205,7 +204,8 @@ impl Listener {
         &self.url
     }
 
-    /// The address of the socket. It differs from the URL if that has port 0 or a host name.
+    /// The bound address of the socket. It differs from the URL's address if the URL has port 0 or a host
+    /// name.
     pub(crate) fn address(&self) -> String {
         self.bound.socket.address().unwrap_or_else(|_| self.url.address().into())
     }

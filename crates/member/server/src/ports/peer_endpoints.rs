@@ -47,7 +47,6 @@ use types::{ErrorKind, LeaseId, MemberId};
 /// Maximum size of a request body. The largest request is a batch of lease renewals.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
-/// Handles requests of other members.
 #[derive(Clone)]
 pub(crate) struct PeerEndpoints {
     pub replica: Arc<Replica>,

@@ -26,11 +26,10 @@ use monitoring::{EarlyEndpoints, HttpEndpoints, ReceivedValue, Route};
 use super::clean_path;
 use super::peer_endpoints::PeerEndpoints;
 
-/// The calls that an operator needs to resume a halted member. A member that is out of service rejects all
-/// other calls.
+/// The only calls that a member accepts while it is out of service. An operator needs them to resume a halted
+/// member.
 const OPERATOR_CALLS: [&str; 2] = ["/etcdserverpb.Auth/Authenticate", "/keelson.v1.Repair/Keep"];
 
-/// Routes requests to everything that a listener serves.
 #[derive(Clone, Default)]
 pub(crate) struct Router {
     grpc: Option<Metered>,
@@ -42,7 +41,6 @@ pub(crate) struct Router {
     is_out_of_service: bool,
 }
 
-/// The handlers for requests from other members.
 #[derive(Clone)]
 pub(crate) struct PeerRoutes {
     pub transport: Arc<peer::Transport>,
@@ -50,7 +48,7 @@ pub(crate) struct PeerRoutes {
 }
 
 impl PeerRoutes {
-    /// Whether this path exists only for other members.
+    /// Whether `path` is served only to other members.
     fn has_path(path: &str) -> bool {
         Route::of(path) == Some(Route::Members)
     }
@@ -78,7 +76,6 @@ impl Router {
         Router { early: Some(early), ..Router::default() }
     }
 
-    /// Serves other members.
     pub(crate) fn peers(endpoints: HttpEndpoints, peers: PeerRoutes) -> Self {
         Router { peers: Some(peers), ..Router::http(endpoints) }
     }
@@ -88,7 +85,7 @@ impl Router {
         Router { grpc: Some(services), endpoints, ..Router::default() }
     }
 
-    /// Adds the gateway, if there is one and HTTP is served.
+    /// Adds the JSON gateway, unless this router serves no HTTP.
     pub(crate) fn with_gateway(self, gateway: Option<Gateway>) -> Self {
         Router { gateway: gateway.filter(|_| self.endpoints.is_some()), ..self }
     }
@@ -127,8 +124,8 @@ impl Service for Router {
         self.is_out_of_service
     }
 
-    /// Whether the request body at `path` may stay idle. That is allowed for calls with a stream of requests,
-    /// to which other limits apply.
+    /// Whether the body of a request to `path` may stay idle. Only calls with a stream of requests may, and
+    /// other limits apply to them.
     fn may_pause(&self, path: &str) -> bool {
         DirectMethod::find(path.as_bytes()).is_some_and(DirectMethod::is_stream)
             || is_gateway_path(path) && json_api::takes_stream(path)
@@ -206,8 +203,8 @@ impl Service for Router {
     }
 }
 
-/// Records the HTTP status of a rejected request in the audit log. If no handler has run, the record has no
-/// status yet.
+/// Ends the audit record with the HTTP status if the request was rejected. A request that reached no handler
+/// would otherwise have no status in the audit log.
 fn audited(record: Option<AuditRecord>, response: Response<ResponseBody>) -> Response<ResponseBody> {
     if let Some(record) = record {
         record.end_if_refused(response.status());

@@ -8,7 +8,8 @@ use tracing::warn;
 
 use super::error::ListenError;
 
-/// The settings for a URL. `acceptor` is used if the URL has TLS.
+/// Returns whether a listener for `url` accepts plain or TLS connections. `acceptor` is used if the URL has
+/// TLS.
 pub(super) fn security(url: &Url, acceptor: Option<&TlsAcceptor>) -> Security {
     let is_tls = url.scheme().is_tls();
     Security { plain: !is_tls, tls: acceptor.filter(|_| is_tls).cloned() }

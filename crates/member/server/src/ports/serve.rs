@@ -16,8 +16,8 @@ use tracing::info;
 use super::listeners::{Listener, Listeners};
 use super::router::Router;
 
-/// Connections to the metrics port: a sixteenth of the limit of open files, within these bounds. Few clients
-/// read metrics and health, but each browser with the console has several connections.
+/// The limit of connections to the metrics port is a sixteenth of the open-file limit, within these bounds.
+/// Few clients read metrics and health, but each browser with the console has several connections.
 const METRICS_CONNECTIONS: RangeInclusive<usize> = 64..=1024;
 const FILES_PER_METRICS_CONNECTION: usize = 16;
 
@@ -26,8 +26,8 @@ const FILES_PER_METRICS_CONNECTION: usize = 16;
 /// an impractically large cluster.
 const PEER_CONNECTIONS_MAX: usize = 512;
 
-/// Concurrent HTTP/2 streams per connection if `--max-concurrent-streams` has its default. An idle stream
-/// needs some kilobytes. Clients at the limit wait until a stream ends.
+/// The limit of concurrent HTTP/2 streams per connection if `--max-concurrent-streams` has its default. An
+/// idle stream needs some kilobytes. Clients at the limit wait until a stream ends.
 const STREAMS_MAX: u32 = 16_384;
 
 /// A group of this member's ports that are stopped together.
@@ -40,7 +40,7 @@ impl Ports {
         Ports(Acceptors::new(runtimes, limits, Some(client_loads)))
     }
 
-    /// Serves metrics and health. This needs no leader.
+    /// Serves metrics and health, which works even without a leader.
     pub(crate) fn serve_metrics(&self, listeners: &mut Listeners, router: &Router) {
         let connections_max = (listeners.client_connections_max / FILES_PER_METRICS_CONNECTION)
             .clamp(*METRICS_CONNECTIONS.start(), *METRICS_CONNECTIONS.end());
@@ -73,7 +73,8 @@ impl Ports {
         self.serve(Port::Client, &mut listeners.client_http, &http, &limit);
     }
 
-    /// Takes the listeners, so that their sockets are closed when the ports stop.
+    /// Accepts connections on `listeners`, and empties that list so that the sockets close when the ports
+    /// stop.
     fn serve(&self, port: Port, listeners: &mut Vec<Listener>, router: &Router, limit: &ConnectionLimit) {
         for listener in take(listeners) {
             if !router.is_out_of_service() {

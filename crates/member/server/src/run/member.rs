@@ -36,17 +36,16 @@ use super::{FLUSH_TIMEOUT, Next, Process, RunError, has_data};
 use crate::parts::MemberParts;
 use crate::ports::{self, Listeners, PeerRoutes, Ports, Router};
 
-/// If the member still can't open its data after this time, its ports start to report that. Until then,
-/// callers wait as during a normal start.
+/// After this time without open data, the member refuses clients and reports to peers why it waits. Until
+/// then, connections wait as during a normal start.
 const LONG_WAIT: Duration = Duration::from_secs(2);
 
-/// The reason for which a running member ends.
 enum End {
     /// A signal has stopped the member, or the cluster has removed it.
     Stopped,
-    /// One of the member's loops can't continue.
+    /// One of the member's loops, such as raft's, can't continue.
     Failed(FailureReason),
-    /// A startup check has found that the member must not serve. Holds the reason.
+    /// A startup check has found that the member must not serve.
     Unfit(RunError),
     /// The member must not take part in raft under its ID. The URLs are those of the other members.
     Refused(IdRefusal, Vec<String>),
@@ -176,8 +175,8 @@ async fn prepare(
     Ok(None)
 }
 
-/// After `LONG_WAIT`, refuses client connections so that load balancers avoid this member, and reports to
-/// other members why it is waiting.
+/// After `LONG_WAIT`, refuses client connections so that load balancers avoid this member. From then on, peer
+/// requests get the reason for the wait as their response.
 async fn respond_while_waiting(
     shell: &Shell,
     ports: &Ports,
@@ -270,8 +269,8 @@ async fn serve(
         audit: parts.audit.clone(),
     };
     let (mut client_ports, is_ready) = (new_ports(), SetOnce::new());
-    // Clients choose a member by the state of their connections. So all client connections are closed
-    // whenever the member goes out of service or returns to service.
+    // Close all client connections whenever the member goes out of service or returns to service, because
+    // clients choose a member by the state of their connections.
     let serve_clients = async {
         loop {
             let reason = status.out_of_service();
@@ -347,7 +346,8 @@ async fn check_data(replica: &Arc<Replica>, id_check: Option<&mut IdCheck<'_>>) 
     versions::check_other_members(replica).await.map_err(|reason| End::Unfit(reason.into()))
 }
 
-/// Catches up, and then reports that clients may be served.
+/// Waits until the member has caught up, finishes its startup, and then sets `is_ready` so that clients are
+/// served.
 async fn get_ready(
     shell: &Shell,
     parts: &MemberParts,
@@ -423,7 +423,8 @@ fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
     Ok(Next::Restart)
 }
 
-/// The tasks share one runtime, so that its thread wakes once for timers that expire together.
+/// Spawns the periodic tasks on one runtime, so that its thread wakes only once for timers that expire
+/// together.
 fn spawn_periodic_tasks(shell: &Shell, parts: &MemberParts) {
     let runtime = shell.runtimes.handle(0);
     let _runtime = runtime.enter();

@@ -7,7 +7,7 @@ use types::go::{self, NumberError};
 
 use crate::{ClusterState, Gates, NameSet, Url};
 
-/// Type of a value, which decides how a configuration file spells it.
+/// The type of a flag's value, which decides how the value is written in a configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueKind {
     /// On the command line, the flag without a value means `true`.
@@ -26,11 +26,11 @@ pub enum ValueKind {
 pub(crate) trait Value: Sized + PartialEq {
     const KIND: ValueKind;
 
-    /// Parses the value as the user wrote it. The error becomes the end of
+    /// Parses the value as the user wrote it. The returned error completes the message
     /// `invalid value "x" for flag -y: …`.
     fn parse(text: &str) -> Result<Self, String>;
 
-    /// Applies the later value of a repeated flag. By default it replaces the earlier value.
+    /// Merges in the `later` value of a repeated flag. By default, `later` replaces the earlier value.
     fn merge(&mut self, later: Self) {
         *self = later;
     }
@@ -119,7 +119,7 @@ pub fn parse_time(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Returns `None` for 0, with which a flag switches something off or selects its default.
+/// Returns `None` for a zero duration, which flags use to switch something off or to select their default.
 pub fn positive(duration: Duration) -> Option<Duration> {
     (!duration.is_zero()).then_some(duration)
 }
@@ -168,7 +168,7 @@ impl Value for Origins {
 
     fn parse(text: &str) -> Result<Self, String> {
         match NameSet::origins(text) {
-            // etcd accepts any URL with a port, even one that no browser sends.
+            // Accept any URL with a port, as etcd does, even one that no browser sends as an origin.
             Err(_) if <Vec<Url>>::parse(text).is_ok() => Ok(Origins(NameSet::parse(text))),
             origins => origins.map(Origins),
         }

@@ -42,10 +42,10 @@ use crate::service::{ResponseBody, ResponseFuture, Service};
 /// polling response streams.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
-/// Messages of at least this size are not copied.
+/// Response messages of at least this size are passed to the HTTP/2 layer without a copy.
 const LARGE_MESSAGE_BYTES_MIN: usize = 4096;
 
-/// An idle connection frees its slots if it has more than this many.
+/// An idle connection frees all its call slots if their number exceeds this limit.
 const IDLE_SLOTS_MAX: usize = 8;
 
 const OK: Trailers = Trailers::Fixed(&[("grpc-status", "0"), ("grpc-message", "")]);
@@ -66,14 +66,15 @@ pub(crate) struct Calls {
     client: Client,
     uploads: Uploads,
     slots: Vec<Slot>,
-    /// Slots without a call.
+    /// The indexes of unused slots.
     free: Vec<usize>,
     woken: Arc<WokenCalls>,
-    /// Direct calls that have begun since the last read.
+    /// Unary direct calls that began in the current read. Those that are still incomplete afterwards get an
+    /// upload timeout.
     begun: Vec<usize>,
     /// Calls that have to wait until there is room in the output, or in the window of their stream.
     paused: VecDeque<usize>,
-    /// Deadlines of calls, the earliest one first.
+    /// Each call's deadline and slot index, the earliest deadline first.
     deadlines: BTreeSet<(Instant, usize)>,
     /// Calls that have no running handler and wait for the rest of their request, with the time at which the
     /// wait began.
@@ -92,7 +93,8 @@ struct Slot {
     is_head_request: bool,
     /// The content type to use if the response is a gRPC response.
     grpc_type: &'static str,
-    /// The connection's end of the request's body. `None` for direct calls with a single message.
+    /// The sender through which the connection passes the request body to the handler. `None` for unary
+    /// direct calls.
     body: Option<BodySender>,
     /// Receives the events of a direct call. `None` for other calls.
     progress: Option<Box<dyn CallProgress>>,
@@ -117,8 +119,8 @@ enum State {
     Messages(Box<dyn MessageStream>),
     Handler(ResponseFuture),
     Body(ResponseBody),
-    /// The response is complete, but the client is still sending its request. Up to this many bytes are
-    /// discarded.
+    /// The response is complete, but the client is still sending its request. Holds the number of bytes that
+    /// may still be discarded.
     Discarding(usize),
 }
 
@@ -175,8 +177,8 @@ impl Calls {
         self.client.address.map(|address| address.0)
     }
 
-    /// Handles the whole frames at the beginning of `input`, and removes them from it. `now` is the time
-    /// since the connection began.
+    /// Handles and consumes the complete frames at the start of `input`. `now` is the time since the
+    /// connection began.
     pub(crate) fn receive(&mut self, input: &mut &[u8], now: Duration) -> Result<(), ConnectionError> {
         while let Some(event) = self.http2.receive(input, now)? {
             match event {
@@ -258,7 +260,7 @@ impl Calls {
         }
     }
 
-    /// Passes a request to the service.
+    /// Starts a call that is not direct, by passing the request to `Service::respond`.
     fn begin_request(&mut self, stream: StreamId, mut request: Request<()>, is_end: bool) {
         self.client.add_to(request.extensions_mut());
         let may_pause = self.service.may_pause(request.uri().path());
@@ -389,7 +391,7 @@ impl Calls {
         };
         let size = framed_size(received);
         // Reserve twice the received bytes, since the client may then send as much again. Stay below `size`,
-        // because `poll_reserve` would treat that as a complete request.
+        // because `poll_reserve` treats `size` bytes as a complete request.
         match share.poll_reserve(context, (2 * received.len()).min(size - 1), size) {
             Poll::Pending => {
                 received.reserve_exact(UNCOUNTED_BYTES_MAX.saturating_sub(received.len()));
@@ -412,7 +414,7 @@ impl Calls {
 
 /// Sending responses.
 impl Calls {
-    /// Polls the calls that were woken. Returns whether there was one.
+    /// Polls the calls that were woken. Returns whether there were any.
     pub(crate) fn poll_woken(&mut self) -> bool {
         let woken = self.woken.take();
         for call in &woken {
@@ -452,8 +454,8 @@ impl Calls {
         has_polled
     }
 
-    /// Pauses a response stream if the output is full or its earlier data is still pending. Returns whether
-    /// it is paused. It is polled again when there is room.
+    /// Pauses a call's response if the connection's output is full or the call's earlier data is still
+    /// unsent. Returns whether the call is paused; `resume` polls it again when there is room.
     fn pause(&mut self, call: usize) -> bool {
         let is_full = self.is_full();
         let slot = &mut self.slots[call];
@@ -482,7 +484,7 @@ impl Calls {
         self.http2.release(slot.stream, used);
     }
 
-    /// Lets a call make a step. Returns whether it can make the next one at once.
+    /// Advances a call by one step. Returns whether the next step can follow immediately.
     fn poll_step(&mut self, call: usize, context: &mut Context<'_>) -> bool {
         match &self.slots[call].state {
             State::Free | State::Discarding(_) => false,
@@ -525,7 +527,7 @@ impl Calls {
         false
     }
 
-    /// Ends a direct call with its only message.
+    /// Ends a unary direct call successfully with its response message.
     fn end_with_message(&mut self, call: usize, message: Message) {
         let slot = &mut self.slots[call];
         let stream = slot.stream;
@@ -562,7 +564,6 @@ impl Calls {
         self.free(call);
     }
 
-    /// Ends a direct call with an error.
     fn end_with_error(&mut self, call: usize, error: &Status) {
         let slot = &mut self.slots[call];
         if let Some(progress) = &mut slot.progress {
@@ -672,8 +673,9 @@ impl Calls {
         false
     }
 
-    /// Ends a call whose response is complete. If an HTTP client is still sending its request, the rest is
-    /// read and discarded, as on HTTP/1 connections. gRPC clients receive the response at once, and stop.
+    /// Ends a call whose response is complete. If a non-gRPC client is still sending its request, the rest is
+    /// read and discarded, as on HTTP/1 connections. That is unnecessary for gRPC clients, which stop sending
+    /// when they receive the response.
     fn end(&mut self, call: usize) {
         let slot = &mut self.slots[call];
         let is_grpc = matches!(&slot.state, State::Body(body) if body.is_grpc);
@@ -686,7 +688,7 @@ impl Calls {
         self.begin_upload(call);
     }
 
-    /// The earliest deadline of a call.
+    /// The earliest time at which a call's deadline or upload timeout expires.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.next_to_expire().map(|(deadline, _)| deadline)
     }
@@ -738,7 +740,7 @@ impl Calls {
         call
     }
 
-    /// Removes a call. If its handler still runs, it is dropped.
+    /// Frees a call's slot for reuse. A handler that is still running is dropped.
     fn free(&mut self, call: usize) {
         let slot = &mut self.slots[call];
         slot.state = State::Free;
@@ -778,9 +780,11 @@ fn to_trailers(error: &Status) -> Vec<Field> {
     to_fields(&headers)
 }
 
-/// Converts response headers or trailers to HTTP/2 fields. The status message is escaped exactly as grpc-go
-/// does it, because some clients compare it without decoding. Calls that fail with an oversized message are
-/// logged here, because every error status passes through here.
+/// Converts response headers or trailers to HTTP/2 fields. The status message is escaped exactly as in
+/// grpc-go, because some clients compare the message without decoding it.
+///
+/// Also logs calls that were rejected for an oversized message, because every error status passes through
+/// this function.
 fn to_fields(headers: &HeaderMap) -> Vec<Field> {
     limits::log_oversized_message(headers);
     let field = |name: &HeaderName, value: &[u8]| Field {

@@ -13,15 +13,15 @@ use crate::direct::{DirectMethod, PREFIX_BYTES};
 pub(crate) const GRPC: &str = "application/grpc";
 const GRPC_PROTO: &str = "application/grpc+proto";
 
-/// The metadata that handlers of direct calls read.
+/// The only metadata keys that are passed to the handlers of direct calls.
 const METADATA: [&str; 4] = ["token", "authorization", "hasleader", "grpcgateway-accept"];
 
 /// Converts a request for the service. Returns `None` if a part of it is invalid in HTTP.
 pub(crate) fn to_request(head: RequestHead) -> Option<Request<()>> {
     let mut uri = Parts::default();
     uri.path_and_query = Some(PathAndQuery::from_maybe_shared(head.path).ok()?);
-    // Some releases of etcd's client send `#initially=[ENDPOINT]`, which is not a valid authority. Omit it
-    // then: gRPC needs none, and HTTP endpoints treat the request as addressed to an unknown host.
+    // Omit an invalid authority, such as the `#initially=[ENDPOINT]` that some releases of etcd's client
+    // send. gRPC needs no authority, and HTTP endpoints treat the request as addressed to an unknown host.
     if let Ok(authority) = Authority::from_maybe_shared(head.authority) {
         uri.authority = Some(authority);
         uri.scheme = Some(Scheme::try_from(&head.scheme[..]).ok()?);
@@ -38,12 +38,12 @@ pub(crate) fn to_request(head: RequestHead) -> Option<Request<()>> {
     Some(request)
 }
 
-/// Returns the content type if it is gRPC with protobuf. As in grpc-go, the response repeats it.
+/// Returns the content type if it is gRPC with protobuf. As in grpc-go, the response uses the same content
+/// type as the request.
 pub(crate) fn grpc_type(content_type: &[u8]) -> Option<&'static str> {
     [GRPC, GRPC_PROTO].into_iter().find(|known| known.as_bytes() == content_type)
 }
 
-/// The head of a direct call.
 pub(crate) struct DirectHead {
     pub method: DirectMethod,
     pub metadata: MetadataMap,
@@ -51,9 +51,8 @@ pub(crate) struct DirectHead {
     pub content_type: &'static str,
 }
 
-/// Converts a request for a direct call. Returns `None` if the call needs tonic: the method is not a
-/// `DirectMethod`, the messages are compressed, or the HTTP method or a header is invalid and the response is
-/// an error.
+/// Converts a request for a direct call. Returns `None` if tonic must handle the call: the gRPC method is not
+/// a `DirectMethod`, the messages are compressed, or the HTTP method or a header is invalid.
 pub(crate) fn to_direct_head(head: &RequestHead) -> Option<DirectHead> {
     let method = DirectMethod::find(&head.path).filter(|_| head.method == "POST")?;
     let (mut metadata, mut timeout, mut content_type) = (HeaderMap::new(), None, None);
@@ -63,8 +62,8 @@ pub(crate) fn to_direct_head(head: &RequestHead) -> Option<DirectHead> {
             b"grpc-encoding" if value != "identity" => return None,
             b"grpc-timeout" => {
                 let parsed = grpc_encoding::parse_timeout(value);
-                // A zero timeout has already expired. Return `None`, so that the ordinary path responds with
-                // the error.
+                // A zero timeout has already expired. Return `None`, so that the call takes the path through
+                // tonic, which responds with the error.
                 timeout = Some(parsed.filter(|timeout| !timeout.is_zero())?);
             }
             name => {

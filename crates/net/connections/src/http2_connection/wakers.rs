@@ -48,7 +48,6 @@ impl WokenCalls {
     }
 }
 
-/// Wakes a call.
 pub(crate) struct CallWaker {
     call: usize,
     is_woken: AtomicBool,
@@ -60,7 +59,7 @@ impl CallWaker {
         Arc::new(CallWaker { call, is_woken: AtomicBool::new(false), woken: Arc::clone(woken) })
     }
 
-    /// Has to be called before each poll. From now on, the call can be woken again.
+    /// Must be called before each poll, so that the call can be woken again.
     ///
     /// The flag is cleared with `swap` rather than `store`. With a plain store, the poll could miss what
     /// another thread wrote before it tried to wake the call.

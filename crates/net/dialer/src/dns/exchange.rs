@@ -1,9 +1,9 @@
 //! Sends a query to a name server, and waits for the response.
 //!
-//! Each query has a socket of its own, for which the operating system chooses a random port. Together with
-//! the random ID, this makes a response hard to forge. The socket is connected: it receives nothing from
-//! other addresses, and the operating system reports at once if no server listens at the address. A machine
-//! without a name server therefore does not wait for one.
+//! Each query has its own socket, for which the operating system chooses a random port. Together with the
+//! random query ID, the port makes a response hard to forge. The socket is connected, so it receives nothing
+//! from other addresses, and the operating system reports at once if no server listens. Lookups on a machine
+//! without a name server therefore fail immediately.
 
 #[cfg(test)]
 mod tests;
@@ -52,7 +52,7 @@ async fn by_udp(server: SocketAddr, query: &Query) -> io::Result<Response> {
     }
 }
 
-/// Receives data or an error. `UdpSocket::recv` waits only for data, and is not woken by an error.
+/// Receives a datagram or a socket error. `UdpSocket::recv` is not used, because an error would not wake it.
 async fn receive(socket: &UdpSocket, message: &mut [u8]) -> io::Result<usize> {
     let interest = Interest::READABLE | Interest::ERROR;
     let receive = || Ok(rustix::net::recv(socket, &mut *message, RecvFlags::empty())?.0);

@@ -10,16 +10,16 @@
 //! A message is a response only if it has the ID and the question of the query. The OPT record says how long
 //! a response by UDP may be (RFC 6891).
 //!
-//! All answers of the queried type are used, whatever their name is, because a name server lists the aliases
-//! (CNAME) of the queried name first, and then the records of the host that they lead to. Go's resolver reads
-//! responses in the same way.
+//! All answers of the queried type are used, even if their name differs from the queried name. That is how
+//! aliases resolve: a name server lists the CNAME records first, and then the records of their target. Go's
+//! resolver reads responses in the same way.
 //!
 //! Names consist of ASCII letters, digits, `-` and `_`. Other names are neither sent nor accepted, and
 //! internationalized names are not converted (IDNA).
 //!
 //! Deliberately missing: a follow-up query for an alias whose target is not in the response, and parsing of
-//! the sections after the answers. Go reads those for extended response codes, which do not apply to these
-//! queries.
+//! the sections after the answers. Go reads those sections for extended response codes, which do not apply to
+//! these queries.
 
 #[cfg(test)]
 mod tests;
@@ -73,7 +73,7 @@ pub(crate) enum RecordType {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Record {
     Address(IpAddr),
-    /// A name without the dot at its end.
+    /// The name in a PTR record, without the trailing dot.
     Name(String),
     Service(Service),
 }
@@ -110,7 +110,7 @@ pub(crate) enum ResponseError {
 }
 
 impl Name {
-    /// Parses a full name, which has a dot at its end. Returns `None` if it is invalid.
+    /// Parses a fully qualified name, which must end with a dot. Returns `None` if the name is invalid.
     pub(crate) fn parse(full: &str) -> Option<Self> {
         let mut bytes = Vec::new();
         for label in full.strip_suffix('.')?.split('.').map(str::as_bytes) {
@@ -146,8 +146,8 @@ impl Query {
         let mut reader = Reader { message, at: 0 };
         let [id, flags, questions, answers, _, additional] = reader.numbers()?;
         let question = reader.bytes(self.question.len())?;
-        // Only the name is in effect compared case-insensitively: the bytes of type and class are never
-        // letters.
+        // Names are case-insensitive. Comparing the whole question that way is safe, because the bytes of its
+        // type and class are never letters.
         let is_same = id == self.id && questions == 1 && question.eq_ignore_ascii_case(&self.question);
         let may_know = flags & (IS_AUTHORITATIVE | RECURSION_AVAILABLE) != 0 || answers > 0 || additional > 0;
         (is_same && flags & IS_RESPONSE != 0).then(|| Response {
@@ -193,8 +193,8 @@ impl<'a> Reader<'a> {
             let at = self.at;
             self.bytes(length.into())?;
             if (record_type, class) == (wanted as u16, CLASS) {
-                // Keep the start of the message, because a compressed name in the data may point to an
-                // earlier name.
+                // Give the nested reader the message from its start, because a compressed name in the
+                // record's data may point to an earlier name.
                 let message = &self.message[..self.at];
                 records.push(Reader { message, at }.data(wanted)?);
             }
@@ -202,7 +202,7 @@ impl<'a> Reader<'a> {
         Some(records)
     }
 
-    /// Reads the data of a record. It must end exactly where `self.message` ends.
+    /// Reads the data of a record. The data must end exactly where `self.message` ends.
     fn data(&mut self, record_type: RecordType) -> Option<Record> {
         let record = match record_type {
             RecordType::A => Record::Address(self.array::<4>()?.into()),

@@ -1,10 +1,12 @@
 //! Queries the configured name servers, and decides which server's response is used.
 //!
-//! As in Go, the response of the first listed server that does not fail is used, because often only the first
-//! server has the private zone and a public one follows it. But Go waits five seconds for a silent server in
-//! every lookup, which is longer than a member waits for a connection. So here the next server is queried too
-//! after [`HEAD_START`], or at once if the first is known to be silent, and its records are accepted. Its
-//! response that a name does not exist is accepted only when all servers before it have failed.
+//! As in Go, the first listed server that does not fail decides, because often only the first server knows a
+//! private zone and a public server follows it.
+//!
+//! But Go waits five seconds for a silent server in every lookup, which is longer than a member waits for a
+//! connection. So here the next server is queried too after [`HEAD_START`], or at once if the first is known
+//! to be silent. Records from a later server are accepted immediately, but its "no such name" only after all
+//! servers before it have failed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +28,8 @@ use crate::dial::race;
 /// The delay before the next server is queried too.
 pub(crate) const HEAD_START: Duration = Duration::from_secs(3);
 
-/// A query is sent again after this time, in case it was lost. A response to the first one still counts.
+/// The delay before an unanswered query is sent again, in case it was lost. A late response to the earlier
+/// query is still accepted.
 const RESEND_DELAY: Duration = Duration::from_secs(1);
 
 /// The time after which a server's silence is forgotten, so that it is queried in its configured position
@@ -43,7 +46,8 @@ fn silent_since() -> MutexGuard<'static, BTreeMap<SocketAddr, Instant>> {
 }
 
 impl Dns {
-    /// Queries the name servers for the records of `name` with these types. An `Ok` result is never empty.
+    /// Queries the name servers for the records of `name` that have one of `types`. An `Ok` result is never
+    /// empty.
     pub(super) async fn records(&self, name: &Name, types: &[RecordType]) -> Result<Vec<Record>, Problem> {
         let mut unasked: Vec<_> = self.servers.iter().copied().enumerate().collect();
         unasked.sort_by_cached_key(|(_, server)| self.is_silent(server));
@@ -113,8 +117,8 @@ impl Dns {
         let problem = |problem: String| Problem::Server { server, problem };
         let id = getrandom::u32().map_err(|error| Problem::System(error.to_string()))?;
         let query = Query::new(id as u16, name, record_type);
-        // Mark the server as silent before the query, not after its timeout: most lookups are canceled before
-        // then.
+        // Mark the server as silent now, and clear the mark on a response. Marking it only on a timeout would
+        // not work, because most lookups are canceled before their timeout.
         silent_since().entry(server).or_insert_with(Instant::now);
         let result = match exchange(server, &query, self.timeout, self.uses_tcp).await {
             Ok(response) => response.records.map_err(|error| problem(error.to_string())),

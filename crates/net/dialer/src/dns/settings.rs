@@ -12,7 +12,6 @@ use super::Dns;
 use super::servers::HEAD_START;
 use crate::parse_address;
 
-/// The port of name servers.
 const PORT: u16 = 53;
 
 /// The maximum number of name servers taken from `resolv.conf`. Further ones are ignored, as in other
@@ -28,7 +27,7 @@ static RESOLV: SystemFile = SystemFile::new("/etc/resolv.conf");
 static NSSWITCH: SystemFile = SystemFile::new("/etc/nsswitch.conf");
 
 impl Dns {
-    /// The current settings of this machine.
+    /// Reads the current settings from `/etc/hosts`, `/etc/resolv.conf` and `/etc/nsswitch.conf`.
     pub fn system() -> Self {
         let mut dns = Dns::new(HOSTS.read(), &RESOLV.read());
         dns.is_before_hosts = is_dns_first(&NSSWITCH.read());
@@ -45,8 +44,8 @@ impl Dns {
         // Lines with errors are ignored.
         let (config, _) = Config::parse_with_errors(resolv.as_bytes());
         let search = config.get_last_search_or_domain().map(|domain| domain.trim_matches('.').to_owned());
-        // Name servers and the TCP option are parsed here. The library accepts neither interface names like
-        // `br-lan` nor the BSD spellings of `use-vc`, which Go accepts too.
+        // Parse name servers and the TCP option by hand. Unlike Go, the library accepts neither interface
+        // names like `br-lan` nor the BSD spellings of `use-vc`.
         let servers = values(resolv, "nameserver").filter_map(|mut words| parse_address(words.next()?, PORT));
         let mut servers: Vec<_> = servers.take(SERVERS_MAX).collect();
         if servers.is_empty() {
@@ -82,8 +81,8 @@ fn values<'a>(resolv: &'a str, keyword: &'a str) -> impl Iterator<Item = impl It
     })
 }
 
-/// Whether `nsswitch.conf` lists the DNS before the hosts file. If it does not list `dns`, any other source,
-/// such as `resolve`, counts as the DNS, as in Go.
+/// Whether `nsswitch.conf` lists `dns` before `files` (the hosts file). As in Go, if `dns` is not listed, any
+/// other source, such as `resolve`, counts as `dns`.
 fn is_dns_first(nsswitch: &str) -> bool {
     let sources = nsswitch
         .lines()

@@ -1,4 +1,4 @@
-//! Sends responses, as far as the flow-control windows and the output allow it.
+//! Sends responses, as far as the flow-control windows and the room in the output buffer allow.
 
 use bytes::Bytes;
 
@@ -12,28 +12,27 @@ use crate::stall::Stall;
 /// The number of DATA frames that a stream may send in one turn while other streams are waiting.
 const FRAMES_PER_STREAM: usize = 4;
 
-/// While the output holds this many bytes, further response data stays in its stream. A short response that
-/// becomes ready later then waits behind at most this much, not behind a whole large response.
+/// Once the output buffer holds this amount, further response data stays queued in its stream. A later short
+/// response then waits behind at most this amount, not behind a whole large response.
 const OUTPUT_DATA_MAX: usize = 256 << 10;
 
 /// Data up to this size is added to the output even if that exceeds `OUTPUT_DATA_MAX`.
 const SHORT_DATA_MAX: usize = 4 << 10;
 
-/// The trailers of a response.
 #[derive(Clone, Debug)]
 pub enum Trailers {
-    /// Trailers with constant names and values.
+    /// Trailers with constant names and values, which are sent through HPACK's dynamic table.
     Fixed(&'static [(&'static str, &'static str)]),
     Fields(Vec<Field>),
 }
 
-/// The parts of a large response. A frame may have several, and a part may span frames.
+/// The parts of a large response body. Part boundaries are independent of frame boundaries.
 pub type BodyParts = Box<dyn Iterator<Item = Bytes> + Send>;
 
 /// A part of a response that waits for a flow-control window or for room in the output.
 pub(super) enum Pending {
     Data(Bytes),
-    /// Data that is produced when it can be sent.
+    /// Data that is taken from an iterator only when it can be sent.
     Parts {
         /// The unsent rest of the part that was last taken from `parts`.
         begun: Bytes,
@@ -79,7 +78,7 @@ impl Connection {
         &mut self.output
     }
 
-    /// Moves pending response data to the output, if there is room. The driver calls this after each write.
+    /// Moves pending response data to the output, if there is room. Must be called after each socket write.
     /// Returns whether anything was added.
     pub fn refill_output(&mut self) -> bool {
         let before = self.output.len();
@@ -92,7 +91,7 @@ impl Connection {
         self.output.len() + self.pending_bytes
     }
 
-    /// Whether response data is pending in this stream. The driver sends more only when none is.
+    /// Whether the stream has unsent response data. The caller should add more data only when it has none.
     pub fn is_waiting(&self, id: StreamId) -> bool {
         self.streams.get(&id).is_some_and(|stream| !stream.pending.is_empty())
     }
@@ -104,7 +103,7 @@ impl Connection {
         }
     }
 
-    /// The tags of watched streams that can send again.
+    /// Takes the tags of the streams that were passed to `notify_when_drained` and can now send again.
     pub fn take_drained(&mut self) -> Vec<usize> {
         std::mem::take(&mut self.drained)
     }
@@ -116,16 +115,17 @@ impl Connection {
         }
     }
 
-    /// Whether a part of any response waits in its stream.
+    /// Whether any stream has response data that is not yet in the output.
     pub fn has_waiting_responses(&self) -> bool {
         self.pending_bytes > 0
     }
 
-    /// Resets the streams whose responses have stalled, and returns their tags, if they still have one.
+    /// Resets the streams whose responses have stalled. Returns the tag of each, or `None` for a stream
+    /// without a tag.
     ///
-    /// While responses are waiting, the driver calls this [`STALL_CHECKS`](crate::STALL_CHECKS) times per
-    /// stall timeout. It skips the call while the socket accepts no data, because the client can't send
-    /// window updates for data that has not reached it.
+    /// While responses are waiting, call this method [`STALL_CHECKS`](crate::STALL_CHECKS) times per stall
+    /// timeout. Skip the call while the socket accepts no data, because the client can't send window updates
+    /// for data that it has not received.
     pub fn reset_stalled(&mut self) -> Vec<Option<usize>> {
         let sent_bytes = std::mem::take(&mut self.sent_bytes);
         let mut stalled = Vec::new();
@@ -169,8 +169,8 @@ impl Connection {
     }
 
     /// Sends response parts that total `length` bytes. Each part is taken from the iterator only when it can
-    /// be sent. It is then still in the CPU cache when it is copied to the socket, and a client that does not
-    /// read keeps only one part in memory.
+    /// be sent. So the part is still in the CPU cache when it is copied to the socket, and a client that does
+    /// not read keeps only one part in memory.
     pub fn send_parts(&mut self, id: StreamId, parts: BodyParts, length: usize) {
         if let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_sending && length > 0) {
             self.pending_bytes += length;
@@ -186,8 +186,8 @@ impl Connection {
         self.send_with_shared(id, length, write, &Bytes::new());
     }
 
-    /// Like [`send_message`](Self::send_message), followed by `shared`: bytes that other responses contain
-    /// too. A large `shared` is not copied.
+    /// Like [`send_message`](Self::send_message), but also sends `shared`, a suffix that several responses
+    /// have in common. A large `shared` is not copied.
     pub fn send_with_shared(
         &mut self,
         id: StreamId,
@@ -219,7 +219,7 @@ impl Connection {
         self.output.push(shared);
     }
 
-    /// Ends a response with trailers, or without.
+    /// Ends a response after its pending data, with `trailers` if given.
     pub fn finish(&mut self, id: StreamId, trailers: Option<Trailers>) {
         match self.streams.get_mut(&id).filter(|stream| stream.is_sending) {
             Some(stream) if stream.pending.is_empty() => self.write_end(id, trailers),

@@ -1,4 +1,4 @@
-//! Decides when a history needs a new base, and writes it.
+//! Decides when a history needs a new base (a full copy of the state), and writes the base.
 
 use parking_lot::Mutex;
 
@@ -7,13 +7,13 @@ use crate::format::{Event, ObjectKind, Section, SectionEnd, all_rows};
 use crate::uploader::Aligned;
 use crate::{ArchivingMember, Error, HistoryDirectory, Settings, Uploader};
 
-/// Changes alone make a new base due only once they exceed the size of this many full sections. Replaying
-/// that much takes just a few seconds, so a small base need not be rewritten often.
+/// The volume of changes triggers a new base (full copy) only above the size of this many full sections.
+/// Replaying that much takes a few seconds, so a small base need not be rewritten often.
 const SECTIONS_MIN: u64 = 32;
 const AGE_MAX_SECS: u64 = 24 * 3600;
 
-/// Whether a new base is needed. That is the case if the newest base can't restore `head`, needs an old key,
-/// is followed by so many changes that a restore is slow, or is so old that it delays retention.
+/// Whether a new base (full copy) is needed: the newest base can't restore `head`, needs an old key, is
+/// followed by so many changes that a restore is slow, or is so old that it delays retention.
 pub(super) fn is_due(
     member: &ArchivingMember<'_>,
     history: &HistoryDirectory,
@@ -65,8 +65,8 @@ pub(super) fn write(
         number += 1;
         let is_new =
             end.history.create(&part, vec![Section { to: end.position, events, ..Section::default() }])?;
-        // No other member uses this name. If it is taken, the request was repeated after its response was
-        // lost, so it is enough that the part can be read.
+        // No other member uses this name, so a taken name means that the request was retried after a lost
+        // response. It is then enough to check that the part can be read.
         if is_new { Ok(()) } else { end.history.read(&part).map(drop) }
     };
     let mut events = Vec::from_iter(all_rows(snapshot.tables()).map(Event::from));
@@ -82,7 +82,7 @@ pub(super) fn write(
         member.step()?;
     }
     upload(events, false)?;
-    // The last part is empty, so that it is cheap to find out with which key a base was written.
+    // The last part is empty, so that reading it is a cheap test of which key encrypted the base.
     upload(Vec::new(), true)?;
     tracing::info!(revision = name.revision, parts = number, "added a base to the archive");
     Ok(())

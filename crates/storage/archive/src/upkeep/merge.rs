@@ -6,7 +6,7 @@ use crate::catalog::{Catalog, Changes, LEVEL_MAX};
 use crate::history_directory::if_readable;
 use crate::{ArchivingMember, Error, HistoryDirectory, Settings};
 
-/// A group that can't grow any more is merged if it has this many objects. Fewer are not worth another
+/// The minimum number of objects for merging a group that can't grow any more. Fewer are not worth another
 /// upload.
 const CLOSED_GROUP_MIN: usize = 4;
 
@@ -20,10 +20,11 @@ pub(super) fn merge(
 ) -> Result<(), Error> {
     for level in 1..=LEVEL_MAX {
         let (mut objects, mut has_merged) = (Vec::from_iter(catalog.needed()), false);
-        // The newest section is never merged, because uploaders find the end of the history by it.
+        // The newest section is never merged, because uploaders use its object to find the end of the
+        // history.
         let newest = objects.pop().map_or(0, |it| it.first);
-        // A merged object never spans a base. So retention can remove all objects before a base, and a
-        // restore from a base with a new key needs no object with the old key.
+        // A merged object never spans a base (a full copy). That lets retention remove all objects before a
+        // base. It also means that a restore from a base with a new key needs no object with the old key.
         let ends_at_base = |it: &Changes| catalog.bases.iter().any(|base| base.name.sequence == it.last);
         let mut rest = &objects[..];
         while !rest.is_empty() {
@@ -88,8 +89,8 @@ pub(super) fn covered(catalog: &Catalog) -> Vec<Changes> {
     catalog.changes.iter().copied().filter(|it| needed.next_if_eq(it).is_none()).collect()
 }
 
-/// Removes the objects in `earlier` whose merged object can be read back. If the merged object is damaged and
-/// its sources are all there, it is removed instead.
+/// Removes each object in `earlier` once the merged object that contains it has been read back. A damaged
+/// merged object is removed instead, if all its sources still exist.
 pub(super) fn remove_covered(
     history: &HistoryDirectory,
     catalog: &Catalog,

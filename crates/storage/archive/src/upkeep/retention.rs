@@ -1,4 +1,4 @@
-//! Removes the objects that no moment within the retention needs.
+//! Removes the objects that are not needed to restore any point in the retention period.
 
 use crate::catalog::{Base, BaseName, Catalog, Changes, CheckName};
 use crate::descent::Descent;
@@ -6,13 +6,13 @@ use crate::history_directory::if_readable;
 use crate::section::CLOCK_SKEW_MAX_SECS;
 use crate::{ArchivingMember, Error, HistoryDirectory, Listed};
 
-/// An unfinished base of another member counts as abandoned once nothing was added to it for this long.
+/// Another member's unfinished base (full copy) counts as abandoned once no part was added for this long.
 const ABANDONED_SECS: i64 = 24 * 3600;
 /// The number of check results that are kept.
 const CHECKS_MAX: usize = 8;
 
-/// Removes expired and abandoned objects. The order is such that all moments from `cutoff` on can still be
-/// restored if this is interrupted at any point. `damaged` remembers the bases that could not be read.
+/// Removes expired and abandoned objects, in an order that keeps every point from `cutoff` on restorable even
+/// if the removal is interrupted. `damaged` collects the bases that could not be read.
 pub(super) fn remove_outdated(
     member: &ArchivingMember<'_>,
     history: &HistoryDirectory,
@@ -51,8 +51,8 @@ pub(super) fn remove_replaced(own: &HistoryDirectory, descent: &Descent, cutoff:
     // The oldest history is removed first, because a later one may hold the only record that it was replaced.
     let replaced = descent.histories().filter(|(it, _)| descent.is_replaced(it.name));
     for (history, catalog) in replaced.take_while(|(_, it)| it.written_secs < cutoff) {
-        // A history counts as replaced only while one of its names has the number of its last section. So
-        // those objects are removed last, in case this is interrupted.
+        // Remove the objects named after the last section last, in case the removal is interrupted. The
+        // history counts as replaced only while an object's name has that number.
         let last = format!("{:012}", catalog.last_number());
         remove_listed(history, "", |it| !it.name.contains(&last))?;
         remove_listed(history, "", |_| true)?;
@@ -62,8 +62,8 @@ pub(super) fn remove_replaced(own: &HistoryDirectory, descent: &Descent, cutoff:
     Ok(())
 }
 
-/// Removes the objects below `dir` that are outdated. It works in batches, so that it need not keep all names
-/// in memory.
+/// Removes the objects below `dir` for which `is_outdated` holds. Works in batches, to avoid keeping all
+/// names in memory.
 fn remove_listed(
     history: &HistoryDirectory,
     dir: &str,
@@ -76,7 +76,8 @@ fn remove_listed(
             names.extend(is_outdated(&it).then_some(it.name));
             names.len() < max
         })?;
-        // A storage may acknowledge removals without making them. The loop must end then too.
+        // Also stop if the listing is unchanged: an object store may acknowledge removals without making
+        // them.
         if names.is_empty() || names == before {
             return Ok(());
         }
@@ -85,8 +86,8 @@ fn remove_listed(
     }
 }
 
-/// Returns the oldest base that retention must keep: the newest readable one that was written before
-/// `cutoff`. Returns `None` if there is none, or if nothing precedes it that could be removed.
+/// Returns the oldest base (full copy) that retention must keep: the newest readable base written before
+/// `cutoff`. Returns `None` if there is no such base, or if nothing older is left to remove.
 fn oldest_needed(
     member: &ArchivingMember<'_>,
     history: &HistoryDirectory,
@@ -94,7 +95,7 @@ fn oldest_needed(
     cutoff: i64,
     damaged: &mut Vec<BaseName>,
 ) -> Result<Option<BaseName>, Error> {
-    // This uses the storage's times, because those in the names come from the members' clocks, which may be
+    // Use the object store's timestamps. The times in the names come from the members' clocks, which may be
     // wrong.
     let early: Vec<&Base> = catalog.complete_bases().take_while(|base| base.written_secs < cutoff).collect();
     for base in early.into_iter().rev() {

@@ -115,7 +115,7 @@ fn copy_parts_from_its_origin_once_both_write() {
     for (change, origin_is_first) in changes.into_iter().flat_map(|it| [(it, false), (it, true)]) {
         let (_, archive) = new_archive();
         let mut origin = cluster(&archive);
-        // Nothing tells this copy from a restart after a loss of power.
+        // Nothing distinguishes this copy from a restart after a loss of power.
         let mut copy = origin.each_ref().map(copy_of);
         change(&mut origin, "of the origin");
         change(&mut copy, "of the copy");

@@ -1,4 +1,4 @@
-//! Reads single keys.
+//! Reads single key presses.
 
 use std::io::{IsTerminal, stdin};
 use std::time::Duration;
@@ -28,7 +28,8 @@ pub fn read_key() -> Option<Key> {
     None
 }
 
-/// Esc, Tab and letters with Ctrl become their control characters. Alt is ignored.
+/// Maps Esc, Tab and Ctrl+letter to their control characters, and ignores the Alt modifier. Returns `None`
+/// for unused keys.
 fn key_of(pressed: KeyEvent) -> Option<Key> {
     let has_control = pressed.modifiers.contains(KeyModifiers::CONTROL);
     Some(match pressed.code {

@@ -75,7 +75,7 @@ fn cut(text: &str, width: usize) -> &str {
     text
 }
 
-/// The number of columns of a text. Chinese characters take two.
+/// The number of terminal columns that `text` occupies. A Chinese character takes two.
 pub fn display_width(text: &str) -> usize {
     text.width()
 }

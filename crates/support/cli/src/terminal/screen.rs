@@ -29,7 +29,7 @@ impl FullScreen {
         Ok(screen)
     }
 
-    /// Draws lines from the top. Those that do not fit on the terminal are left out.
+    /// Draws `lines` from the top of the screen, omitting those that do not fit.
     pub fn draw(&mut self, lines: &[Line]) -> io::Result<()> {
         let (width, height) = size();
         write(&frame(lines, width, height, self.has_color))
@@ -38,7 +38,7 @@ impl FullScreen {
 
 impl Drop for FullScreen {
     fn drop(&mut self) {
-        // Clear the alternate screen before leaving it, because tmux shows its leftovers if the window has
+        // Clear the alternate screen before leaving it. Otherwise tmux shows leftover text if the window has
         // grown.
         let _ = execute!(stdout(), TOP, CLEAR_BELOW, EnableLineWrap, Show, LeaveAlternateScreen);
     }
@@ -48,8 +48,8 @@ impl Drop for FullScreen {
 /// whole screen first would flicker.
 fn frame(lines: &[Line], width: usize, height: usize, has_color: bool) -> String {
     let shown = lines.iter().take(height);
-    // Clear each line before writing it, not after: at the end of a full line the cursor is still on the last
-    // character, which would be erased.
+    // Clear each line before writing it, not after. After a full-width line, the cursor is still on the last
+    // character, so clearing would erase that character.
     let shown = shown.map(|line| format!("{CLEAR_LINE}{}", line.render(width, has_color)));
     let clear_below = if lines.len() < height { format!("\r\n{CLEAR_BELOW}") } else { String::new() };
     format!("{TOP}{}{clear_below}", shown.collect::<Vec<_>>().join("\r\n"))

@@ -1,4 +1,5 @@
-//! The encoding of the file in which a member keeps its marks. `docs/formats/times.md` describes it.
+//! The encoding of the file in which a member keeps its marks (the revision at the start of each second).
+//! `docs/formats/times.md` describes the file.
 
 use bytes::{Buf, BufMut};
 

@@ -8,12 +8,13 @@ use crate::flags::{FLAGS, Flag, Flags, Settings, Support, ValueKind, without_url
 
 /// The largest quota that etcd's documentation recommends. Keelson's store has no such limit.
 const QUOTA_RECOMMENDED_MAX: u64 = 8 << 30;
-/// Largest recommended request limit. Larger values should be stored elsewhere.
+/// The largest recommended `--max-request-bytes`. Data that needs larger requests should be stored outside
+/// etcd.
 const REQUEST_RECOMMENDED_MAX: u64 = 10 << 20;
 
 pub fn advise(settings: &Settings, config: &Config) {
     let flags = &settings.flags;
-    // Not logged if HTTP or metrics have a port of their own, because then the traffic is already split.
+    // Don't warn if HTTP or metrics have a port of their own, because then the traffic is already split.
     if flags.listen_client_http_urls.is_empty() && flags.listen_metrics_urls.is_empty() {
         warn!("Running http and grpc server on single port. This is not recommended for production.");
     }
@@ -103,7 +104,7 @@ pub fn warn_adjusted(flag: &str, reason: &str) {
     warn!(flag = format!("--{flag}"), reason, "setting is probably a mistake");
 }
 
-/// Describes a likely mistake in the value of a flag, if its text shows one.
+/// Returns a description of the mistake if `text`, the value of `flag`, looks like one.
 fn oddity(flag: &Flag, text: &str) -> Option<&'static str> {
     let is_time = flag.kind == ValueKind::Duration || flag.field == "auto_compaction_retention";
     let has_urls = flag.field.ends_with("_urls") || flag.field == "initial_cluster";

@@ -11,8 +11,8 @@ use crate::flags::Flags;
 
 const INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(3600);
 
-/// Replaces a secret key that was passed to `--archive-key-file` instead of a path. It still looks like a
-/// key, so the archive recognizes the mistake and refuses it.
+/// Stands in for a secret key that was passed to `--archive-key-file` instead of a path. The placeholder
+/// still looks like a key, so the archive recognizes the mistake and refuses to use it.
 const MASKED_KEY: &str = "AGE-SECRET-KEY-***";
 
 pub fn archive(flags: &Flags) -> Result<Option<ArchiveConfig>, Invalid> {

@@ -8,7 +8,7 @@ use super::tls::{identity, trust};
 use super::{Invalid, positive, warn_adjusted};
 use crate::flags::Flags;
 
-/// The timeout used when a `--discovery-*` timeout flag is 0, which means no timeout.
+/// The timeout that stands in for "no timeout", which a `--discovery-*` timeout flag expresses as 0.
 pub(super) const DISCOVERY_TIME_MAX: Duration = Duration::from_secs(3600);
 
 /// The source of the member list: DNS records or a discovery service. `None` if neither is configured.

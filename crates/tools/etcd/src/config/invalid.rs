@@ -122,7 +122,8 @@ impl Invalid {
         }
     }
 
-    /// The error message, with the variables or the lines of the configuration file that caused it.
+    /// Returns the error message, with the environment variables or configuration file lines that caused the
+    /// error.
     pub fn explain(&self, settings: &Settings) -> String {
         let is_affected = |field: &str, _: &str| self.fields().contains(&field);
         with_location(settings, &self.to_string(), is_affected)
@@ -138,8 +139,8 @@ pub fn explain_start_error(settings: &Settings, error: &RunError) -> String {
     with_mentioned(settings, &error.to_string(), fields)
 }
 
-/// Adds to `problem` the environment variables or configuration file lines that set a flag, file or URL that
-/// it mentions.
+/// Appends the origin of each flag, file or URL that `problem` mentions: the environment variable or
+/// configuration file line that set it.
 pub fn explain_problem(settings: &Settings, problem: &str) -> String {
     with_mentioned(settings, problem, &[])
 }

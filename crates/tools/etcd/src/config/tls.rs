@@ -24,7 +24,8 @@ pub(super) fn client_tls(flags: &Flags) -> Result<Tls, Invalid> {
     Ok(Tls {
         settings: TlsSettings {
             identity: identity(&flags.cert_file, &flags.key_file),
-            // The server never connects to clients, so it needs no client certificate on this side.
+            // The server never connects to its clients, so the client-facing TLS settings need no client
+            // certificate.
             client_identity: None,
             trust: trust(&flags.trusted_ca_file),
             requires_certificate: flags.client_cert_auth || !flags.trusted_ca_file.is_empty(),
@@ -61,8 +62,8 @@ pub(super) fn peer_tls(flags: &Flags) -> Result<Tls, Invalid> {
     })
 }
 
-/// Pairs a certificate file with its key file. As in etcd, a missing half is reported only when the pair is
-/// used.
+/// Pairs a certificate file with its key file. As in etcd, a missing file name is reported only when the pair
+/// is used.
 pub(super) fn identity(cert: &str, key: &str) -> Option<Identity> {
     let is_given = !cert.is_empty() || !key.is_empty();
     is_given.then(|| Identity { cert: cert.into(), key: key.into() })
@@ -96,7 +97,6 @@ pub fn tls_version(name: &str, default: Version) -> Result<Version, Invalid> {
     }
 }
 
-/// TLS versions and cipher suites.
 fn protocols(flags: &Flags) -> Result<Protocols, Invalid> {
     let has_tls = flags.auto_tls
         || flags.peer_auto_tls

@@ -7,8 +7,8 @@
 //! accepted as well: a number or a duration as in a flag (`5s`), unquoted text that looks like a number, a
 //! list instead of comma-separated text, and the reverse.
 //!
-//! An error names the line and the key, and says what to write instead. An unknown key causes a warning with
-//! the most similar known key. etcd ignores it silently.
+//! An error names the line and the key, and says what to write instead. An unknown key, which etcd silently
+//! ignores, causes a warning that suggests the most similar known key.
 
 use std::collections::{HashMap, HashSet};
 
@@ -25,7 +25,7 @@ pub const BYTES_MAX: u64 = 1 << 20;
 const DEPTH_MAX: usize = 16;
 /// The maximum number of values in a file. A value that an alias (`*name`) repeats counts each time.
 const VALUES_MAX: usize = 100_000;
-/// A known key is suggested for an unknown key if they differ by at most this many typos.
+/// A known key is suggested for an unknown key only if their edit distance is at most `TYPOS_MAX`.
 const TYPOS_MAX: usize = 3;
 
 /// Keys that contain a group of settings.
@@ -57,7 +57,6 @@ pub struct Entry {
     value: Value,
 }
 
-/// A YAML value.
 #[derive(Clone, Debug)]
 enum Value {
     /// Text in quotes or in a block.
@@ -74,7 +73,6 @@ pub struct Key {
     pub name: String,
 }
 
-/// The contents of a file.
 pub struct Document {
     /// The settings, in the order of the file.
     pub entries: Vec<Entry>,
@@ -82,7 +80,7 @@ pub struct Document {
     pub overridden: Vec<Key>,
 }
 
-/// A value in a form that flags accept.
+/// A value from the file, converted to a form that a flag's parser accepts.
 pub enum Setting {
     Text(String),
     /// Items of a list, which may contain commas.
@@ -161,7 +159,7 @@ impl Entry {
         found.or_else(|| Flag::renamed(&self.key))
     }
 
-    /// The value for a flag of this kind. `None` if the default applies.
+    /// Converts the entry's value for a flag of type `kind`. Returns `None` if the flag's default applies.
     pub fn setting(&self, kind: ValueKind) -> Result<Option<Setting>, Problem> {
         let text = match (&self.value, kind) {
             (Value::Text(text) | Value::Unquoted(text), ValueKind::TextOrDefault) if text.is_empty() => {
@@ -205,8 +203,8 @@ impl Entry {
         }
     }
 
-    /// Returns the key that was probably meant. If the last part of this key names a flag, that is the flag's
-    /// key; otherwise it is the most similar known key.
+    /// Returns the key that was probably meant: the key of the flag that the last dotted part of `self.key`
+    /// names, or else the most similar known key.
     fn nearest(&self) -> Option<String> {
         let flag = self.key.rsplit('.').next().and_then(Flag::find);
         let distance = |key: &str| strsim::damerau_levenshtein(key, &self.key);
@@ -238,7 +236,7 @@ fn is_null(word: &str) -> bool {
     matches!(word, "" | "~" | "null" | "Null" | "NULL")
 }
 
-/// Converts text without quotes to the spelling that a flag of this kind accepts.
+/// Converts an unquoted YAML value to the spelling that a flag of type `kind` accepts.
 fn plain(word: &str, kind: ValueKind) -> String {
     match (kind, integer(word)) {
         (ValueKind::Bool, _) => boolean(word).map_or(word.to_owned(), |on| on.to_string()),
@@ -388,8 +386,8 @@ impl Loader {
     }
 }
 
-/// Returns the entries that a merge key (`<<`) with this value adds. If the value lists several groups, the
-/// first has precedence.
+/// Returns the entries that a merge key (`<<: value`) adds. If `value` lists several groups, the first has
+/// precedence.
 fn merged(value: Value) -> impl Iterator<Item = (Key, Value)> {
     let groups = match value {
         Value::List(groups) => groups,

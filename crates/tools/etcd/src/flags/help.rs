@@ -36,7 +36,7 @@ Usage:
   Commands and flags marked (Keelson) are additions to etcd.
 ";
 
-/// All flags, grouped under their headings.
+/// Returns the text of `--help`: all flags, grouped under their headings.
 pub fn help() -> String {
     let mut text = String::new();
     let mut group = "";

@@ -62,8 +62,8 @@ pub fn explain_name(name: &str) -> String {
     join(&problem, meant.map(|meant| format!("did you mean --{meant}?")).as_deref())
 }
 
-/// The message for an argument that is neither a flag nor the value of one. Not even an empty one is ignored,
-/// because `--force-new-cluster "$FORCE"` would then mean `true`.
+/// The message for an argument that is neither a flag nor a flag's value. Even an empty argument is an error:
+/// if it were ignored, `--force-new-cluster "$FORCE"` with an empty variable would turn the flag on.
 pub fn explain_argument(argument: &str) -> String {
     let hint = match argument {
         "" => Some("an argument is empty, as \"$FLAGS\" is if the variable is; remove it, or its quotes"),

@@ -1,5 +1,5 @@
-//! Generates the tables of `docs/reference/flags.md` from the table of flags, and tests that the page has
-//! them.
+//! Generates the tables of `docs/reference/flags.md` from the flag definitions, and tests that the page is up
+//! to date.
 
 use std::{env, fs};
 
@@ -7,7 +7,7 @@ use super::{FLAGS, Flag, Support};
 
 /// The page's path, relative to this crate's directory, where Cargo runs the tests.
 const PAGE: &str = "../../../docs/reference/flags.md";
-/// The text before this line is written by hand.
+/// The line of the page that separates the handwritten introduction from the generated tables.
 const MARK: &str = "<!-- The rest of this page is generated from crates/member/settings/src/flags.rs. -->\n";
 
 #[test]

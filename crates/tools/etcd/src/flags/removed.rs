@@ -31,7 +31,6 @@ pub const IGNORED: [&str; 15] = [
     "test.outputdir",
 ];
 
-/// The replacement of a removed flag.
 #[derive(Clone, Copy)]
 pub enum Replacement {
     /// A flag with another name.

@@ -1,7 +1,7 @@
 //! Finds the server or proxy of this container in `/proc`.
 //!
 //! The server is process 1 or, if an init program or a script started it, the only server in the health
-//! check's cgroup. Outside a container, services are in other cgroups than the caller's shell, so an
+//! check's cgroup. Outside a container, services run in different cgroups from the user's shell, so an
 //! unrelated server is not picked by mistake.
 
 use std::fs;
@@ -13,7 +13,6 @@ pub struct Process {
     /// The command line, which begins with the binary.
     pub args: Vec<String>,
     pub env: Vec<(String, String)>,
-    /// The working directory.
     pub directory: PathBuf,
 }
 
@@ -30,8 +29,8 @@ pub fn find_server(proc: &Path, own_env: &[(String, String)]) -> Option<Process>
         .filter(|path| fs::read(path.join("cgroup")).is_ok_and(|group| group == own_group));
     let mut servers = neighbours.filter_map(|path| read_server(&path, own_env));
     let only = servers.next().filter(|_| servers.next().is_none())?;
-    // If the health check's own variables name other listeners or another configuration file, the caller
-    // means another server.
+    // If the health check's own variables name different listeners or a different configuration file, the
+    // user wants to check another server.
     let is_meant = own_env
         .iter()
         .filter(|(name, _)| name.starts_with("ETCD_LISTEN_") || name == "ETCD_CONFIG_FILE")
@@ -39,7 +38,8 @@ pub fn find_server(proc: &Path, own_env: &[(String, String)]) -> Option<Process>
     is_meant.then_some(only)
 }
 
-/// Reads the process with this `/proc` directory. Returns `None` unless it is an etcd server or proxy.
+/// Reads the process whose `/proc` directory is `path`. Returns `None` unless the process is an etcd server
+/// or proxy.
 fn read_server(path: &Path, own_env: &[(String, String)]) -> Option<Process> {
     let args = read_words(&path.join("cmdline"))?;
     let is_etcd = args.first()?.rsplit('/').next() == Some("etcd");
@@ -47,8 +47,8 @@ fn read_server(path: &Path, own_env: &[(String, String)]) -> Option<Process> {
     if !is_etcd || !(is_server || proxies::are_requested(&args)) {
         return None;
     }
-    // The environment of another user's process can't be read. Use the health check's own, since a container
-    // gives both processes the same variables.
+    // The environment of another user's process can't be read. Fall back to the health check's environment,
+    // since a container gives both processes the same variables.
     let env = match read_words(&path.join("environ")) {
         Some(words) => words
             .iter()

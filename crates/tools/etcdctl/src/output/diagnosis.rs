@@ -5,7 +5,6 @@ use doctor::{Finding, Gravity, Language, Text};
 
 use super::rows::Table;
 
-/// The result of `doctor`.
 #[derive(Debug)]
 pub struct Diagnosis {
     /// The members that were examined.
@@ -13,7 +12,7 @@ pub struct Diagnosis {
     pub findings: Vec<Finding>,
 }
 
-/// The maximum line width. It also applies on wider terminals, because long lines are hard to read.
+/// The maximum line width, even on wider terminals, because long lines are hard to read.
 const WIDTH_MAX: usize = 100;
 /// The indent of a finding's text: the width of the longest severity label, `CRITICAL`, plus a space.
 const INDENT: usize = 9;
@@ -30,8 +29,8 @@ impl Diagnosis {
             let first = problem.next().unwrap_or_default();
             lines.push(Line::styled(&format!("{gravity:INDENT$}"), style).with(&first, Style::Bold));
             lines.extend(problem.map(|line| indented(&line, Style::Bold)));
-            // Several members often have the same problem. Print a shared cause and cure only once, after the
-            // last of these findings.
+            // Several members often have the same problem. If consecutive findings share a cause and cure,
+            // print that text only after the last finding.
             let is_same = |next: &Text| (&next.cause, &next.cure) == (&text.cause, &text.cure);
             if findings.peek().is_some_and(|(_, next)| is_same(next)) {
                 continue;
@@ -94,7 +93,6 @@ fn indented(text: &str, style: Style) -> Line {
     Line::plain(&" ".repeat(INDENT)).with(text, style)
 }
 
-/// Breaks a text into lines between words.
 fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in escape(text).split(' ') {

@@ -6,7 +6,6 @@ use serde::{Serialize, Serializer};
 
 use super::tree::Value;
 
-/// The tree as JSON, with a newline at the end.
 pub fn render(tree: &Value) -> Vec<u8> {
     let mut json = serde_json::to_string(tree).expect("the keys of maps are texts");
     // Go also escapes characters that are special in HTML and JavaScript. A global replacement is safe,

@@ -9,7 +9,6 @@ use proto::etcdserverpb as pb;
 use super::diagnosis::Diagnosis;
 use crate::key_tree::{KeyTree, Usage};
 
-/// The result of a command.
 #[derive(Debug)]
 pub enum Output {
     Put(pb::PutResponse),
@@ -38,8 +37,8 @@ pub enum Output {
     /// The string is the action: validate, enable or cancel.
     Downgrade(&'static str, pb::DowngradeResponse),
     AuthStatus(pb::AuthStatusResponse),
-    /// A change to a user or a role: the confirmation to print, and the header, which is all that the
-    /// response contains.
+    /// A change to a user or a role: the confirmation to print, and the response header. These responses have
+    /// no other fields.
     AuthChange(String, Option<pb::ResponseHeader>),
     RoleGet(String, pb::AuthRoleGetResponse),
     RoleList(pb::AuthRoleListResponse),
@@ -57,8 +56,8 @@ pub enum Output {
 }
 
 impl Output {
-    /// Returns the protobuf message name and the encoded response, for outputs that the formats protobuf,
-    /// JSON and YAML print unmodified.
+    /// Returns the protobuf message name and the encoded response. Returns `None` unless the formats
+    /// protobuf, JSON and YAML print the response unmodified.
     pub fn response(&self) -> Option<(&'static str, Vec<u8>)> {
         match self {
             Output::Put(m) => encoded("PutResponse", m),
@@ -74,8 +73,7 @@ impl Output {
             Output::MoveLeader(_, _, m) => encoded("MoveLeaderResponse", m),
             Output::Downgrade(_, m) => encoded("DowngradeResponse", m),
             Output::AuthStatus(m) => encoded("AuthStatusResponse", m),
-            // The responses to all user and role changes consist of only a header, so one message type can
-            // stand for all.
+            // Every response to a user or role change has only a header, so one message type serves for all.
             Output::AuthChange(_, header) => {
                 encoded("AuthUserAddResponse", &pb::AuthUserAddResponse { header: *header })
             }

@@ -23,7 +23,7 @@ struct Out {
     style: Style,
 }
 
-/// Writes a line. Writing to a vector never fails.
+/// Like `writeln!`, but without a `Result`, because writing to a vector never fails.
 macro_rules! line {
     ($out:expr, $($words:tt)*) => {
         writeln!($out.bytes, $($words)*).expect("a vector grows")

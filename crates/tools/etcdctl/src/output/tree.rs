@@ -105,7 +105,7 @@ fn list(values: impl Iterator<Item = Value>) -> Value {
     Value::List(values.collect())
 }
 
-/// The fields of the header followed by `entries`: Go writes the fields of an embedded struct into the outer
+/// Returns the header's fields followed by `entries`, because Go flattens an embedded struct into the outer
 /// one.
 fn inlined<const N: usize>(header: Option<pb::ResponseHeader>, entries: [Entry; N]) -> Value {
     let mut all = match header.map(|header| message("ResponseHeader", &header)) {
@@ -191,8 +191,8 @@ fn decoded(name: &str, encoded: Vec<u8>) -> Value {
     fields_of(&DynamicMessage::decode(descriptor, Bytes::from(encoded)).expect("what was encoded is decoded"))
 }
 
-/// The fields that are set, in the order of the .proto file. A field of a `oneof` is wrapped in a map that
-/// has the name of the `oneof`, as in Go.
+/// Returns the fields that are set, in the order of the .proto file. As in Go, a field of a `oneof` is
+/// wrapped in a map named after the `oneof`.
 fn fields_of(message: &DynamicMessage) -> Value {
     let mut entries = Vec::new();
     for field in message.descriptor().fields() {

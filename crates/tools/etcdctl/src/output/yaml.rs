@@ -29,7 +29,7 @@ fn convert(value: &Value, hex: bool) -> Yaml {
     })
 }
 
-/// Formats a string as a YAML scalar. It is quoted if YAML could read it as something else.
+/// Formats a string as a YAML scalar, quoted if YAML could parse the bare text as something else.
 fn plain(text: &str) -> String {
     const WORDS: [&str; 9] = ["true", "false", "yes", "no", "on", "off", "null", "y", "n"];
     let safe = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '/');

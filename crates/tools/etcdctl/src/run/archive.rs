@@ -39,8 +39,8 @@ pub async fn run(context: &Context, command: Archive) -> Result<(), Failure> {
         Archive::Check => {
             let member = context.connect_to(vec![endpoint], context.long_job_timeout().is_some()).await?;
             let check = member.archive_check(ArchiveCheckRequest {}).await?;
-            // Fetch the status again for its problems: even if the archive's objects pass the check, a
-            // restore may yield different data.
+            // Fetch the status again for its list of problems. Even if the archive's objects pass the check,
+            // a restore may yield different data than the cluster has.
             let (_, status, _) = find_archiver(&client, timeout).await?;
             let mut json = check_json(&check);
             json["problems"] = json!(status.problems);
@@ -56,8 +56,10 @@ pub async fn run(context: &Context, command: Archive) -> Result<(), Failure> {
     is_fine.then_some(()).ok_or(Failure::silent(ExitReason::Error as u8))
 }
 
-/// Returns the endpoint and status of the member that uploads the archive, or else of any member with an
-/// archive, and the member list. The problems that the other members report are merged into the status.
+/// Finds the member that uploads the archive (the continuous backup), or else any member that has an archive.
+/// Returns that member's endpoint and status, and the member list.
+///
+/// Problems that other members report are merged into the status.
 async fn find_archiver(
     client: &Client,
     timeout: Duration,
@@ -106,8 +108,8 @@ async fn find_archiver(
     Ok((endpoint, status, members))
 }
 
-/// Records the members whose status request failed. Only a failure of the uploader is a problem. The others
-/// are not needed and may be restarting, so they get a note.
+/// Records the members whose status request failed. A failure of the uploading member counts as a problem.
+/// Other members are not needed and may be restarting, so their failures are only notes.
 fn add_failures(status: &mut ArchiveStatusResponse, failures: Vec<(u64, String, client::Error)>) {
     for (id, name, error) in failures {
         let list = if id == status.uploader { &mut status.problems } else { &mut status.notes };
@@ -115,8 +117,8 @@ fn add_failures(status: &mut ArchiveStatusResponse, failures: Vec<(u64, String, 
     }
 }
 
-/// Merges the problems of all members into `status`. A problem that only some members report is prefixed with
-/// the member's name.
+/// Merges the problems of all members into `status`. A problem that not all members report is prefixed with
+/// the name of the reporting member.
 fn add_others(status: &mut ArchiveStatusResponse, reports: &[(&str, &ArchiveStatusResponse)]) {
     let is_common = |problem: &String| reports.iter().all(|(_, it)| it.problems.contains(problem));
     status.problems.retain(is_common);

@@ -52,7 +52,7 @@ fn load(name: &str) -> Result<Load, Failure> {
     Ok(Load { rate, keys, callers })
 }
 
-/// Fails if there are already keys where the check writes.
+/// Fails if keys already exist under `prefix`, where the check will write.
 async fn check_no_keys(client: &Client, prefix: &str) -> Result<(), Failure> {
     let request = RangeRequest { limit: 1, ..ranges::under(prefix.as_bytes()).into() };
     if client.range(request).await?.kvs.is_empty() {
@@ -110,7 +110,7 @@ async fn perf(context: &Context, options: &CheckOptions, prefix: &str) -> Result
     }
 }
 
-/// Prints the results in etcd's format. Fails if one of them is beyond its limit.
+/// Prints the results in etcd's format. Fails if a write failed or a measurement is beyond its limit.
 fn print_results(times: &Measured, took: Duration, rate: u64) -> Result<(), Failure> {
     let throughput = times.took.len() as f64 / took.as_secs_f64();
     let seconds = |duration: Duration| format!("{:.6}s", duration.as_secs_f64());
@@ -178,7 +178,7 @@ fn put(prefix: &str, [key, value]: [usize; 2]) -> PutRequest {
     }
 }
 
-/// Deletes the keys that were written, and then compacts and defragments if the options say so.
+/// Deletes the keys that the check wrote, then compacts and defragments if `options` enable that.
 async fn clean(client: &Client, prefix: &str, options: &CheckOptions) -> Result<(), Failure> {
     let client = client.with_timeout(CLEANUP_TIMEOUT);
     let deleted = client.delete_range(ranges::under(prefix.as_bytes()).into()).await?;

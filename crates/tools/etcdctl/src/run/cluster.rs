@@ -27,8 +27,8 @@ const SECOND_VOTER: &str =
     "Warning: a cluster of two needs both members, so it accepts no writes until the new one runs.
   `member add --learner --promote` adds a member without this pause.";
 
-/// Promotes a learner as soon as it has caught up. This is needed for etcd's Go servers, which do not promote
-/// learners automatically.
+/// Retries the promotion of a learner until the learner has caught up. This is needed for etcd's Go servers,
+/// which do not promote learners automatically.
 async fn promote_when_ready(client: &Client, id: u64) -> Result<(), Failure> {
     eprintln!(
         "This cluster does not promote learners by itself, so etcdctl waits until the learner has caught up. \
@@ -139,7 +139,6 @@ fn urls(flag: &str) -> Result<Vec<String>, Failure> {
     }
 }
 
-/// Checks that a URL can be the peer URL of a member.
 fn check_url(url: &str) -> Result<(), Failure> {
     let why = match url.split_once("://") {
         Some(("http" | "https", rest)) if rest.contains('/') => "URL must not contain a path",
@@ -181,8 +180,8 @@ pub async fn endpoint(context: &Context, Endpoints { cluster, command }: Endpoin
             super::repair::refetch(context, endpoints(context, cluster).await?, from).await
         }
         Endpoint::Keep => {
-            // A halted member does not serve the member list. It is the only voter of its cluster, so the
-            // given endpoints suffice.
+            // Fall back to the given endpoints, because a halted member does not serve the member list. Such
+            // a member is its cluster's only voter, so no other endpoint is needed.
             let listed = endpoints(context, cluster).await;
             super::repair::keep(context, listed.or(endpoints(context, false).await)?).await
         }
@@ -218,8 +217,8 @@ async fn call_each<T>(
 async fn endpoints(context: &Context, all_members: bool) -> Result<Vec<String>, Failure> {
     if !all_members {
         let mut endpoints = context.endpoints().await?;
-        // Keep an empty entry so that it fails, as in etcd. It may stand for a member that would otherwise go
-        // unchecked.
+        // If `--endpoints` had an empty entry, keep the entry so that the command fails, as in etcd. Dropping
+        // it could leave a member unchecked without notice.
         endpoints.extend(context.has_empty_endpoint().then(String::new));
         return Ok(endpoints);
     }
@@ -234,8 +233,8 @@ async fn endpoints(context: &Context, all_members: bool) -> Result<Vec<String>, 
     Ok(listed.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
-/// Checks an endpoint with a linearizable read and a request for alarms. "Permission denied" for the read
-/// also shows that the endpoint is healthy.
+/// Checks an endpoint with a linearizable read and a request for alarms. A read that fails with "permission
+/// denied" still counts as healthy.
 async fn health(context: &Context, endpoint: String) -> Health {
     let client = match context.connect_to(vec![endpoint.clone()], true).await {
         Ok(client) => client.requiring_leader(),

@@ -14,7 +14,7 @@ use super::context::print_log_line;
 use crate::advice::{connection_failure, with_creation_status};
 use crate::failure::Failure;
 
-/// The interval at which the client is checked while it connects in the background.
+/// How often to check whether the client, which connects in the background, has succeeded.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The time limits for a command's first connection.
@@ -22,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Wait {
     /// The limit for failures that do not suggest a server that is down, such as TLS errors.
     pub usual: Duration,
-    /// The limit while the server may be down or starting. It is not shorter than `usual`.
+    /// The limit while the server may be down or starting. It is at least `usual`.
     pub while_down: Duration,
 }
 
@@ -33,7 +33,7 @@ pub async fn open(config: Config, wait: Wait) -> Result<Client, Failure> {
     Ok(client)
 }
 
-/// Creates a client, which connects in the background unless it has to log in.
+/// Creates a client. The client connects in the background, unless it has to log in first.
 pub async fn create(config: Config) -> Result<Client, Failure> {
     let proxy = HttpProxy::from_variables(|name| std::env::var(name).ok());
     let created = Client::connect_through(proxy, config).await;
@@ -43,8 +43,7 @@ pub async fn create(config: Config) -> Result<Client, Failure> {
     with_creation_status(created)
 }
 
-/// Waits until a login with a password can succeed, by retrying while the cluster is down or not ready. Gives
-/// up after `limit`.
+/// Retries the password login while the cluster is down or not ready. Gives up after `limit`.
 pub async fn wait_for_login(config: &Config, limit: Duration) {
     let began = Instant::now();
     let proxy = || HttpProxy::from_variables(|name| std::env::var(name).ok());

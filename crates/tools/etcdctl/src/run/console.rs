@@ -42,7 +42,8 @@ use entrance::Entrance;
 use overview::Overview;
 use undo::Undo;
 
-/// The maximum number of open connections. Further clients wait until one closes. A browser opens six.
+/// The maximum number of open connections; a browser opens six. Further clients wait until a connection
+/// closes.
 const CONNECTIONS_MAX: usize = 128;
 /// A connection that sends no request for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -51,7 +52,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The default timeout of calls that read past revisions. It is long because a member may first have to
 /// download its archive.
 const PAST_TIMEOUT: Duration = Duration::from_secs(600);
-/// The maximum size of a value that the page writes. The cluster's own limit is usually lower.
+/// The maximum size of a value that the console's page may write. The cluster's own limit is usually lower.
 const BODY_BYTES_MAX: usize = 16 << 20;
 
 type Response = hyper::Response<Full<Bytes>>;
@@ -64,8 +65,8 @@ struct Console<'a> {
     /// The name of the user that etcdctl is authenticated as, if known.
     user: Option<String>,
     overview: Mutex<Overview<'a>>,
-    /// The client connects on first use, because a login needs a quorum and the overview must work without
-    /// one.
+    /// Connected on first use, because a login needs a quorum and the overview page must work even without a
+    /// quorum.
     client: OnceCell<Client>,
     undo: Undo,
 }

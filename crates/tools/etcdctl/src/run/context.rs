@@ -22,8 +22,8 @@ pub struct Context {
     typed_password: OnceLock<String>,
 }
 
-/// The TLS files and the user for one cluster, from its flags. `make-mirror` connects to two clusters, and
-/// has a second set of flags.
+/// The TLS files and the user for one cluster. `make-mirror` connects to two clusters, each with its own
+/// flags.
 pub struct Credentials<'a> {
     pub cert: &'a str,
     pub key: &'a str,
@@ -42,13 +42,13 @@ pub struct Credentials<'a> {
     pub server_name: Option<String>,
 }
 
-/// Reads the password from `--password-file`. The rules are those of the server's `ETCD_ROOT_PASSWORD_FILE`,
-/// so that both can use the same file.
+/// Reads the password from `--password-file`. The file is parsed like the server's `ETCD_ROOT_PASSWORD_FILE`,
+/// so that client and server can share one file.
 fn read_password(global: &Global) -> Result<String, Failure> {
     if !global.password.is_empty() || global.user.contains(':') {
         return Err(Failure::arguments("--password-file is given with another password; remove one of them"));
     }
-    // The error omits the path, which may be a password that was given to the wrong flag.
+    // Omit the path from the error: the user may have passed the password itself to this flag by mistake.
     let failure = |reason: String| Failure::arguments(format!("cannot use --password-file: {reason}"));
     let text = std::fs::read(&global.password_file)
         .and_then(|bytes| types::text::decode(&bytes))
@@ -79,7 +79,6 @@ impl Context {
         Ok(Self { global, style, given, typed_password: OnceLock::new() })
     }
 
-    /// Prints the result of a command.
     pub fn show(&self, output: &Output) -> Result<(), Failure> {
         print(self.style.render(output)?)
     }
@@ -118,8 +117,8 @@ impl Context {
         self.connect_to(endpoints, true).await
     }
 
-    /// Connects a client whose calls have no timeout, and waits indefinitely for a server that is down. If
-    /// the user set `--command-timeout`, it limits both the calls and the wait.
+    /// Connects a client whose calls have no timeout, and waits indefinitely for a server that is down. An
+    /// explicit `--command-timeout` limits both the calls and the wait.
     pub async fn connect_for_long_job(&self) -> Result<Client, Failure> {
         self.connect_for_long_job_within(Duration::MAX).await
     }
@@ -150,7 +149,7 @@ impl Context {
         is_given.then_some(self.global.command_timeout)
     }
 
-    /// A client for these endpoints. With `has_timeout`, its calls end after `--command-timeout`.
+    /// Connects a client to `endpoints`. With `has_timeout`, its calls time out after `--command-timeout`.
     pub async fn connect_to(&self, endpoints: Vec<String>, has_timeout: bool) -> Result<Client, Failure> {
         if endpoints == [""] {
             return Err(Failure::error("--endpoints has an empty entry"));
@@ -159,9 +158,10 @@ impl Context {
         self.open(config, Duration::ZERO).await
     }
 
-    /// Creates a client and waits until it is connected. The limit is `--command-timeout` if the user set it,
-    /// else the longer of the command and dial timeouts. For a server that is down, it is at least
-    /// `while_down`.
+    /// Creates a client and waits until it is connected.
+    ///
+    /// The wait is limited by `--command-timeout` if the user set that flag, else by the longer of the
+    /// command and dial timeouts. While the server is down, the limit is at least `while_down`.
     async fn open(&self, config: Config, while_down: Duration) -> Result<Client, Failure> {
         let longer = self.global.command_timeout.max(self.global.dial_timeout);
         let usual = self.long_job_timeout().unwrap_or(longer);
@@ -201,7 +201,8 @@ impl Context {
         self.given.has_empty_endpoint
     }
 
-    /// The endpoints from the SRV records of `--discovery-srv`, or from `--endpoints` if there are none.
+    /// The endpoints from the SRV records of `--discovery-srv`. Without such records, those from
+    /// `--endpoints`.
     pub async fn endpoints(&self) -> Result<Vec<String>, Failure> {
         let found = match self.global.discovery_srv.as_str() {
             "" => Vec::new(),
@@ -232,7 +233,6 @@ impl Context {
         self.credentials().tls()
     }
 
-    /// The user for this cluster, if one is given.
     pub fn user(&self) -> Result<Option<User>, Failure> {
         self.credentials().user()
     }
@@ -253,7 +253,7 @@ impl Context {
         }
     }
 
-    /// The configuration of a client. With `has_timeout`, its calls end after `--command-timeout`.
+    /// Builds a client configuration. With `has_timeout`, calls time out after `--command-timeout`.
     pub fn config(
         &self,
         endpoints: Vec<String>,
@@ -276,8 +276,8 @@ impl Context {
                 timeout => timeout,
             },
             call_timeout: has_timeout.then_some(global.command_timeout),
-            // Let only the timeout limit retries, so that a cluster without a leader has all of that time to
-            // elect one.
+            // With a timeout, don't limit the number of attempts, so that a cluster without a leader has the
+            // whole timeout to elect one.
             max_attempts: if has_timeout { u32::MAX } else { defaults.max_attempts },
             keep_alive_interval: Some(global.keepalive_time).filter(|time| !time.is_zero()),
             keep_alive_timeout: global.keepalive_timeout,
@@ -347,8 +347,8 @@ pub fn print(text: impl AsRef<[u8]>) -> Result<(), Failure> {
     }
 }
 
-/// Prints a JSON log line like those of etcd's etcdctl, which scripts search for. It is omitted if standard
-/// error is a terminal.
+/// Prints a JSON log line in the format of etcd's etcdctl, because scripts search for such lines. Prints
+/// nothing if standard error is a terminal.
 pub fn print_log_line(level: &str, message: &str, (name, value): (&str, &str)) {
     if !io::stderr().is_terminal() {
         let value = serde_json::Value::from(value);
@@ -361,13 +361,11 @@ pub fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
-/// A command line argument as bytes.
 pub fn bytes(word: &OsString) -> Vec<u8> {
     use std::os::unix::ffi::OsStrExt;
     word.as_bytes().to_vec()
 }
 
-/// A command line argument as text. Fails if it is not UTF-8.
 pub fn text(word: &OsString) -> Result<String, Failure> {
     word.clone()
         .into_string()
@@ -397,13 +395,12 @@ pub fn wrong_argument_count(words: &[OsString], max: usize, message: &str) -> Fa
     failure.advice(format!("There are {} arguments, but the maximum is {max}. {hint}", words.len()))
 }
 
-/// The error for a value that a flag does not accept.
+/// The error for an invalid value of `flag`. The advice lists the valid values.
 pub fn unknown_value(flag: &str, text: impl std::fmt::Display) -> Failure {
     let known = shell::values(flag).join(", ");
     Failure::new(ExitReason::Feature, text).advice(format!("--{flag} accepts {known}."))
 }
 
-/// Checks that there are no arguments.
 pub fn no_arguments(words: &[OsString], message: &str) -> Result<(), Failure> {
     match words.is_empty() {
         true => Ok(()),

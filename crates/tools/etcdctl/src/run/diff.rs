@@ -1,4 +1,4 @@
-//! The command `diff`: the keys that were added, changed and deleted between two moments.
+//! The command `diff`: lists the keys that were added, changed and deleted between two times or revisions.
 
 use proto::mvccpb::KeyValue;
 use undo::{Difference, Secrets, Source, kubernetes, unified_diff};

@@ -13,7 +13,8 @@ use crate::failure::Failure;
 use crate::output::{Diagnosis, Output};
 use crate::parse::print_variable_notes;
 
-/// The exit statuses for the most severe finding. Lower statuses mean that the command itself has failed.
+/// The exit status if the most severe finding is a warning, or is critical. Lower nonzero statuses mean that
+/// the command itself failed.
 const STATUS_WARNING: u8 = 10;
 const STATUS_CRITICAL: u8 = 20;
 

@@ -20,8 +20,8 @@ use crate::arguments::History;
 use crate::failure::Failure;
 use crate::output::{Format, Output, Style, Value, hex, quoted};
 
-/// The times at the end of lines are aligned in one column. Lines wider than this are ignored when choosing
-/// that column.
+/// Timestamps at the ends of lines are aligned in one column. Lines wider than this limit are ignored when
+/// choosing the column.
 const ALIGNED_WIDTH_MAX: usize = 88;
 /// The limits of a batch of changes that are printed together, by count and by size. The first batch
 /// determines the column in which times are aligned.
@@ -29,8 +29,8 @@ const BATCH_CHANGES_MAX: usize = 1000;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of bytes of a value that a line shows, unless `--full-values` is set.
 const VALUE_BYTES_MAX: usize = 200;
-/// The maximum total size of the previous values that `--diff` keeps. Beyond it they are all dropped, and the
-/// next version of each key is shown in full.
+/// The maximum total size of the previous values that `--diff` keeps. Beyond this limit, all values are
+/// dropped, and the next version of each key is shown in full.
 const REMEMBERED_BYTES_MAX: usize = 64 << 20;
 
 pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> {
@@ -129,8 +129,8 @@ impl<'a> Printer<'a> {
         if self.header.revision == 0 {
             self.header = change.header;
         }
-        // The other formats print each batch as a separate response, so for them only the size limit starts a
-        // new batch.
+        // Formats other than simple, JSON and YAML print each batch as a separate response, so only the size
+        // limit splits their batches.
         if self.batch_bytes >= BATCH_BYTES_MAX || (is_tree_or_text && self.batch.len() >= BATCH_CHANGES_MAX) {
             self.print_batch()?;
         }
@@ -214,7 +214,7 @@ impl<'a> Printer<'a> {
         out.flush()
     }
 
-    /// Stores the key's new value for `--diff`, and returns the previous one, which is empty if it is
+    /// Stores the key's new value for `--diff`. Returns the previous value, or empty bytes if that is
     /// unknown.
     fn remember(&mut self, change: &Change) -> Bytes {
         let (key, value) = (&change.kv.key, &change.kv.value);
@@ -239,8 +239,8 @@ struct LineStyle {
     secrets: Secrets,
 }
 
-/// Formats a change as revision, event type, version, key and value. For a Kubernetes object, its name
-/// replaces both key and value.
+/// Formats a change as revision, event type, version, key and value. For a Kubernetes object, the object's
+/// name replaces both key and value.
 fn line(change: &Change, style: LineStyle) -> String {
     let (kv, in_hex) = (&change.kv, style.in_hex);
     let is_masked = style.secrets == Secrets::Masked && kubernetes::is_secret(&kv.key, &kv.value);

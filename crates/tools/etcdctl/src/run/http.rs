@@ -50,7 +50,7 @@ pub async fn metrics(context: &Context, endpoint: &str) -> Result<Metrics, Strin
     Ok(Metrics::parse(&get(context, endpoint, "/metrics", None).await?.body))
 }
 
-/// The report of a Keelson member about itself.
+/// Fetches a Keelson member's report about its own state.
 pub async fn report(context: &Context, endpoint: &str, authorization: Option<&str>) -> Option<MemberReport> {
     #[derive(Deserialize)]
     struct Insight {
@@ -71,7 +71,7 @@ pub fn authorization(user: User) -> String {
     }
 }
 
-/// The command line of the member at an endpoint. Empty if the member does not show it.
+/// Fetches the command line of the member at `endpoint`. Empty if the member does not expose it.
 pub async fn command_line(context: &Context, endpoint: &str) -> Vec<String> {
     #[derive(Deserialize)]
     struct DebugVars {
@@ -91,8 +91,8 @@ fn server_at(context: &Context, endpoint: &str) -> Result<http_probe::Server, St
     server(context, target, tls, server_name).map_err(|error| error.to_string())
 }
 
-/// Describes an HTTP server that is dialed with `--dial-timeout`. With TLS, its certificate must be valid for
-/// `server_name`, or for the target's host if that is `None`.
+/// Builds the settings for connecting to an HTTP server within `--dial-timeout`. With TLS, the server's
+/// certificate must be valid for `server_name`, which defaults to the target's host.
 pub fn server(
     context: &Context,
     target: Target,

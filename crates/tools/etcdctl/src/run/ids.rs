@@ -23,20 +23,20 @@ pub fn lease(word: &str) -> Result<i64, String> {
     number(word).and_then(|id| i64::try_from(id).ok()).ok_or_else(|| format!("{word:?} is not a lease ID"))
 }
 
-/// Reads the lease argument of a command.
 pub fn lease_argument(words: &[OsString], message: &str) -> Result<i64, Failure> {
     lease(&text(one_argument(words, message)?)?)
         .map_err(|why| Failure::arguments(format!("bad lease ID arg ({why}), expecting ID in Hex")))
 }
 
-/// Reads the member argument of a command. The hexadecimal ID of a member selects it, as in etcd; otherwise
-/// the word has to be the decimal ID or the name of exactly one member.
+/// Resolves a command's member argument to an ID. As in etcd, a member's hexadecimal ID selects that member.
+/// Otherwise `word` must be the decimal ID or the name of exactly one member.
 pub async fn member_argument(client: &Client, word: &OsString) -> Result<u64, Failure> {
     let word = text(word)?;
     let request = MemberListRequest { linearizable: false };
     let listed = match client.member_list(request).await {
         Ok(listed) => listed.members,
-        // A numeric ID works without the list. The command's own request will report the error.
+        // A numeric ID can be used without the member list. If the error persists, the command's own request
+        // reports it.
         Err(_) if number(&word).is_some() => Vec::new(),
         Err(error) => return Err(error.into()),
     };

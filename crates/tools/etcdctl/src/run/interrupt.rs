@@ -5,7 +5,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::{ExitReason, Failure};
 
-/// Receives SIGINT and SIGTERM. After it is dropped, these signals end the process again.
+/// Catches SIGINT and SIGTERM. Once this value is dropped, these signals end the process again.
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -39,8 +39,8 @@ impl Signals {
     }
 }
 
-/// Runs `work` until it finishes or a signal arrives. On a signal, `work` is dropped, which removes its
-/// temporary files.
+/// Runs `work` until it finishes or a signal arrives. A signal drops `work`, so that any temporary files it
+/// holds are removed.
 pub async fn interruptible<T>(
     work: impl Future<Output = Result<T, impl Into<Failure>>>,
 ) -> Result<T, Failure> {

@@ -48,7 +48,7 @@ async fn read(context: &Context, request: RangeRequest, is_streamed: bool) -> Re
     if is_streamed { stream_range(&client, request).await } else { Ok(client.range(request).await?) }
 }
 
-/// Joins the parts of a streamed response.
+/// Streams a range request, and joins the parts into one response.
 async fn stream_range(client: &client::Client, request: RangeRequest) -> Result<RangeResponse, Failure> {
     let mut whole = RangeResponse::default();
     let mut pieces = client.range_stream(request);
@@ -188,8 +188,8 @@ fn warning(delete: &Delete) -> String {
     )
 }
 
-/// Prompts for confirmation with the number of keys to delete. Returns true without a prompt if there are
-/// none.
+/// Shows the number of keys to delete and prompts for confirmation. Returns true without a prompt if no key
+/// matches.
 async fn confirm_deletion(client: &client::Client, request: &DeleteRangeRequest) -> Result<bool, Failure> {
     let counted = client
         .range(RangeRequest {
@@ -260,7 +260,7 @@ fn given_revision(compaction: &Compaction) -> Result<Option<i64>, Failure> {
         .map_err(|_| Failure::error(format!("bad revision {revision:?}, expecting a number")))
 }
 
-/// The revision of the cluster. The read is linearizable, so it does not matter which endpoint serves it.
+/// Returns the cluster's current revision. The read is linearizable, so any endpoint may serve it.
 async fn current_revision(client: &client::Client) -> Result<i64, Failure> {
     let request = RangeRequest { key: "compaction".into(), count_only: true, ..Default::default() };
     let response = client.range(request).await?;

@@ -39,7 +39,8 @@ fn split_before(text: &[u8], is_end: fn(&u8) -> bool) -> (&[u8], &[u8]) {
     text.split_at(text.iter().position(is_end).unwrap_or(text.len()))
 }
 
-/// Reads a Go string whose opening quote has been read already. Also returns the text after it.
+/// Parses a Go string literal, starting after its opening quote. Returns the string's bytes and the remaining
+/// text.
 fn quoted(text: &[u8]) -> Result<(Vec<u8>, &[u8]), String> {
     let mut bytes = Vec::new();
     let mut rest = text.iter();
@@ -56,7 +57,7 @@ fn push(bytes: &mut Vec<u8>, character: char) {
     bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
 }
 
-/// Reads an escape sequence, whose backslash has been read already.
+/// Parses an escape sequence, starting after its backslash, and appends the result to `bytes`.
 fn escape(characters: &mut impl Iterator<Item = char>, bytes: &mut Vec<u8>) -> Result<(), String> {
     let kind = characters.next().ok_or(NOT_CLOSED)?;
     let mut number = |first: Option<char>, digits: usize, radix: u32| {
@@ -90,7 +91,7 @@ fn escape(characters: &mut impl Iterator<Item = char>, bytes: &mut Vec<u8>) -> R
     Ok(())
 }
 
-/// Reads the quoted key or value of a comparison. Also returns the text after it.
+/// Parses the quoted key or value of a comparison. Returns the unquoted bytes and the remaining text.
 fn in_double_quotes<'a>(text: &'a [u8], part: &str) -> Result<(Vec<u8>, &'a [u8]), String> {
     match text.trim_ascii_start() {
         [b'"', rest @ ..] => quoted(rest),

@@ -21,7 +21,7 @@ use crate::output::Output;
 /// The TTL of a candidate's lease.
 const ELECTION_TTL_SECS: i64 = 60;
 
-/// The exit status of `lock` if a signal has ended its command.
+/// The exit status of `lock` if a signal killed the command that ran under the lock.
 const STATUS_AFTER_SIGNAL: u8 = 255;
 
 pub async fn lock(context: &Context, lock: &Lock) -> Result<(), Failure> {
@@ -37,8 +37,10 @@ pub async fn lock(context: &Context, lock: &Lock) -> Result<(), Failure> {
     release(context, session, &mut signals, held, lost).await
 }
 
-/// Closes the session, which releases its lock or leadership. If the lease is already gone, that was lost
-/// earlier, and `lost` supplies the error. After a signal, the cluster has `--command-timeout` to respond.
+/// Closes the session, which releases its lock or leadership. If the session's lease is already gone, the
+/// lock or leadership was lost earlier, and the error comes from `lost`.
+///
+/// After a signal, waits at most `--command-timeout` for the cluster.
 async fn release(
     context: &Context,
     session: Session,
@@ -94,8 +96,8 @@ async fn hold_lock(
     }
 }
 
-/// Runs a command while the lock is held, and exits with its status. As in etcd, the command gets no standard
-/// input, because a shell loop around etcdctl may be reading from it.
+/// Runs `command` while the lock is held, and passes on its exit status. As in etcd, the command gets no
+/// standard input, because a shell loop around etcdctl may be reading that input.
 async fn execute(session: &Session, command: &[OsString], key: &Bytes, revision: i64) -> Result<(), Failure> {
     let mut process = Command::new(&command[0]);
     let process = process
@@ -129,7 +131,7 @@ async fn execute(session: &Session, command: &[OsString], key: &Bytes, revision:
     }
 }
 
-/// Prints the key of a lock or an election. If the key no longer exists, the error is `lost`.
+/// Prints the key of a lock or an election. Fails with the message `lost` if the key no longer exists.
 async fn show_key(context: &Context, client: &Client, key: &Bytes, lost: &str) -> Result<(), Failure> {
     let request = RangeRequest { key: key.clone(), ..Default::default() };
     let response = client.range(request).await?;
@@ -175,7 +177,7 @@ async fn campaign(
     hold_until_signal(session, shown, signals).await
 }
 
-/// Shows the key, and waits for a signal. Fails if the session ends before one arrives.
+/// Runs `shown`, which prints the key, and waits for a signal. Fails if the session ends first.
 async fn hold_until_signal(
     session: &Session,
     shown: impl Future<Output = Result<(), Failure>>,

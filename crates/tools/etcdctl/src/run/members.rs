@@ -14,7 +14,6 @@ pub struct FoundMember {
     pub found: Result<Responding, NoResponse>,
 }
 
-/// Why a member does not respond.
 pub enum NoResponse {
     Unreachable(Unreachable),
     Other(String),
@@ -36,9 +35,9 @@ pub struct Responding {
     pub notices: Vec<String>,
 }
 
-/// Finds all members and queries their status. An endpoint from `--endpoints` that leads to a member is
-/// preferred, since it may be a tunnel or a forwarded port. Other members are called at their advertised
-/// client URLs.
+/// Finds all members and queries their status. A member is called at an endpoint from `--endpoints` if one
+/// leads to it, because that endpoint may be a tunnel or a forwarded port. Other members are called at their
+/// advertised client URLs.
 ///
 /// Also returns the servers that respond at a given endpoint but are not in the member list.
 pub async fn find(client: &Client) -> Result<(Vec<FoundMember>, Vec<Responding>), client::Error> {
@@ -115,7 +114,6 @@ impl Responding {
     }
 }
 
-/// The members that have responded.
 pub fn responding(members: &[FoundMember]) -> impl Iterator<Item = &Responding> {
     members.iter().filter_map(|member| member.found.as_ref().ok())
 }

@@ -79,8 +79,8 @@ struct Mirror {
 }
 
 impl Mirror {
-    /// Copies changes from revision `first` on until an error occurs. If `first` is 1 or less, it begins by
-    /// copying all current keys.
+    /// Copies changes from revision `first` on, until an error occurs. If `first` is 1 or less, copies all
+    /// current keys first.
     async fn run(&mut self, first: i64) -> Result<(), Failure> {
         let next = match first {
             ..=1 => self.copy_current_keys().await? + 1,
@@ -120,8 +120,8 @@ impl Mirror {
         Ok(revision)
     }
 
-    /// Applies events to the destination. The events of one revision share a transaction, unless that would
-    /// become too large.
+    /// Applies events to the destination. The events of one revision share a transaction, unless the
+    /// transaction would become too large.
     async fn copy_events(&mut self, events: Vec<Event>) -> Result<(), Failure> {
         let revision = |event: &Event| event.kv.as_ref().map_or(0, |pair| pair.mod_revision);
         for together in events.chunk_by(|left, right| revision(left) == revision(right)) {
@@ -139,7 +139,8 @@ impl Mirror {
         Ok(())
     }
 
-    /// Sends operations that need not be atomic, in smaller transactions if the destination has lower limits.
+    /// Sends operations that need not be atomic. Halves the transaction whenever the destination refuses it
+    /// as too large.
     async fn send_in_parts(&mut self, mut ops: Vec<RequestOp>) -> Result<(), Failure> {
         let mut count = ops.len();
         while !ops.is_empty() {
@@ -192,9 +193,11 @@ fn is_too_large(error: &client::Error) -> bool {
         || matches!(error.kind(), Some(ErrorKind::TooManyOps | ErrorKind::RequestTooLarge))
 }
 
-/// Returns the last event of each key, in reverse order. A transaction sent to the destination may change a
-/// key only once, but the source can have two events for a key in one revision: etcd accepts a transaction
-/// that deletes a range and then writes a key in it.
+/// Returns the last event of each key, in reverse order.
+///
+/// A transaction sent to the destination may write a key only once. But one revision of the source can have
+/// two events for a key, because etcd accepts a transaction that deletes a range and then puts a key in that
+/// range.
 fn last_event_of_each_key(events: &[Event]) -> Vec<&Event> {
     let mut seen = HashSet::new();
     let key = |event: &Event| event.kv.as_ref().map(|pair| pair.key.clone());
@@ -205,8 +208,8 @@ fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-/// Divides operations into groups that fit into a transaction each. An operation that is too large gets its
-/// own group.
+/// Divides operations into groups that each fit into a transaction. An oversized operation gets its own
+/// group.
 fn split_into_txns(ops: Vec<RequestOp>, ops_max: usize) -> Vec<Vec<RequestOp>> {
     use prost::Message;
     let mut groups: Vec<Vec<_>> = Vec::new();

@@ -16,8 +16,8 @@ use crate::ranges;
 
 pub const OTHER_SOURCES: &str = "--from reads a backup, a data directory, or the URL of an archive.";
 
-/// Like [`selection`], but first rejects key arguments that may be the rest of an unquoted time in one of the
-/// flags in `times`.
+/// Like [`selection`], but first rejects key arguments that may be the second half of an unquoted time, as in
+/// `--at 2026-12-26 14:05`. `times` has the names and values of the time flags.
 pub fn checked_selection(
     command: &str,
     keys: &Keys,
@@ -51,8 +51,8 @@ pub fn selection(command: &str, keys: &Keys) -> Result<Selection, Failure> {
     }
 }
 
-/// Returns the moment that `--at` or `--rev` selects, if either is set. `prefix` is prepended to the flags'
-/// names in errors, as in `--to-at`.
+/// Returns the time or revision that `--at` or `--rev` selects, if either is set. Error messages put `prefix`
+/// before the flag names, as in `--to-at`.
 pub fn moment(prefix: &str, at: Option<&str>, revision: i64) -> Result<Option<Moment>, Failure> {
     match at {
         Some(_) if revision != 0 => Err(Failure::arguments(format!(
@@ -71,13 +71,14 @@ pub fn time(flag: &str, text: &str) -> Result<Moment, Failure> {
     Ok(Moment::Time(secs.map_err(|why| Failure::arguments(format!("--{flag}: {why}")))?))
 }
 
-/// Maps the word `now` to the latest revision. Parsed as a time, it would select the start of the current
-/// second and miss the writes since then.
+/// Maps the word `now` to the latest revision. Parsing `now` as a time would select the start of the current
+/// second, and miss later writes.
 pub fn present(text: &str) -> Option<Moment> {
     text.trim().eq_ignore_ascii_case("now").then_some(Moment::Latest)
 }
 
-/// Returns the source that `place`, the value of `--from` or `--to`, names. The default is the cluster.
+/// Returns the backup, data directory or archive that `place` (the value of `--from` or `--to`) names.
+/// Without `place`, returns the cluster.
 pub async fn source(context: &Context, place: Option<&str>, past: &Past) -> Result<Source, Failure> {
     use_temp_dir(past);
     Ok(match place {
@@ -132,8 +133,8 @@ pub async fn state(
     Ok(state)
 }
 
-/// Returns the moment that `diff` compares from or `undo` goes back to. Returns `None` if it is implied by
-/// `--from` or by the deletion of the selected namespace.
+/// Returns the time or revision that `diff` compares from or `undo` restores. Returns `None` if the user gave
+/// neither, and `--from` or the deletion of the selected namespace implies the state.
 pub fn earlier_moment(selection: &Selection, past: &Past, revision: i64) -> Result<Option<Moment>, Failure> {
     let moment = moment("", past.at.as_deref(), revision)?;
     if revision < 0 || (moment.is_none() && past.from.is_none() && selection.namespace().is_none()) {
@@ -143,7 +144,8 @@ pub fn earlier_moment(selection: &Selection, past: &Past, revision: i64) -> Resu
     Ok(moment)
 }
 
-/// The earlier state of `diff`, with its source and its description.
+/// Opens the earlier of the two states that `diff` compares. Also returns the state's source and a
+/// description.
 pub async fn earlier_state(
     context: &Context,
     selection: &Selection,
@@ -193,8 +195,8 @@ pub fn label(key: &[u8], object: Option<&str>, in_hex: bool) -> String {
     undo::harmless(&printable(object.filter(|_| !in_hex).map_or(key, str::as_bytes), in_hex))
 }
 
-/// Returns a hint at what the user may have meant by a selection that matches no keys. The hint begins with a
-/// space, or is empty.
+/// For a selection that matches no keys, returns a hint about what the user may have meant. The hint begins
+/// with a space, or is empty.
 pub fn other_selection(selection: &Selection) -> &'static str {
     match selection.likely_meant() {
         Some(_) if matches!(selection.form(), Form::Key(key) if !key.contains(&b'*')) => {

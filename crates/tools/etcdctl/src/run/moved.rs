@@ -1,6 +1,7 @@
-//! Forwards the commands of etcdctl 3.5 that have moved to `etcdutl`. Recovery scripts still call them, often
-//! after they have removed the data directory, so this process replaces itself with `etcdutl` by `exec`. Each
-//! function returns only if that fails.
+//! Forwards the commands of etcdctl 3.5 that have moved to `etcdutl`. Recovery scripts still call these
+//! commands, often after removing the data directory.
+//!
+//! Each function replaces this process with `etcdutl`, and returns only if the `exec` fails.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt;
@@ -41,8 +42,8 @@ fn flag(name: &str, value: impl AsRef<OsStr>) -> OsString {
     flag
 }
 
-/// Executes `etcdutl`. The one beside this binary is preferred because it is of the same release. Otherwise
-/// `PATH` is searched.
+/// Executes `etcdutl`. Prefers the binary next to etcdctl, which is of the same release, and otherwise
+/// searches `PATH`.
 fn run(command: &str, flags: impl IntoIterator<Item = OsString>, files: &[OsString]) -> Failure {
     eprintln!("Deprecated: Use `etcdutl {command}` instead.");
     let program = std::env::current_exe()

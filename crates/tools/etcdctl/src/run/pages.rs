@@ -15,13 +15,12 @@ pub struct Pages<'a> {
 }
 
 impl<'a> Pages<'a> {
-    /// Reads at `revision`, or at the current one if it is 0.
+    /// Reads at `revision`, or at the current revision if `revision` is 0.
     pub fn new(client: &'a Client, range: Range, revision: i64, keys_only: bool) -> Self {
         let next = RangeRequest { limit: PAGE_KEYS, revision, keys_only, ..range.into() };
         Self { client, next: Some(next) }
     }
 
-    /// The next page, or `None` after the last one.
     pub async fn next(&mut self) -> Result<Option<RangeResponse>, Failure> {
         let Some(request) = self.next.take() else {
             return Ok(None);

@@ -15,9 +15,8 @@ const SHOWN_AFTER: Duration = Duration::from_millis(500);
 /// Delay before progress is requested again from a server that is not running the job.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits for a job on a server, and shows its progress if the server reports it, as Keelson does, else the
-/// elapsed time. With `max_silence`, the wait ends with an error when the server has not reported progress
-/// for that long.
+/// Waits for a job on a server. Shows the job's progress if the server reports progress, as Keelson does,
+/// else the elapsed time. Fails if `max_silence` is set and passes without a progress report.
 pub async fn wait_with_progress<T>(
     name: &str,
     client: &Client,
@@ -25,14 +24,14 @@ pub async fn wait_with_progress<T>(
     max_silence: Option<Duration>,
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    // This is `None` once the server has refused to report its progress.
+    // Becomes `None` once the server has refused to report progress.
     let mut responses = Some(client.progress(job));
     let next = async || {
         while let Some(stream) = &mut responses {
             match stream.next().await {
                 Some(Ok(update)) => return update,
-                // The stream ended, so subscribe again. Either the job has not begun yet, or the reports were
-                // about another job of the same kind, started by another client or on another member.
+                // The stream ended, so subscribe again. Either the job has not begun yet, or the stream
+                // described a different job of the same kind, started by another client or on another member.
                 None => {
                     sleep(RETRY_INTERVAL).await;
                     responses = Some(client.progress(job));
@@ -80,7 +79,7 @@ async fn wait<T>(
     }
 }
 
-/// Returns after `max_silence`, or never if there is none.
+/// Sleeps for `max_silence`, or forever if it is `None`.
 async fn silence(max_silence: Option<Duration>) {
     match max_silence {
         Some(max_silence) => sleep(max_silence).await,

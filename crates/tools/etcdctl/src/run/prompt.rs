@@ -60,7 +60,7 @@ fn read_from_terminal(prompt: &str) -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-/// Reads one line; a terminal returns no more than that in one read.
+/// Reads one line. A single `read` suffices, because a terminal returns input line by line.
 fn read_line(terminal: &mut File) -> io::Result<Vec<u8>> {
     let mut line = vec![0; LINE_MAX];
     let length = terminal.read(&mut line)?;

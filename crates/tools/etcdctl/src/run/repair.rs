@@ -38,7 +38,8 @@ pub async fn refetch(
          when it has all data; `etcdctl endpoint status` then shows whether it still differs.\n"
     );
     context::print(text)?;
-    // Without the member's report, which is not available over a Unix socket, the outcome cannot be awaited.
+    // The loop below needs the member's report to detect the outcome. Without a report, as over a Unix
+    // socket, return at once.
     let Some(before) = before else { return Ok(()) };
     let started = |report: &MemberReport| report.time - report.uptime_secs as i64;
     loop {
@@ -47,8 +48,9 @@ pub async fn refetch(
         if now.set_aside.iter().any(|it| before.set_aside.iter().all(|old| old.path != it.path)) {
             return Ok(());
         }
-        // A later start time means that the member has restarted without replacing its store. Allow one
-        // second because both times are rounded; a fetch takes longer than that to fail.
+        // A later start time means that the member has restarted without replacing its store. Tolerate a
+        // difference of one second, because both times are rounded; a failed fetch takes longer than a
+        // second.
         if started(&now) > started(&before) + 1 {
             let failure = Failure::error(format!("{endpoint} has not got the state, and keeps its own"));
             return Err(failure

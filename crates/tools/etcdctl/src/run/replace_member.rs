@@ -1,5 +1,5 @@
-//! `member replace`: gives a member that has lost its data a new ID, by ordinary membership requests. A
-//! Keelson server does the same for itself; this command also works for members of etcd.
+//! `member replace`: gives a new ID to a member that has lost its data, by ordinary membership requests. A
+//! Keelson member does this on its own, but the command also works for etcd members.
 //!
 //! A removal cannot be undone, so everything that could make the later steps fail is checked first.
 
@@ -22,9 +22,8 @@ use super::{http, ids};
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// Time for which the other members may still list the connections of a process that has just ended.
+/// How long the other members may still report connections to a member whose process has just ended.
 const CONNECTIONS_END_WITHIN: Duration = Duration::from_secs(10);
-/// Pause between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The maximum number of attempts to add the member. Retries are needed because the cluster may count
 /// connections as unhealthy until they are 5 s old.
@@ -118,9 +117,8 @@ async fn metrics_of(context: &Context, member: &Responding) -> Option<Metrics> {
 /// Whether no member has received a message from `id` between two readings of the metrics. The leader must be
 /// among the members read, because a running member responds to each of its heartbeats.
 ///
-/// The connection metrics alone are not enough. A Go member that has joined a cluster can count a peer as
-/// connected forever: it counts the connection that it used before it knew the membership, and never closes
-/// it.
+/// The connection metrics alone are not enough. An etcd member that has joined a cluster can report a peer as
+/// connected forever, because it never closes the connection that it used before it knew the membership.
 fn was_silent(id: u64, before: &[Option<Metrics>], after: &[Option<Metrics>]) -> bool {
     let from = format!("{id:x}");
     let received = |metrics: &Metrics| {
@@ -140,8 +138,8 @@ fn was_silent(id: u64, before: &[Option<Metrics>], after: &[Option<Metrics>]) ->
 fn check_quorum(members: &[Member], running: &BTreeSet<u64>, lost: &Member) -> Result<(), Failure> {
     let voters: Vec<&Member> = members.iter().filter(|member| !member.is_learner).collect();
     let running = voters.iter().filter(|member| running.contains(&member.id)).count();
-    // When adding a member, the cluster counts it as a voter that is down, unless the cluster has only one
-    // voter.
+    // The cluster's quorum check counts a member that is being added as a voter that is down, unless the
+    // cluster has only one voter.
     let counted = voters.len() + usize::from(lost.is_learner && voters.len() > 1);
     let quorum = counted / 2 + 1;
     if running >= quorum {
@@ -191,7 +189,7 @@ async fn learners_max(context: &Context, client: &Client, member: &Responding) -
     if let Some(value) = insight["member"]["flags"][FLAG].as_str() {
         return value.parse().ok();
     }
-    // Members of etcd show only their command line.
+    // etcd members expose only their command line, so search that for the flag.
     let command_line = http::command_line(context, &member.endpoint).await;
     doctor::setting(&command_line, &[], FLAG)?.parse().ok()
 }
@@ -240,7 +238,7 @@ async fn add(client: &Client, lost: &Member) -> Result<MemberAddResponse, Failur
     }
 }
 
-/// Promotes the new member as soon as the leader accepts it.
+/// Promotes the new member, retrying until the leader accepts the promotion.
 async fn promote(context: &Context, client: &Client, id: u64) -> Result<(), Failure> {
     loop {
         match client.member_promote(MemberPromoteRequest { id }).await {

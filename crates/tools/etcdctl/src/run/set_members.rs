@@ -1,8 +1,7 @@
 //! `member set`: adds, promotes and removes members until the membership matches a given list.
 //!
-//! Each step is [decided](plan) anew from the cluster's current state and from the requests that it has
-//! refused. The command can therefore be interrupted and repeated, and a lost response needs no special
-//! handling.
+//! Each step is [decided](plan) anew from the cluster's current state and from the cluster's recent refusals.
+//! The command can therefore be interrupted and repeated, and a lost response needs no special handling.
 
 mod plan;
 
@@ -25,7 +24,7 @@ use crate::failure::{ExitReason, Failure};
 use crate::output::Output;
 use plan::{ListedMember, MemberStep, Slip};
 
-/// The pause after a step could not be taken, before the next step is chosen.
+/// The pause before planning again after a step has failed or must wait.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The number of consecutive refusals after which the cluster counts as unhealthy. Even a healthy cluster
@@ -45,7 +44,8 @@ pub async fn run(
     };
     let wanted = parse(&text(list)?)?;
     let began = Instant::now();
-    // Wait for the cluster, because its members may start after this command, as the pods of a Helm chart do.
+    // Wait for the cluster, because its members may start later than this command, as the pods of a Helm
+    // chart do.
     let while_down = if dry_run { Duration::ZERO } else { timeout };
     let client = context.connect_within(while_down).await?;
     if dry_run {
@@ -148,8 +148,8 @@ async fn take(
     Ok(())
 }
 
-/// Whether a step should be planned again after this error: the cluster is not ready for it, or has changed
-/// since the step was chosen.
+/// Whether to plan again after `error`: the cluster is not ready for the step, or has changed since the step
+/// was chosen.
 fn is_temporary(error: &client::Error) -> bool {
     use ErrorKind::*;
     let changed = [
@@ -173,7 +173,7 @@ fn is_temporary(error: &client::Error) -> bool {
 struct Observed {
     list: MemberListResponse,
     responding: Vec<Responding>,
-    /// Servers at the endpoints that are not members.
+    /// Servers that respond at the given endpoints but are not in the member list.
     others: Vec<Responding>,
 }
 
@@ -185,8 +185,8 @@ impl Observed {
             responding: members::responding(&found).cloned().collect(),
             others,
         };
-        // Read the list again, linearizably: the one that `members::find` used may not reflect the previous
-        // step yet.
+        // Read the member list again, linearizably: the list from `members::find` may not reflect the
+        // previous step yet.
         let lister = observed.client_of_leader_or_voter(client)?;
         observed.list = lister.member_list(MemberListRequest { linearizable: true }).await?;
         Ok(observed)
@@ -232,7 +232,7 @@ impl Observed {
     }
 }
 
-/// The current step, which is printed once however often it is tried.
+/// Tracks the current step, so that the step is printed only once even if it is retried.
 #[derive(Default)]
 struct Progress {
     step: Option<String>,

@@ -11,7 +11,7 @@ use crate::arguments::{Arguments, OnlyGlobal, Shell};
 use crate::failure::Failure;
 use crate::parse;
 
-/// The release of etcd's etcdctl that this one corresponds to.
+/// The release of etcd's etcdctl that Keelson's etcdctl corresponds to.
 const VERSION: &str = "3.7.1";
 
 /// The values that some flags take, for shell completion. clap does not check them: the command itself
@@ -39,7 +39,7 @@ fn script(shell: Shell) -> Vec<u8> {
     cli::completion::script(kind, with_values(parse::command()), "etcdctl")
 }
 
-/// The values that a flag takes; empty if they can't be listed.
+/// The values that `flag` accepts, or an empty slice if it has no fixed set of values.
 pub fn values(flag: &str) -> &'static [&'static str] {
     VALUES.iter().find(|(known, _)| *known == flag).map_or(&[], |(_, values)| values)
 }

@@ -1,4 +1,5 @@
-//! The `snapshot` commands. A backup is a file with a member's database, followed by its SHA-256.
+//! The `snapshot` commands. A backup file holds a member's database, followed by the SHA-256 of that
+//! database.
 
 use std::fs::{File, OpenOptions, remove_file};
 use std::io::{self, ErrorKind, IsTerminal, Write};
@@ -22,8 +23,8 @@ use crate::failure::{ExitReason, Failure};
 /// Length of the SHA-256 at the end of a backup.
 const CHECKSUM_BYTES: usize = 32;
 
-/// The default time that `snapshot save` waits for a server that is down, long enough for a restart. etcd's
-/// etcdctl waits forever, so a scheduled backup job would never report its failure.
+/// The default time that `snapshot save` waits for a server that is down; long enough for a restart. Waiting
+/// forever, as etcd's etcdctl does, would keep a scheduled backup job from reporting its failure.
 const SERVER_WAIT: Duration = Duration::from_secs(60);
 
 pub async fn run(context: &Context, snapshot: Snapshot) -> Result<(), Failure> {
@@ -89,8 +90,8 @@ enum Target {
 impl Target {
     fn of(path: &Path) -> Result<Self, Failure> {
         let stdout = stdout().and_then(|stdout| stdout.metadata());
-        // Only a symbolic link or a FIFO counts as standard output. A regular file is replaced as usual, even
-        // if standard output is redirected to it.
+        // A path counts as standard output only if it is a symbolic link or a FIFO. A regular file is
+        // replaced as usual, even if standard output is redirected to that file.
         let is_stdout = |found: &std::fs::Metadata| {
             let is_same = stdout.as_ref().is_ok_and(|it| (it.dev(), it.ino()) == (found.dev(), found.ino()));
             is_same && (path.is_symlink() || found.file_type().is_fifo())
@@ -160,7 +161,8 @@ fn write_failure(path: &Path, error: &io::Error, bytes: Option<u64>) -> Failure 
 
 fn publish(part: &Path, path: &Path) -> io::Result<()> {
     match disk::publish(&RealDisk, &*RealDisk.open(part)?, part, path, IfTaken::Replace) {
-        // The rename succeeded, but a directory without read permission cannot be synced. Accept that.
+        // The rename succeeded, and only the directory sync failed for lack of read permission. Treat that as
+        // success.
         Err(error) if error.kind() == ErrorKind::PermissionDenied && !part.exists() => Ok(()),
         published => published,
     }

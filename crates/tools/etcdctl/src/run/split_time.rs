@@ -9,7 +9,7 @@ use crate::failure::Failure;
 /// time.
 #[derive(Debug, PartialEq)]
 pub struct SplitTime {
-    /// The words that may belong to the time.
+    /// The positional arguments that may belong to the time, joined by spaces.
     rest: String,
     /// The flag's value, followed by `rest`.
     pub time: String,
@@ -17,7 +17,8 @@ pub struct SplitTime {
     pub words: Vec<OsString>,
 }
 
-/// Fails if positional arguments may be the rest of an unquoted time in one of the flags in `times`.
+/// Fails if some of `words`, the positional arguments, may be the rest of an unquoted time. `times` has the
+/// names and values of the time flags.
 pub fn refuse(times: &[(&str, &Option<String>)], words: &[OsString], needs_key: bool) -> Result<(), Failure> {
     for (flag, time) in times {
         if let Some(split) = time.as_ref().and_then(|time| SplitTime::find(flag, time, words, needs_key)) {

@@ -5,8 +5,8 @@ use dialer::Dns;
 
 use crate::failure::Failure;
 
-/// The endpoints that the records of `domain` name. Those without TLS are left out unless `allows_plain` is
-/// set.
+/// Returns the endpoints in the SRV records of `domain`. Endpoints without TLS are skipped unless
+/// `allows_plain` is set.
 pub async fn endpoints(domain: &str, name: &str, allows_plain: bool) -> Result<Vec<String>, Failure> {
     let found = srv::members(&Dns::system(), domain, name)
         .await

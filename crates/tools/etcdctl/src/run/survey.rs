@@ -28,9 +28,9 @@ pub struct Survey<'a> {
     context: &'a Context,
     /// `None` until a login has succeeded.
     client: Option<Client>,
-    /// Whether no endpoint had a leader at the last check. A login would then only run into its timeout.
+    /// Whether no endpoint had a leader at the last check. A login would then just time out.
     is_leaderless: bool,
-    /// Whether to request the members' key-value hashes, which is too expensive to repeat often.
+    /// Whether to request the members' key-value hashes. Hashing is too expensive to repeat often.
     pub wants_hashes: bool,
 }
 
@@ -38,8 +38,8 @@ pub struct Members {
     pub found: Vec<FoundMember>,
     /// Servers at the given endpoints that the member list lacks.
     pub unlisted: Vec<Responding>,
-    /// Whether the member list was unavailable, so that `found` has only the members at the given endpoints,
-    /// named after those endpoints.
+    /// Whether the member list was unavailable. `found` then has only the members at the given endpoints,
+    /// with the endpoints as their names.
     pub is_partial: bool,
 }
 
@@ -70,8 +70,8 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Renews the token if the member no longer accepts it. Any authenticated call makes the client do that,
-    /// so this sends a cheap read.
+    /// Renews the login token if the member at `endpoint` no longer accepts it. The client renews a rejected
+    /// token on any call, so a cheap read suffices.
     pub async fn refresh_token(&self, endpoint: &str) {
         let read = RangeRequest { key: "health".into(), serializable: true, ..Default::default() };
         let client = self.client.as_ref().filter(|client| client.current_token().is_some());
@@ -102,7 +102,7 @@ impl<'a> Survey<'a> {
         )
     }
 
-    /// The revision of a linearizable read at a member.
+    /// Returns the revision that a linearizable read at `endpoint` reports.
     pub async fn revision_of(&self, endpoint: &str) -> Option<i64> {
         let client = self.client.as_ref()?.at(endpoint).ok()?;
         let read = RangeRequest { key: "health".into(), ..Default::default() };
@@ -117,8 +117,9 @@ impl<'a> Survey<'a> {
         Ok(members::find(client).await?)
     }
 
-    /// Describes the members at the given endpoints from their metrics. Returns `None` unless one of them has
-    /// no leader, because otherwise the failure to list the members has another cause.
+    /// Describes the members at the given endpoints from their metrics, which need no login. Returns `None`
+    /// if all responding members have a leader, because a missing leader is then not why listing the members
+    /// failed.
     async fn without_login(&mut self) -> Option<Members> {
         let endpoints = self.context.endpoints().await.ok()?;
         let mut found = join_all(endpoints.iter().map(|endpoint| describe(self.context, endpoint))).await;
@@ -149,7 +150,7 @@ async fn describe(context: &Context, endpoint: &str) -> FoundMember {
     FoundMember { member, found }
 }
 
-/// The status of a member, as far as its metrics show it.
+/// Builds a partial status response from a member's metrics.
 fn status(metrics: &Metrics) -> Option<StatusResponse> {
     let number = |name: &str| metrics.value(name).unwrap_or_default();
     let active = |name: &'static str| metrics.all(name).filter(|sample| sample.value > 0.0);

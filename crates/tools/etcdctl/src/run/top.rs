@@ -27,7 +27,7 @@ use report::{Sort, TopReport};
 use sampler::Sampler;
 use view::{Panel, View};
 
-/// The capacity of the queue of key presses. While it is full, no more input is read.
+/// The capacity of the queue of key presses. No input is read while the queue is full.
 const KEYS_MAX: usize = 16;
 
 /// Width of the output if it is not a terminal.
@@ -81,7 +81,7 @@ fn printed(context: &Context, report: &TopReport) -> Result<String, Failure> {
 
 /// Draws reports on the terminal until the user quits.
 async fn draw(sampler: Sampler<'_>, sort: Sort, filter: &str) -> Result<(), Failure> {
-    // Catch the signals that would end the process and return instead, so that the terminal is restored.
+    // Catch terminating signals and return normally, so that the terminal is restored.
     let mut ends = pin!(end_signal()?);
     let mut resized = signal(SignalKind::window_change())?;
     let mut view = View { sort, filter: filter.to_owned(), ..Default::default() };

@@ -1,5 +1,5 @@
-//! The command `undo`: shows a plan that restores keys to an earlier moment, prompts for confirmation, and
-//! carries it out.
+//! The command `undo`: shows a plan that restores keys to an earlier time or revision, prompts for
+//! confirmation, and executes the plan.
 
 pub mod command_line;
 mod report;
@@ -39,7 +39,8 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
         };
     }
     let file = plan.save(undo.plan_file.as_deref())?;
-    // Print the path before writing, so that the user has it even if the process is killed.
+    // Print the plan file's path before writing any key, so that the user has the path even if the process is
+    // killed.
     eprintln!("The plan, with the old and the new values, is kept in {}", file.path().display());
     let (mut execution, mut reasons) = (plan.execute(&client, file.clone()), Vec::new());
     let done = interruptible(execute(&mut execution, writes, &mut report, &mut reasons)).await;
@@ -94,8 +95,8 @@ fn not_written(keys: u64) -> Failure {
     Failure::new(ExitReason::Interrupted, text)
 }
 
-/// Turns the silent success for a closed standard output into an error. Other commands may just end then, but
-/// an undo still has writes to make.
+/// Turns the exit status 0, which `print` returns for a closed standard output, into an error. Other commands
+/// may simply end then, but an undo still has writes to make.
 fn unfinished(failure: Failure) -> Failure {
     match failure.status {
         0 => Failure::new(ExitReason::Interrupted, "the undo has stopped because standard output is closed"),
@@ -231,8 +232,8 @@ async fn is_confirmed() -> std::io::Result<bool> {
     tasks::run_blocking(|| prompt::confirm("Continue?")).await.unwrap_or(Ok(false))
 }
 
-/// Carries out the plan, and adds the reason for each failed write to `reasons`. An object that its
-/// Kubernetes controller has recreated does not count as a failure.
+/// Executes the plan, and adds the reason for each failed write to `reasons`. A write that is skipped because
+/// a Kubernetes controller has recreated the object is not a failure.
 async fn execute(
     execution: &mut Execution,
     writes: u64,

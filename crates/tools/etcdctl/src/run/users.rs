@@ -35,7 +35,8 @@ pub async fn auth(context: &Context, auth: Auth) -> Result<(), Failure> {
     }
 }
 
-/// Enables authentication. If the user `root` lacks the role `root`, creates and grants it first.
+/// Enables authentication. If the user `root` lacks the role `root`, first creates that role and grants it to
+/// the user.
 async fn enable(client: &client::Client) -> Result<(), Failure> {
     match client.auth_enable(AuthEnableRequest {}).await {
         Err(error) if error.kind() == Some(ErrorKind::RootRoleNotExist) => {

@@ -46,8 +46,8 @@ fn from_variables(look: impl Fn(&str) -> Option<OsString>) -> Result<Vec<OsStrin
     }
 }
 
-/// The request for the range in the arguments or, if there are none, in `default_words` from environment
-/// variables.
+/// Builds the watch request for the key range in the arguments. Without arguments, uses `default_words`,
+/// which come from environment variables.
 fn request(watch: &Watch, default_words: &[OsString]) -> Result<WatchCreateRequest, Failure> {
     let words = match (watch.words.is_empty(), default_words.is_empty()) {
         (false, false) => {
@@ -114,8 +114,8 @@ impl End {
     }
 }
 
-/// If the server ended the watch, prints the reason and the last response. Returns the failure for the end of
-/// the command.
+/// If the server ended the watch, prints the reason and the last response. Returns the failure with which the
+/// command exits.
 fn report_end(context: &Context, End { error, response }: End) -> Failure {
     match error {
         client::Error::Compacted { .. }
@@ -186,7 +186,8 @@ async fn interactive(context: Context, default_words: Vec<OsString>) -> Result<(
     let client = context.connect_for_long_job().await?.requiring_leader();
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     let (events, mut shown) = mpsc::channel(WAITING_MAX);
-    // A progress request covers all watches of the client, so it is enough to send it through the latest one.
+    // A progress request covers all watches of the client, so it is enough to send the request through the
+    // latest watch.
     let mut progress: Option<mpsc::Sender<()>> = None;
     loop {
         tokio::select! {

@@ -1,5 +1,5 @@
-//! Checks whether the other members of a cluster are running, in which case a member without data can join
-//! them.
+//! Checks whether the other members of a cluster are running. If they are, a member without data can join
+//! them instead of being restored.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -42,8 +42,10 @@ fn responds(url: &Url) -> bool {
     addresses.iter().any(|address| query(address).is_ok_and(is_member))
 }
 
-/// Whether a response comes from a running member. This tool has no certificate and sends plain HTTP, so a
-/// TLS port can only be recognized by how it refuses the request: with a TLS alert, or in Go with status 400.
+/// Whether `response` comes from a running member.
+///
+/// This tool has no certificate and sends plain HTTP. So a member's TLS port is recognized by how it refuses
+/// the request: with a TLS alert, or, in Go, with status 400.
 fn is_of_member(response: &[u8], is_tls: bool) -> bool {
     if is_tls {
         response.first() == Some(&TLS_ALERT) || response.ends_with(b" 400")

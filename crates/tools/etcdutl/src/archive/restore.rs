@@ -27,8 +27,8 @@ use crate::database::scratch;
 use crate::owner::KeepOwner;
 use crate::{Failure, restore_failure, restore_request};
 
-/// Default revision bumps are multiples of this number. As in `recover`, it is more revisions than the old
-/// cluster can have created after the restored one.
+/// Default revision bumps are multiples of this number. As in `recover`, it exceeds the number of revisions
+/// that the old cluster can have created after the restored revision.
 const BUMP_STEP: u64 = 1_000_000_000;
 
 pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
@@ -68,14 +68,15 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     }
     let selection = match select(source, target, &progress) {
         Err(Error::Empty) if flags.if_empty => {
-            // Verify that the endpoint really is an object store. Another server's response may look like an
-            // empty listing.
+            // Before trusting the empty listing, verify that the URL really leads to an object store. Another
+            // kind of server may send a response that looks like an empty listing.
             source.open()?.probe(RandomState::new().hash_one(&request.name))?;
             return skipped("the archive is empty");
         }
         selection => selection?,
     };
-    // Check again: the other members may have started meanwhile, and the selected history may be theirs.
+    // Check again: the other members may have started meanwhile, and the selected history may be the one that
+    // they are writing.
     if joins() {
         return skipped(JOINS);
     }
@@ -86,8 +87,9 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     let is_same_place = |fork: &Fork| (fork.parent, fork.revision) == (restored.history, revision);
     let sibling = selection.restored.iter().rfind(|it| is_same_place(&it.fork));
     if let (Some(sibling), None) = (sibling, request.bump_revision) {
-        // Derive the bump of the cluster that was already restored from this point. Round it down to a whole
-        // step, because that cluster may have served some revisions before its history in the archive began.
+        // Another cluster was already restored from this revision. Derive its revision bump, which a member
+        // needs to join it. Round down to a multiple of `BUMP_STEP`, because that cluster may have served
+        // some revisions before it began archiving.
         let bump = sibling.first_revision.abs_diff(revision);
         request.bump_revision = Some(if bump < BUMP_STEP { bump } else { bump / BUMP_STEP * BUMP_STEP });
         let joining = command(source, target, &restored, &request, &request.name);
@@ -147,9 +149,11 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     Ok(report(format, done.json, done.text))
 }
 
-/// Finds a flag that is missing although the server's environment variable for it is set, and returns both
-/// names. An init container often shares its server's variables, but this tool reads only flags. Without the
-/// flag, the server would not find the restored data, or each member would become a cluster of its own.
+/// Finds a flag that is missing although the server's environment variable for that flag is set. Returns the
+/// names of the flag and the variable.
+///
+/// An init container often shares its server's variables, but this tool reads only flags. Without the flag,
+/// the server would not find the restored data, or each member would become a cluster of its own.
 fn lacking_flag(
     member: &NewMember,
     variable: impl Fn(&str) -> String,
@@ -175,9 +179,10 @@ fn lacking_flag(
     }
 }
 
-/// Returns a revision bump large enough that no revision of any history is reused. It is rounded up to a
-/// multiple of `BUMP_STEP`, so it rarely changes and members restored at different times get the same bump. A
-/// margin of half a step covers revisions that `highest` does not include.
+/// Returns a bump that moves `revision` past `highest`, so that no revision of any history is reused.
+///
+/// The bump is rounded up to a multiple of `BUMP_STEP`, so that members restored at different times nearly
+/// always get the same value. A margin of half a step covers revisions that `highest` does not include.
 fn bump_above(revision: i64, highest: i64) -> u64 {
     let distance = highest.saturating_sub(revision).max(0).unsigned_abs();
     (distance + BUMP_STEP / 2).next_multiple_of(BUMP_STEP)
@@ -243,7 +248,7 @@ fn load(
     Ok(restored)
 }
 
-/// The output of a restore.
+/// The report that a restore prints, as text and as JSON.
 struct Done {
     text: String,
     json: serde_json::Value,
@@ -345,9 +350,10 @@ impl Interruptible {
     }
 }
 
-/// Writes a temporary file at `path` and publishes it as `name`, which must not exist. `export` passes each
-/// chunk to its callback, with the number of bytes that remain after it, and stops when the callback returns
-/// false.
+/// Writes a temporary file at `path` and publishes it as `name`, which must not exist.
+///
+/// `export` supplies the content. It must call its callback with the number of bytes still to come and the
+/// next chunk, and stop when the callback returns false.
 fn write_file<E: std::error::Error>(
     path: &Path,
     name: &Path,

@@ -16,7 +16,7 @@ use proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 /// The maximum number of cached responses, as in etcd.
 const ENTRIES_MAX: NonZeroUsize = NonZeroUsize::new(2048).unwrap();
-/// The limit for the size of a cached response. All of them together can't be larger than half a gigabyte.
+/// The size limit for one cached response. With `ENTRIES_MAX`, it bounds the cache at half a gigabyte.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
 
 /// The caller's token and the bytes of the request.
@@ -27,7 +27,7 @@ pub(crate) struct Cache(Mutex<Entries>);
 
 struct Entries {
     entries: LruCache<CacheKey, Entry>,
-    /// The number of invalidations so far. A read that overlaps one is not cached.
+    /// The number of invalidations so far. A read during which this count changes is not cached.
     changes: u64,
     hits: u64,
     misses: u64,
@@ -53,7 +53,7 @@ pub(crate) struct Counts {
 }
 
 impl Cache {
-    /// Returns the cached response. On a miss, `Err` holds the current count of changes, to be passed to
+    /// Returns the cached response. On a miss, `Err` holds the current invalidation count, to be passed to
     /// [`add`](Self::add).
     pub(crate) fn get(&self, token: Option<&[u8]>, request: &RangeRequest) -> Result<RangeResponse, u64> {
         let mut entries = self.0.lock();
@@ -66,13 +66,13 @@ impl Cache {
         Ok(response)
     }
 
-    /// Returns the count of changes. Read it before a request is sent, and pass it to `add` with the
+    /// Returns the invalidation count. Read the count before sending a request, and pass it to `add` with the
     /// response.
     pub(crate) fn changes(&self) -> u64 {
         self.0.lock().changes
     }
 
-    /// Caches a response, unless there was a change after `changes` was read, a key has a lease, or the
+    /// Caches a response, unless the invalidation count has moved past `changes`, a key has a lease, or the
     /// response is too large.
     pub(crate) fn add(
         &self,
@@ -102,8 +102,8 @@ impl Cache {
         self.retain(|_| false);
     }
 
-    /// Makes a call that changes keys, and runs `invalidate` afterwards. If the call is aborted, `invalidate`
-    /// runs too, because the cluster may have executed the call.
+    /// Runs `work`, a call that changes keys, and then `invalidate`. `invalidate` also runs if the call is
+    /// aborted, because the cluster may have executed the call.
     pub(crate) async fn change<T>(&self, work: impl Future<Output = T>, invalidate: impl Fn(&Self)) -> T {
         let _on_drop = OnDrop(|| invalidate(self));
         work.await
@@ -142,7 +142,6 @@ fn overlap(a: (&[u8], &[u8]), b: (&[u8], &[u8])) -> bool {
     begins_before_end(a.0, b) && begins_before_end(b.0, a)
 }
 
-/// Whether a key is before the end of a range.
 fn begins_before_end(key: &[u8], (first, end): (&[u8], &[u8])) -> bool {
     match end {
         b"" => key <= first,

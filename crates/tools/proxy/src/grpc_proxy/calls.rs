@@ -3,7 +3,8 @@
 use client::{Client, Error};
 use tonic::{Request, Response, Status};
 
-/// The client for a call. It sends the caller's token, and requires a leader if the caller does.
+/// Returns a client that acts for the caller of `request`: it sends the caller's token, and requires a leader
+/// if the caller does.
 pub(crate) fn for_call<T>(client: &Client, request: &Request<T>) -> Client {
     let metadata = request.metadata();
     let token = metadata.get("token").or_else(|| metadata.get("authorization"));
@@ -17,13 +18,12 @@ pub(crate) fn requires_leader<T>(request: &Request<T>) -> bool {
     value.is_some_and(|value| value == "true")
 }
 
-/// Converts the cluster's response into the proxy's.
 pub(crate) fn response<T>(response: Result<T, Error>) -> Result<Response<T>, Status> {
     response.map(Response::new).map_err(status)
 }
 
-/// Converts an error for the caller. Errors of the cluster keep their code and text. Most others mean that
-/// the cluster can't be reached.
+/// Converts an error to the status for the caller. Errors from the cluster keep their code and text. Most
+/// others become `Unavailable`, because they mean that the cluster can't be reached.
 pub(crate) fn status(error: Error) -> Status {
     match error {
         Error::Server { code, message } => Status::new(code, message),

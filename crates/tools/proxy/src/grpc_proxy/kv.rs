@@ -17,10 +17,11 @@ use super::order::Order;
 
 pub(crate) struct KvService {
     pub client: Client,
-    /// The leasing cache, if enabled. It serves reads of the keys that this proxy owns from memory.
+    /// The leasing cache, if enabled. It answers reads from memory for keys whose ownership this proxy holds
+    /// in the cluster.
     pub leasing: Option<Leasing>,
     pub cache: Arc<Cache>,
-    /// Set if the revision of responses must not decrease.
+    /// `Some` if the revision of read responses must never decrease.
     pub order: Option<Order>,
 }
 
@@ -119,7 +120,7 @@ impl KvService {
     }
 }
 
-/// Removes responses from the cache that either branch of a transaction may have changed.
+/// Removes the cached responses whose keys either branch of `txn` may have changed.
 fn invalidate_txn(cache: &Cache, txn: &TxnRequest) {
     let ops = txn.success.iter().chain(&txn.failure);
     for op in ops.filter_map(|op| op.request.as_ref()) {

@@ -137,7 +137,7 @@ async fn register_once(client: &Client, register: &Register, address: &str) -> R
     Ok(session)
 }
 
-/// Serializes `Meta` or `Update`, neither of which can fail.
+/// Serializes a `Meta` or an `Update`. Serializing these types can't fail.
 fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap_or_default()
 }

@@ -1,8 +1,8 @@
 //! Reads whose revision never decreases (`--experimental-serializable-ordering`).
 //!
 //! Members take turns in serving serializable reads, and one of them may be behind the previous one. The
-//! proxy remembers the newest revision it has seen. If a response is older, it repeats the read at the next
-//! member. Source: etcd's `client/v3/ordering`.
+//! proxy remembers the newest revision it has seen. If a response is older, the proxy repeats the read at the
+//! next member. Source: etcd's `client/v3/ordering`.
 
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
@@ -15,7 +15,7 @@ use super::calls::status;
 /// The average number of attempts per member before a read fails because all members are behind.
 const READS_PER_MEMBER: usize = 5;
 
-/// The newest revision that was seen.
+/// The highest revision of any response so far.
 #[derive(Default)]
 pub(crate) struct Order(AtomicI64);
 

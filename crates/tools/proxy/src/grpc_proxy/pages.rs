@@ -26,7 +26,7 @@ use super::watch::Sources;
 /// The timeouts for the read and for the watch in health checks.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout for the metrics of a member.
+/// The timeout for fetching a member's metrics.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Metrics are requested over HTTP/1, because a member without TLS accepts only gRPC calls over HTTP/2.
@@ -47,7 +47,6 @@ pub(crate) struct Pages {
     pub sources: Arc<Sources>,
 }
 
-/// The number of successful and failed health checks.
 #[derive(Default)]
 pub(crate) struct HealthCounts {
     success: AtomicU64,
@@ -68,8 +67,8 @@ impl Pages {
             let query = request.uri.query().unwrap_or_default();
             return tokio::select! {
                 page = diagnostics::page(name, query) => page,
-                // Stop profiling when the client disconnects. A profile runs for as long as the request
-                // specifies, and the next one has to wait for it.
+                // Stop profiling when the client disconnects. Otherwise the profile would run for the
+                // requested time, and block the next profile request.
                 () = half_closed(request.extensions.get::<HalfClose>()) => not_found(),
             };
         }
@@ -100,8 +99,8 @@ impl Pages {
         }
     }
 
-    /// Renders the proxy's own metrics. Unlike etcd's proxy, this omits the server metrics, which are all
-    /// zero there.
+    /// Renders the proxy's own metrics. Server metrics are omitted: etcd's proxy lists them, but they are all
+    /// zero.
     fn metrics(&self) -> String {
         let counts = self.cache.counts();
         let numbers = [
@@ -171,8 +170,8 @@ impl Pages {
     }
 }
 
-/// Removes the `keelson_prefix_*` metrics, which reveal key prefixes. The member shows them to the proxy
-/// because it has a certificate, but they are not meant for everyone who can reach the proxy's metrics port.
+/// Removes the `keelson_prefix_*` metrics, which reveal key prefixes. The member serves them because the
+/// proxy has a certificate, but they are not meant for everyone who can reach the proxy's metrics port.
 fn without_prefixes(metrics: &str) -> String {
     metrics.split_inclusive('\n').filter(|line| !line.starts_with("keelson_prefix_")).collect()
 }

@@ -2,17 +2,17 @@
 //!
 //! Each watched range has one *source*, which is a watcher in the cluster. Its events go to all *followers*,
 //! which are the clients' watchers. Each follower knows the next revision that it has to send, so it can
-//! leave the source at any time and continue with its own watcher in the cluster. It does so if it can't keep
-//! up, or if the source ends. A follower that starts at a past revision has its own watcher from the
-//! beginning.
+//! leave the source at any time and continue with its own watcher in the cluster. A follower leaves if it
+//! can't keep up, or if the source ends. A follower that starts at a past revision has its own watcher from
+//! the beginning.
 //!
 //! For each new watcher, the proxy first reads the watched keys with the caller's token, to check the
 //! caller's permission. A watcher without a start revision starts after the revision of this read, so that it
 //! doesn't receive writes that were acknowledged before its creation.
 //!
-//! No watcher ends silently. If the cause concerns only this watcher, such as a compaction, it is canceled
-//! with the reason. If a new stream may succeed, at another proxy or with a new token, the whole stream ends
-//! with code `Unavailable`, after which clients resume their watchers.
+//! No watcher ends silently. If the cause, such as a compaction, concerns only one watcher, that watcher is
+//! canceled with the reason. If a new stream may succeed, at another proxy or with a new token, the whole
+//! stream ends with code `Unavailable`, after which clients resume their watchers.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -37,10 +37,10 @@ use types::ErrorKind;
 
 use super::calls::{for_call, requires_leader, status};
 
-/// The limit for responses that a follower has not read. One that is further behind continues with its own
-/// watcher.
+/// How many responses a client's watcher may lag behind a shared watcher. If it lags further, it gets its own
+/// watcher in the cluster.
 const LAG_MAX: usize = 128;
-/// The limit for responses that a client has not read. Beyond it, its watchers wait.
+/// The limit for responses that a client has not read. At the limit, the client's watchers wait.
 const UNREAD_RESPONSES_MAX: usize = 64;
 /// The limit for watchers on one stream.
 const WATCHERS_MAX: usize = 64 << 10;
@@ -67,11 +67,12 @@ pub(crate) struct Sources {
 struct SourceKey {
     key: Bytes,
     range_end: Bytes,
-    /// Part of the key because only a source that requires a leader notices when its member loses the leader.
+    /// Watchers that require a leader can't share with those that don't, because only a source that requires
+    /// a leader notices when its member loses the leader.
     requires_leader: bool,
 }
 
-/// A watcher in the cluster that is shared by followers.
+/// A watcher in the cluster whose events go to several client watchers (its followers).
 struct Source {
     /// The revision up to which the source has broadcast all events. A new follower receives only later ones.
     seen: Arc<Mutex<i64>>,
@@ -125,8 +126,8 @@ struct Watchers {
     sources: Arc<Sources>,
     responses: Responses,
     watchers: HashMap<i64, Running>,
-    /// A channel with the IDs of watchers that have ended by themselves. It is drained when the next watcher
-    /// is created.
+    /// Carries the IDs of watchers that have ended by themselves. The channel is drained when the next
+    /// watcher is created.
     ended: (mpsc::UnboundedSender<i64>, mpsc::UnboundedReceiver<i64>),
     next: i64,
     /// Progress requests that wait for the cluster.
@@ -146,7 +147,7 @@ struct Running {
 struct Progress {
     /// The number of reports so far.
     reports: u64,
-    /// Everything up to this revision was sent; 0 for a watcher whose start revision is in the future.
+    /// All events up to this revision have been sent; 0 for a watcher whose start revision is in the future.
     revision: i64,
 }
 
@@ -198,7 +199,7 @@ impl Watchers {
         }
     }
 
-    /// Creates a watcher. Its events are sent only after the response to the request.
+    /// Creates a watcher. Its events are held back until the `created` response has been sent.
     async fn create(&mut self, mut create: WatchCreateRequest) -> Option<Result<WatchResponse, Status>> {
         self.remove_ended();
         if self.watchers.len() >= WATCHERS_MAX {
@@ -312,7 +313,7 @@ impl Watchers {
         let task = tasks::spawn(async move {
             begins.notified().await;
             follower.run(feed).await;
-            // This fails if the stream has ended.
+            // Sending fails only if the stream has ended.
             let _ = ended.send(id);
         });
         let running = Running { task, latest_progress, progress_requested };
@@ -351,14 +352,14 @@ impl Watchers {
                 }
             }
             if let Some(revision @ 1..) = least {
-                // This fails if the client has disconnected.
+                // Sending fails only if the client has disconnected.
                 let _ = responses.send(Ok(progress(revision))).await;
             }
         });
     }
 }
 
-/// A follower's subscription to a source.
+/// The subscription of a client's watcher to a shared watcher in the cluster.
 struct Subscription {
     events: broadcast::Receiver<Arc<WatchResponse>>,
     source: Arc<Source>,
@@ -379,7 +380,7 @@ impl Sources {
             .sum()
     }
 
-    /// Subscribes to the source of a range. If there is none, opens one that starts after `revision`.
+    /// Subscribes to the shared watcher for `key`. If there is none, opens one that starts after `revision`.
     async fn follow(&self, client: &Client, key: SourceKey, revision: i64) -> Result<Subscription, Error> {
         let source = self.ranges.lock().get(&key).and_then(Weak::upgrade);
         if let Some(subscription) = source.and_then(|source| source.follow()) {
@@ -408,8 +409,8 @@ impl Sources {
     }
 }
 
-/// Removes unused entries if the next insertion would grow the map. It leaves room for as many entries as
-/// remain, so the cost for each insertion is constant on average.
+/// Removes unused entries if the next insertion would grow the map. Afterwards the map has room for twice the
+/// remaining entries, so insertions take amortized constant time.
 fn sweep_if_full<K: Eq + Hash, V>(map: &mut HashMap<K, V>, mut is_used: impl FnMut(&V) -> bool) {
     if map.len() == map.capacity() {
         map.retain(|_, value| is_used(value));
@@ -429,8 +430,8 @@ impl Source {
     }
 }
 
-/// Broadcasts the cluster's responses to all followers of a source. Returns after an error, and the followers
-/// then continue with their own watchers.
+/// Broadcasts the responses of `watcher`, a shared watcher in the cluster, to the clients' watchers. Returns
+/// after an error. Each client's watcher then opens its own watcher in the cluster.
 async fn feed(
     mut watcher: Watcher,
     events: broadcast::Sender<Arc<WatchResponse>>,
@@ -472,11 +473,11 @@ enum Feed {
     Own(Watcher),
 }
 
-/// The next result of a feed.
 enum Next {
     Response(WatchResponse),
     Failed(Error),
-    /// The watcher needs its own feed, because it is too far behind the source or the source has ended.
+    /// The client's watcher must open its own watcher in the cluster, because the shared one is too far ahead
+    /// or has ended.
     NeedsOwnWatcher,
 }
 
@@ -516,7 +517,7 @@ struct Follower {
     latest_progress: watch::Sender<Progress>,
     /// Notified when the client requests the progress.
     progress_requested: Arc<Notify>,
-    /// A progress report was requested and has not arrived.
+    /// Whether a progress report was requested and has not arrived yet.
     is_progress_pending: bool,
 }
 
@@ -561,11 +562,11 @@ impl Follower {
                 return;
             }
         };
-        // This fails if the client has disconnected.
+        // Sending fails only if the client has disconnected.
         let _ = self.responses.send(ended(self.id, error)).await;
     }
 
-    /// Sends the part of a response that this watcher has requested.
+    /// Filters `response` by this watcher's next revision and options, and sends what remains to the client.
     async fn send(
         &mut self,
         mut response: WatchResponse,
@@ -649,7 +650,7 @@ fn ended(id: i64, error: Error) -> Result<WatchResponse, Status> {
 }
 
 /// Whether the error means that the stream's token is no longer valid, for instance because the member has
-/// restarted. The proxy can't renew it; only the client can log in again.
+/// restarted. The proxy can't renew the token; only the client can log in again.
 fn needs_new_token(error: &Error) -> bool {
     let kinds = [ErrorKind::InvalidAuthToken, ErrorKind::AuthOldRevision, ErrorKind::UserEmpty];
     error.kind().is_some_and(|kind| kinds.contains(&kind))

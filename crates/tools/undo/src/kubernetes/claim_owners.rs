@@ -1,5 +1,5 @@
-//! Finds the objects whose deletion would make the garbage collector delete a claim: its owners, and theirs
-//! in turn.
+//! Finds the direct and indirect owners of PersistentVolumeClaims. Deleting such an owner makes the garbage
+//! collector delete the claim.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,7 +11,8 @@ use super::Namespace;
 use crate::error::is_kind;
 use crate::{Error, Selection, cluster};
 
-/// The UIDs of these objects, for each namespace that was read. The empty name stands for the whole cluster.
+/// The UIDs of the direct and indirect owners of PersistentVolumeClaims, for each namespace that was read.
+/// The empty name stands for the whole cluster.
 #[derive(Default)]
 pub(crate) struct ClaimOwners(HashMap<String, HashSet<String>>);
 
@@ -30,8 +31,8 @@ impl ClaimOwners {
     }
 }
 
-/// Reads the direct and indirect owners of the claims in a namespace. For the empty name it reads all
-/// namespaces, because an object without a namespace can own objects in any of them.
+/// Reads the direct and indirect owners of the PersistentVolumeClaims in namespace `name`. An empty `name`
+/// reads all namespaces, because a cluster-scoped object can own objects in any of them.
 async fn read(client: &Client, prefix: &str, name: &str) -> Result<HashSet<String>, Error> {
     let (directory, objects) = match Namespace::new(prefix, name) {
         Some(namespace) => (format!("{name}/"), Selection::kubernetes(namespace)),

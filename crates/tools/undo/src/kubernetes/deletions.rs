@@ -1,4 +1,5 @@
-//! Finds the moment before a namespace was deleted, and the other moments that the user may have meant.
+//! Finds the revision just before a namespace was deleted, and other revisions that the user may have meant
+//! to go back to.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::{ControlFlow, RangeInclusive};
@@ -15,7 +16,8 @@ use crate::{Alternative, Change, Error, Moment, Period, Scope, Selection, Source
 /// distance in revisions is used.
 const BURST_GAP_SECS: i64 = 60;
 const BURST_GAP_REVISIONS: i64 = 200;
-/// The search for earlier deletions goes back this many gaps from the deletion of the namespace.
+/// The search for earlier deletions goes back this many times `BURST_GAP_SECS` (or `BURST_GAP_REVISIONS`)
+/// from the deletion of the namespace.
 const BURST_GAPS_MAX: i64 = 5;
 
 /// A namespace that was this old when its deletion began was really in use. A younger one may be an empty
@@ -24,10 +26,10 @@ const ESTABLISHED_SECS: i64 = 24 * 3600;
 /// At most this many earlier deletions are offered as alternatives.
 const EARLIER_MAX: usize = 5;
 
-/// The deletions of a namespace.
 pub struct Deletions {
     namespace: Namespace,
-    /// The deletions, the oldest first. The list is empty if the moment to restore is the end of the source.
+    /// The deletions of the namespace, the oldest first. Empty if the undo restores the source's latest
+    /// state.
     all: Vec<Deletion>,
 }
 
@@ -43,9 +45,9 @@ struct Deletion {
 }
 
 impl Deletions {
-    /// Finds the deletions, and with them the moment to restore. That is the last revision before the latest
-    /// deletion began. But it is the end of the source if that is a backup that has the namespace, or an
-    /// archive that has the namespace and no deletion of it.
+    /// Finds the namespace's deletions, which determine the revision to restore: normally the last one before
+    /// the latest deletion began. The source's latest state is restored instead if the source is a backup
+    /// that has the namespace, or an archive that has the namespace and no deletion of it.
     pub async fn of(namespace: &Namespace, source: &Source) -> Result<Deletions, Error> {
         let is_enough = |last: &Deletion| last.is_established;
         let mut life = Life::read(source, namespace.key().into(), Moment::Latest, is_enough).await?;
@@ -71,7 +73,7 @@ impl Deletions {
     }
 
     /// Fails, and lists the alternatives, if the user may have meant another moment than
-    /// [`human_time`](Self::moment).
+    /// [`moment`](Self::moment).
     pub(crate) async fn refuse_rivals(&self, source: &Source, client: &Client) -> Result<(), Error> {
         let Some((last, earlier)) = self.all.split_last() else {
             return Ok(());
@@ -129,8 +131,9 @@ impl Deletions {
         Err(Error::Rivals { why: whys.join("; "), readings })
     }
 
-    /// Returns the first and the last deletion of the newest burst whose objects are still missing. A
-    /// controller's ordinary work does not count, nor does a deletion of the namespace.
+    /// Returns the first and last deletion of the newest burst (deletions in quick succession) whose objects
+    /// are still missing. Ignores a controller's routine deletions, and those that are part of deleting the
+    /// namespace.
     async fn last_burst(
         &self,
         source: &Source,
@@ -173,7 +176,8 @@ impl Deletions {
     }
 }
 
-/// The last revision before the latest deletion of an object began, if that can be read.
+/// Returns the last revision before the latest deletion of the object at `key` began, or `None` if the source
+/// does not show it.
 pub(crate) async fn revision_before_deletion(source: &Source, key: Bytes, until: Moment) -> Option<i64> {
     let life = Life::read(source, key, until, |_| true).await.ok()?;
     life.deletions.last().map(|last| last.revision - 1)
@@ -215,8 +219,8 @@ struct Life {
 }
 
 impl Life {
-    /// Reads the changes of one key. A cluster's archive takes long to read, so it is skipped if the last
-    /// deletion that the cluster still has `is_enough`.
+    /// Reads the changes of one key. A cluster's archive is slow to read, so it is skipped if `is_enough`
+    /// accepts the last deletion that the cluster still has.
     async fn read(
         source: &Source,
         key: Bytes,

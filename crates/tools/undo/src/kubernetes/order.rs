@@ -3,29 +3,28 @@
 //! A controller creates whatever its object lacks, and the garbage collector deletes a dependent whose owner
 //! it believes to be deleted. So an owner and its dependents, a *family*, are written in one transaction.
 //!
-//! One transaction is not enough if an owner has an owner too. The collector watches each kind
-//! separately, and if it sees a dependent before its owner, it examines that owner (`addDependentToOwners`).
-//! If that owner has an owner in turn which the collector remembers as deleted (`absentOwnerCache`), it
-//! deletes the middle object without reading the store again. So the dependents of a dependent follow in a
-//! later round, after a pause.
+//! One transaction is not enough if an owner has an owner too, so the dependents of a dependent follow in a
+//! later round, after a pause. The collector watches each kind separately. If it sees a dependent before its
+//! owner, it examines that owner (`addDependentToOwners`). If it remembers that owner's own owner as deleted
+//! (`absentOwnerCache`), it deletes the middle object without reading the store again.
 //!
-//! A claim can't wait for a later round, because a controller would create an empty one in the meantime. It
-//! is written first instead, without its owners.
+//! A PersistentVolumeClaim can't wait for a later round, because a controller would create an empty one in
+//! the meantime. The claim is written first instead, without its owner references.
 
 use std::collections::HashMap;
 
 use super::{CLAIM, DEFINITION, NAMESPACE, Versions};
 use crate::Step;
 
-/// Owners are followed up to this depth, which also ends a cycle.
+/// Owner references are followed up to this depth, which also ends a cycle.
 const OWNER_DEPTH_MAX: u32 = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
-    /// Namespaces and definitions come first, because other objects need them.
+    /// Namespaces and CustomResourceDefinitions come first, because other objects need them.
     Container,
-    /// These objects come next, because a controller would create them if they were missing, even if they
-    /// have no owner.
+    /// Objects that a controller would create if they were missing, even if they have no owner. They come
+    /// second.
     Default,
     Ordinary,
 }
@@ -39,15 +38,15 @@ pub(crate) struct SortKey {
     /// The number of owners above the object.
     pub depth: u32,
     rank: Rank,
-    /// The step's position in its spool.
+    /// The step's offset in the temporary file of steps.
     pub offset: u64,
-    /// Whether the step creates a claim, and has to leave out its owners.
+    /// Whether the step creates a PersistentVolumeClaim and must omit the claim's owner references.
     pub drops_owners: bool,
     comes_back: bool,
 }
 
 impl SortKey {
-    /// Whether the object comes back with owners, and the plan creates none of them.
+    /// Whether the plan recreates this object but none of the owners that it refers to.
     pub(crate) fn lacks_owner(&self) -> bool {
         self.comes_back && self.depth > 0 && self.family.1 == self.offset
     }
@@ -56,9 +55,9 @@ impl SortKey {
 #[derive(Default)]
 pub(crate) struct Order {
     places: Vec<SortKey>,
-    /// The indexes of the places of objects that come back, by UID.
+    /// For each object that the plan recreates, its index in `places`, by UID.
     created: HashMap<String, usize>,
-    /// The index of each dependent, and the UIDs of its owners.
+    /// For each object with owners, its index in `places` and the owners' UIDs.
     dependents: Vec<(usize, Vec<String>)>,
 }
 

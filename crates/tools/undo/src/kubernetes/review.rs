@@ -1,5 +1,5 @@
-//! Finds what a plan leaves undone in Kubernetes. The checks read keys outside the selection, and a check is
-//! skipped if the user lacks the permission for it.
+//! Finds the Kubernetes problems that remain after an undo, for the plan's notes. The checks read keys
+//! outside the selection; a check is skipped if the user lacks the permission.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -23,21 +23,23 @@ pub(crate) struct Review {
     prefix: String,
     has_created: bool,
     has_other_status: bool,
-    /// The keys of the volumes, definitions and services that the plan writes.
+    /// The keys of the PersistentVolumes, CustomResourceDefinitions and Services that the plan writes.
     written: HashSet<Bytes>,
-    /// The namespaces and definitions that come back, each with the selection of its objects.
+    /// The namespaces and CustomResourceDefinitions that the plan recreates, each with a selection of its
+    /// objects.
     containers: Vec<(String, Selection)>,
-    /// The claims that come back, each with its UID and the name of its volume.
+    /// The PersistentVolumeClaims that the plan recreates: name, UID and the name of the volume.
     claims: Vec<(String, String, String)>,
-    /// The first object that comes back while none of its owners does.
+    /// The first object that the plan recreates without any of its owners.
     pub stray: Option<String>,
-    /// The notes on single steps.
+    /// The notes about individual steps.
     notes: Vec<Note>,
-    /// The cluster IPs and node ports that services get back, with the name of each service.
+    /// Maps each cluster IP and node port that the plan restores to the name of its Service.
     addresses: BTreeMap<String, String>,
-    /// The names of the definitions of the custom objects that come back.
+    /// The names of the CustomResourceDefinitions that the recreated custom objects need.
     definitions: BTreeSet<String>,
-    /// The objects that were being deleted, by key. Namespaces and definitions come first.
+    /// The objects that were being deleted at the target revision, by key. Namespaces and
+    /// CustomResourceDefinitions sort first.
     being_deleted: BTreeMap<(bool, Bytes), String>,
 }
 
@@ -98,7 +100,7 @@ impl Review {
         self.notes.push(Note::new("owner_dropped", text, &[&claim.object().unwrap_or_default()]));
     }
 
-    /// The objects that are deleted with a namespace or a definition.
+    /// Returns the objects that are deleted along with the namespace or CustomResourceDefinition at `key`.
     fn objects_of(&self, key: &[u8]) -> Option<Selection> {
         let of_definition = || {
             let path = Path::parse(&self.prefix, key).filter(|it| it.resource == DEFINITIONS)?;
@@ -108,7 +110,7 @@ impl Review {
         Namespace::of_key(&self.prefix, key).map(Selection::kubernetes).or_else(of_definition)
     }
 
-    /// The notes on objects that are not selected, or need another moment.
+    /// Returns notes about objects that the selection misses, or that need an earlier target revision.
     pub(crate) async fn about_selection(&self, source: &Source, target: &KeyState) -> Vec<Note> {
         let (selection, mut notes) = (target.selection(), Vec::new());
         for ((_, key), name) in self.being_deleted.iter().take(DELETIONS_MAX) {
@@ -138,13 +140,13 @@ impl Review {
         notes
     }
 
-    /// The notes on what follows from the writes.
+    /// Returns notes about the consequences of the plan's writes.
     pub(crate) async fn about_writes(&self, client: &Client) -> Vec<Note> {
         let mut notes = self.notes.clone();
         let text = "The plan does not create the owners of some objects, such as {}. If an owner is gone or \
                     has a new UID, the garbage collector deletes them at once; undo that owner with them.";
         notes.extend(self.stray.iter().map(|name| Note::new("owner_not_created", text, &[name])));
-        // This returns `None` if the plan writes the key, or the user may not read it.
+        // Reads a key, but returns `None` if the plan writes that key or the user may not read it.
         let read = async |path: String| {
             let key = Bytes::from(format!("{}{path}", self.prefix));
             if self.written.contains(&key) { None } else { cluster::current(client, key).await.ok() }

@@ -10,20 +10,20 @@ use super::{CLAIM, DEFINITION, NAMESPACE, Path, VOLUME, fields_of, has_only_new_
 use crate::{Content, Reason, Step};
 
 pub(crate) struct Versions {
-    /// Empty if the object can't be read and its key does not show it.
+    /// The object's kind. Empty if the value can't be read and the key does not show the kind.
     pub kind: String,
-    /// `None` if it is to be deleted, or can't be read.
+    /// The version to write. `None` if the step deletes the object, or this version can't be read.
     pub wanted: Option<Object>,
-    /// `None` if it does not exist, or can't be read.
+    /// The present version. `None` if the object does not exist, or can't be read.
     pub found: Option<Object>,
-    /// Whether the garbage collector would delete a claim after the step.
+    /// Whether the garbage collector would delete a PersistentVolumeClaim after the step.
     pub releases_claim: bool,
     /// Whether a StatefulSet may lose replicas, and delete their claims.
     pub drops_claims: bool,
-    /// Whether the step writes another status than the object had.
+    /// Whether the status that the step writes differs from the object's status at the target revision.
     pub has_other_status: bool,
-    /// Whether the object keeps its present status. It does not if the step stops a deletion, because the
-    /// present status shows that deletion as in progress.
+    /// Whether the object keeps its present status. False if the step stops a deletion, because the present
+    /// status shows that deletion as in progress.
     keeps_status: bool,
     is_deleted: bool,
     /// Whether a version is encrypted, or has an encoding such as CBOR.
@@ -59,8 +59,9 @@ impl Versions {
         })
     }
 
-    /// Leaves the status of an object to its controller, which owns it. An object that still exists keeps its
-    /// present status. A restored CronJob skips the runs up to now, because they may have finished already.
+    /// Adjusts `step` so that the object's status is left to its controller. An object that still exists
+    /// keeps its present status. A recreated CronJob skips the runs up to now, because they may have finished
+    /// already.
     pub(crate) fn leave_status(&mut self, step: &mut Step) {
         let Some(wanted) = &step.wanted else { return };
         self.keeps_status = self.is_same() == Some(true) && !self.stops_deletion();
@@ -101,8 +102,8 @@ impl Versions {
         self.found.as_ref().filter(|_| self.is_deleted || self.is_same() == Some(false))
     }
 
-    /// Returns the object if the step gives it back an earlier owner. If that owner is gone, the garbage
-    /// collector deletes the object.
+    /// Returns the present object if the step restores an owner reference that the object no longer has. If
+    /// that owner is gone, the garbage collector deletes the object.
     pub(crate) fn adopted(&self) -> Option<&Object> {
         let (wanted, found) = self.wanted.as_ref().zip(self.found.as_ref())?;
         wanted.owners.iter().any(|owner| found.owners.iter().all(|it| it.uid != owner.uid)).then_some(found)
@@ -117,8 +118,8 @@ impl Versions {
         Some(format!("{prefix}pods/{}/{}-{end}", set.namespace, set.name))
     }
 
-    /// Returns the reasons why the step could do harm. `is_in_namespace` is whether the object was selected
-    /// only as a part of its namespace.
+    /// Returns the reasons why the step could do harm. `is_in_namespace` is true if the user selected the
+    /// whole namespace rather than this object.
     pub(crate) fn harm(&self, step: &Step, is_in_namespace: bool) -> impl Iterator<Item = Reason> + use<> {
         let kind = self.kind.as_str();
         let skips_cleanup = self.removed().is_some_and(|it| it.has_finalizers)
@@ -140,8 +141,8 @@ impl Versions {
     }
 }
 
-/// Whether the earlier status would make a controller start work again. For a Job that is gone, nothing shows
-/// whether it has finished since.
+/// Whether restoring the earlier status could make a controller run a Job or CronJob again. A Job that was
+/// unfinished then counts even if it is gone now, because nothing shows whether it has finished since.
 fn may_repeat_work(kind: &str, step: &Step) -> bool {
     let is_end = |it: &Value| it["status"] == "True" && (it["type"] == "Complete" || it["type"] == "Failed");
     let conditions = || fields_of(&step.wanted)["status"]["conditions"].as_array().cloned();

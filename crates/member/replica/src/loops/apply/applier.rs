@@ -29,8 +29,8 @@ const BATCH_ENTRIES_MAX: usize = 1024;
 /// No more entries are added to a batch of this size.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// A raft snapshot is due after this many bytes of applied entries, even if the entries are few, because a
-/// start reads them all into memory.
+/// A raft snapshot is due after this many bytes of applied entries, however few they are, because a restart
+/// reads all entries since the last snapshot into memory.
 const SNAPSHOT_BYTES: u64 = 256 << 20;
 
 pub(super) enum ApplyError {
@@ -38,7 +38,6 @@ pub(super) enum ApplyError {
     Snapshot(String),
 }
 
-/// The state machine, and everything that applying an entry needs.
 pub(crate) struct Applier {
     pub replica: Arc<Replica>,
     pub machine: Machine,
@@ -53,7 +52,7 @@ pub(crate) struct Applier {
     pub installer: Installer,
     /// The index at which the last raft snapshot was requested.
     pub snapshot_index: Index,
-    /// Bytes of the entries applied since then.
+    /// Bytes of the entries applied since `snapshot_index`.
     pub bytes_since_snapshot: usize,
     /// Histograms of apply times by request and success. Each is created when it is first used.
     pub durations: BTreeMap<(&'static str, bool), Arc<Histogram>>,
@@ -109,7 +108,7 @@ impl Applier {
         failpoint::hit("raftAfterApplySnap");
         self.machine = machine;
         self.head = Head::new(self.head.mvcc().clone());
-        // The new lessor is not primary. It becomes so only after this member has applied an entry of its own
+        // The new lessor is not primary until this member, as the leader, has applied an entry of its own
         // term.
         *self.replica.lessor.lock() = lessor;
         self.conf_state = commit.conf_state.unwrap_or_default();
@@ -119,7 +118,7 @@ impl Applier {
             .debugging_mvcc_keys_total
             .set(count_keys(self.head.mvcc()).map_err(|error| error.to_string())?);
         self.publish_replicated();
-        // It is not known which tokens became invalid in the meantime.
+        // Revoke all tokens, because the snapshot does not show which ones the skipped entries invalidated.
         self.publish_auth_change(TokenEffect::RevokeAll);
         self.replica.watches.store_replaced(commit.revision, commit.compact_revision);
         self.replica.compactions.finish(commit.compact_revision);
@@ -184,8 +183,8 @@ impl Applier {
                 _ => None,
             })
             .collect();
-        // Lease requests and membership changes wait until the raft loop has learned of these effects, so
-        // they must reach it promptly.
+        // Report these effects to the raft loop promptly: lease requests and membership changes wait for
+        // them.
         let is_awaited = |effect: &Effect| matches!(effect, Effect::FirstOfTerm | Effect::ConfChange(_));
         let is_urgent = effects.iter().any(|(_, effect)| is_awaited(effect));
         for (_, effect) in effects {
@@ -194,8 +193,8 @@ impl Applier {
         // The index is published after the effects, so that a reader that sees it also sees the members and
         // alarms as of that entry.
         self.replica.status.set_applied(last.index);
-        // The results are returned before raft learns that the entries are applied. If one of them is the
-        // first entry of a new leader, raft reports all earlier proposals that still have no result as lost.
+        // Return the results before raft learns that the entries are applied. Once raft sees a new leader's
+        // first entry applied, it reports all earlier proposals without a result as lost.
         let returned_at = Instant::now();
         let done = |outcome, revision| Done { outcome, revision, returned_at };
         let results = results
@@ -213,10 +212,11 @@ impl Applier {
         if is_compared {
             self.request_comparison(last.index);
         }
-        // After a downgrade, members of the older version would refuse entries of the newer one. So a
-        // snapshot replaces all earlier entries.
+        // After a downgrade, members of the older version would refuse entries written by the newer version.
+        // So a snapshot replaces all earlier entries.
         let is_downgraded = self.machine.cluster().version() < version;
-        // As in etcd, the entry after `--snapshot-count` triggers the snapshot.
+        // As in etcd, a snapshot is due once more than `--snapshot-count` entries have been applied since the
+        // last one.
         if is_downgraded
             || last.index > self.snapshot_index + self.replica.config.snapshot_count
             || self.bytes_since_snapshot as u64
@@ -244,7 +244,8 @@ impl Applier {
         });
         let now_ms = (now - self.replica.started).as_millis() as u64;
         let changes = self.head.pending_changes();
-        // With a memory limit, values are read only for the responses that a caller of this member awaits.
+        // Under a memory limit, values are read only for responses that a client of this member is waiting
+        // for.
         let (pending, has_memory_limit) =
             (&self.replica.pending, self.replica.config.memory_limit.0.is_some());
         let is_awaited = |id: u64| !has_memory_limit || pending.is_awaited(id);
@@ -271,8 +272,8 @@ impl Applier {
         Ok(applied)
     }
 
-    /// Takes a snapshot of the store for a comparison as of the entry at `index`, which must be the last one
-    /// of its batch.
+    /// Queues a comparison of contents with a snapshot of the store. The entry at `index` must be the last
+    /// one of its batch.
     fn request_comparison(&self, index: Index) {
         // While a compaction is unfinished, the snapshot would have changes that other members have already
         // dropped.

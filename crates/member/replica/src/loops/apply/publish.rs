@@ -73,10 +73,10 @@ impl Applier {
         });
     }
 
-    /// Does what an entry requires of other loops, after its batch is visible.
+    /// Passes an entry's effect to the other loops. Call this after the entry's batch is visible.
     pub(super) fn notify_loops(&mut self, effect: Effect) {
         match effect {
-            // `apply` has published changes of users already.
+            // `apply` has already published auth changes.
             Effect::None | Effect::FirstOfTerm | Effect::Auth(_) => {}
             Effect::ConfChange(_) => {
                 self.publish_replicated();
@@ -92,8 +92,8 @@ impl Applier {
             }
             Effect::Published(_) => {
                 self.publish_replicated();
-                // The commit index is written now, so that this member still knows after a crash that the
-                // other one has run: see module `id_check`.
+                // Write the commit index now, so that after a crash this member still knows that the
+                // published member has run: see module `id_check`.
                 self.replica.raft.send_via_clock(Input::WriteCommit.into());
             }
             Effect::Alarms | Effect::ClusterVersion | Effect::Downgrade => {

@@ -1,8 +1,8 @@
 //! Passes committed entries and snapshots to the apply loop.
 //!
-//! The raft loop normally waits when that queue is full. After a snapshot it must not wait: the installation
-//! takes a while, and a follower that is silent for that long lags beyond the leader's log and needs another
-//! snapshot.
+//! The raft loop normally blocks when the apply queue is full, but must not block after a snapshot.
+//! Installing the snapshot takes a while, and a follower that is silent for that long falls behind the
+//! leader's log and needs another snapshot.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ impl ApplyQueue {
         self.queue.push_unbounded_no_wake(Committed::Snapshot(snapshot));
     }
 
-    /// Queues entries. It wakes the apply loop only if it has to wait for room in the queue.
+    /// Queues entries. Wakes the apply loop only if this call has to wait for room in the queue.
     pub(crate) fn push_entries(&mut self, entries: Vec<Entry>) {
         let entries = entries.into_iter();
         if self.allowance == 0 {

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-/// Returns when the clock thread has to wake up next. If something else has woken it early, that is still
-/// `planned`. Otherwise it is one tick after `planned`, or one tick after `now` if even that has passed.
+/// Returns the clock thread's next wake-up time: `planned` if the thread was woken early, otherwise one tick
+/// after `planned`. If that time has passed too, returns one tick after `now`.
 pub(crate) fn next_wake_up(planned: Instant, now: Instant, tick: Duration) -> Instant {
     match planned + tick {
         _ if now < planned => planned,

@@ -9,15 +9,15 @@ use tokio::sync::oneshot;
 use types::{ErrorKind, Index, MemberId};
 
 pub(crate) enum Command {
-    /// Pass ticks to raft from now on. Before that, this member does not campaign.
+    /// Start passing ticks to raft. Until then, this member does not campaign.
     TakePart,
     /// All proposals of a round are passed to raft together.
     Propose(Proposal),
-    /// The deadline for gathering proposals has passed. It only causes a round.
+    /// The deadline of the group commit has passed. This command only triggers a round.
     GatheringEnded,
     /// Transfer the leadership to another member.
     Transfer { to: MemberId, reply: oneshot::Sender<Result<(), ErrorKind>> },
-    /// Return the state of raft and the replication progress of every member if this one leads.
+    /// Return the state of raft and, on the leader, the replication progress of every member.
     Status { reply: oneshot::Sender<(consensus::Status, BTreeMap<MemberId, FollowerProgress>)> },
     /// Return the read index for a linearizable read.
     ReadIndex {
@@ -25,8 +25,7 @@ pub(crate) enum Command {
         waits_for_apply: bool,
         reply: oneshot::Sender<Result<Index, ErrorKind>>,
     },
-    /// An input that needs no reply. It is in a box because a message is several times as large as a
-    /// proposal.
+    /// An input that needs no reply. Boxed, because a message is several times as large as a proposal.
     Input(Box<Input>),
 }
 

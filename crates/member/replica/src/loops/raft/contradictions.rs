@@ -1,5 +1,5 @@
-//! Tracks the members whose log contradicts this one's, which means that one of the two has lost acknowledged
-//! entries.
+//! Tracks peers whose log contradicts this member's. A contradiction means that one of the two members has
+//! lost acknowledged entries.
 
 use std::collections::HashMap;
 
@@ -13,13 +13,14 @@ pub(crate) struct Contradictions(HashMap<MemberId, Contradiction>);
 #[derive(Clone, Copy)]
 struct Contradiction {
     term: Term,
-    /// The index of the entry that this log lacks, or `None` if the logs have different entries.
+    /// The index of the entry that this member's log lacks, or `None` if the two logs have conflicting
+    /// entries.
     missing: Option<Index>,
 }
 
 impl Contradictions {
-    /// Records a refused message. Returns whether it is the first from this member in this term, because
-    /// every heartbeat reveals a contradiction again.
+    /// Records a refused message. Returns whether it is the first from `from` in `term`, so that the caller
+    /// does not log the contradiction at every heartbeat.
     pub(crate) fn record(&mut self, from: MemberId, term: Term, error: &StepError) -> bool {
         let missing = match error {
             StepError::BeyondLog { index, .. } => Some(*index),
@@ -29,9 +30,9 @@ impl Contradictions {
         before.is_none_or(|before| before.term != term)
     }
 
-    /// Whether the log of this leader still contradicts this member's, which is committed up to `committed`.
-    /// A member that started from an older copy of its data serves again once the leader has sent it all
-    /// entries that it lacked.
+    /// Whether the log of `leader` still contradicts this member's log, whose commit index is `committed`. A
+    /// member that started from an older copy of its data serves again once the leader has sent it all
+    /// missing entries.
     pub(crate) fn includes(&self, leader: MemberId, term: Term, committed: Index) -> bool {
         let last = self.0.get(&leader).filter(|last| last.term == term);
         last.is_some_and(|last| last.missing.is_none_or(|missing| committed < missing))

@@ -29,8 +29,8 @@ use crate::pending::{BACKLOG, PendingRequests};
 use crate::queue::Queue;
 use crate::shared_status::{RaftStatus, SharedStatus};
 
-/// If a tick is delayed by more than this many tick intervals, the missed ticks are skipped. The time during
-/// which the process was paused says nothing about the leader.
+/// If a tick is late by more than this many tick intervals, the missed ticks are skipped. A pause of this
+/// process is no evidence that the leader has failed.
 const LATE_TICKS_MAX: u32 = 2;
 
 /// The receivers of a round's effects.
@@ -45,7 +45,6 @@ pub(crate) struct Outputs {
     pub metrics: Arc<Metrics>,
 }
 
-/// The raft node, together with everything else that a round needs.
 pub(crate) struct Driver {
     node: RaftNode,
     outputs: Outputs,
@@ -63,7 +62,8 @@ pub(crate) struct Driver {
     has_entries_to_apply: bool,
     /// Whether ticks are passed to raft.
     takes_part: bool,
-    /// The numbers of the last append passed to the log loop, and of the last durable one.
+    /// The sequence number of the last append passed to the log loop. `last_persisted` is that of the last
+    /// durable append.
     last_append: u64,
     last_persisted: u64,
     is_learner: bool,
@@ -159,7 +159,7 @@ impl Driver {
                 Command::GatheringEnded => {}
                 Command::Status { reply } => {
                     let raft = self.node.consensus();
-                    // The receiver may be gone.
+                    // The caller may have stopped waiting.
                     drop(reply.send((raft.status(), raft.progress())));
                 }
                 Command::ReadIndex { waits_for_apply, reply } => {
@@ -245,8 +245,8 @@ impl Driver {
         if let Some(append) = effects.append {
             self.last_append = append.number;
             self.outputs.status.record_entries(&append.entries);
-            // This ignores the queue's capacity, because the log thread may be running this round, and would
-            // wait for itself. The number of appends is limited by the number of pending requests.
+            // Ignore the queue's capacity: the log thread may be running this round, and would wait for
+            // itself. The number of pending requests bounds the number of appends.
             self.outputs.log.push_unbounded(LogWrite::Append(append));
         }
         if let Some(snapshot) = effects.restore {
@@ -259,7 +259,7 @@ impl Driver {
         }
         for (id, outcome) in effects.reads {
             if let Some(reply) = self.pending_reads.remove(&id) {
-                // The receiver may be gone.
+                // The caller may have stopped waiting.
                 let _ = reply.send(outcome);
             }
         }

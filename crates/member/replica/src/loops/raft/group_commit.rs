@@ -1,33 +1,31 @@
-//! Decides how long proposals wait for others to share an append with.
+//! Decides how long proposals wait for further proposals, so that they share one append and one sync.
 //!
 //! A sync, and the messages and wake-ups around it, cost as much CPU time as a dozen puts or more. Proposals
 //! that arrive during a sync share the next one anyway. But with a fast disk these are few, and a busy member
 //! would spend most of its time on syncs.
 //!
 //! Clients that get a response tend to send their next request at once. So after a sync that many proposals
-//! shared, the member *gathers*: it waits until as many new ones have arrived, or until a deadline. Responses
-//! never wait for that. A follower does the same with the proposals that it forwards.
+//! shared, the member *gathers*: it waits until as many new proposals have arrived, or until a deadline.
+//! Gathering never delays responses. A follower also gathers the proposals that it forwards.
 
 use std::time::{Duration, Instant};
 
-/// After a sync that was shared by fewer proposals than this, the next ones do not wait.
+/// Gathering starts only after a sync that at least this many proposals shared.
 const GROUP_MIN: usize = 8;
-/// A group of this many proposals waits for no more, because each one's share of the cost of a sync is small
-/// by then.
+/// Gathering ends at this many proposals, because the cost of a sync per proposal is small by then.
 const GROUP_MAX: usize = 128;
-/// The time to wait for each proposal that is expected. If they arrive more slowly, the groups shrink, and
-/// the wait with them.
+/// The wait per expected proposal. If proposals arrive more slowly, the groups shrink, and so does the wait.
 const WAIT_PER_PROPOSAL: Duration = Duration::from_micros(100);
 const WAIT_MAX: Duration = Duration::from_millis(3);
-/// With other members, a group also costs messages and a sync on each of them. So a large group waits this
-/// long per proposal, even beyond [`WAIT_MAX`]. Groups of that size need about 20,000 writes per second.
+/// The minimum wait per expected proposal when there are peers, on which a group also costs messages and a
+/// sync. A large group may thus wait beyond [`WAIT_MAX`]. Such groups form at about 20,000 writes per second.
 const REPLICATED_WAIT_PER_PROPOSAL: Duration = Duration::from_micros(50);
 
 #[derive(Default)]
 pub(crate) struct GroupCommit {
-    /// Number of proposals that arrived for the appends that are being synced.
+    /// The number of proposals in the appends that are being synced.
     last_group: usize,
-    /// Number of proposals that have arrived since the appends that are being synced began.
+    /// The number of proposals that have arrived since the last append was passed to the log.
     arrived: usize,
     /// Whether other members get the appends too.
     is_replicated: bool,
@@ -42,7 +40,7 @@ struct Gathering {
 }
 
 impl GroupCommit {
-    /// Counts new proposals. Returns whether they wait for more.
+    /// Counts newly arrived proposals. Returns whether they must wait for further proposals.
     pub(crate) fn add(&mut self, proposals: usize) -> bool {
         self.arrived += proposals;
         self.gathering.take_if(|gathering| {
@@ -58,8 +56,8 @@ impl GroupCommit {
         self.last_group += std::mem::take(&mut self.arrived);
     }
 
-    /// Records that entries have become durable, and begins to gather if their group was large. A deadline
-    /// that is already set is never postponed.
+    /// Records that entries have become durable. If their group was large, starts gathering the next group of
+    /// proposals. A deadline that is already set is never postponed.
     pub(crate) fn synced(&mut self, now: Instant) {
         let group = std::mem::take(&mut self.last_group);
         let missing = group.min(GROUP_MAX.saturating_sub(self.arrived));
@@ -74,7 +72,7 @@ impl GroupCommit {
         if self.is_replicated { wait.max(REPLICATED_WAIT_PER_PROPOSAL * group) } else { wait }
     }
 
-    /// Ends the gathering if its deadline has passed. Returns whether it goes on.
+    /// Ends the gathering if its deadline has passed. Returns whether proposals are still being gathered.
     pub(crate) fn advance(&mut self, now: Instant) -> bool {
         self.gathering.take_if(|gathering| gathering.deadline <= now);
         self.gathering.is_some()

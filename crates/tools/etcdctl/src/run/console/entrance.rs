@@ -1,7 +1,7 @@
 //! Decides which requests the console serves.
 //!
 //! * The path must begin with a random secret, which keeps out other users of the machine. A cookie would not
-//!   do that, because browsers send it to every port of a host.
+//!   work, because browsers send cookies to every port of a host.
 //! * The `Host` header must be a loopback name, which blocks a site whose name resolves to this machine (DNS
 //!   rebinding). The port may differ, as with an SSH tunnel.
 //! * An `Origin` header, if present, must be that of the console's own page.

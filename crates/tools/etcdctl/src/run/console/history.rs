@@ -1,5 +1,5 @@
 //! Serves the console's requests for the changes of selected keys over time, and for the differences between
-//! two moments.
+//! two moments (times or revisions).
 //!
 //! | path | response |
 //! |---|---|
@@ -33,8 +33,8 @@ const DIFFERENCES_MAX: usize = 100;
 const LINES_MAX: usize = 1000;
 /// The maximum length of a line in a diff. Longer lines are truncated.
 const LINE_CHARACTERS_MAX: usize = 2000;
-/// The length of the period if the request specifies none. It is limited because a longer period may have to
-/// be read from the archive.
+/// The length of the period if the request specifies none. A longer period may have to be read from the
+/// archive, so the default is short.
 const DEFAULT_PERIOD_SECS: i64 = 3600;
 
 pub fn selection(query: &Query, kubernetes_prefix: &str) -> Result<Selection, Failure> {
@@ -76,8 +76,8 @@ pub fn zone(query: &Query) -> Result<Zone, Failure> {
         .ok_or_else(|| Failure::arguments("no time zone has this offset"))
 }
 
-/// Parses the query parameter `name` as a revision or a time, or returns `None` if it is empty. A number is
-/// taken as a revision unless it exceeds the cluster's current one.
+/// Parses the query parameter `name` as a revision or a time. Returns `None` if the parameter is empty. A
+/// number is a revision, unless it exceeds the cluster's current revision.
 pub async fn moment_in(
     client: &Client,
     selection: &Selection,

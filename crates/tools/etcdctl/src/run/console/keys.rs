@@ -15,16 +15,15 @@ use super::permissions::readable;
 use crate::failure::Failure;
 use crate::ranges::{self, Range};
 
-/// The number of keys per range request when listing a directory. Only the first key of each subdirectory is
-/// needed, so a large batch would be mostly wasted.
+/// The number of keys per range request when listing a directory (a key prefix). Only the first key of each
+/// subdirectory is needed, so a large batch would be mostly wasted.
 const LIST_BATCH_KEYS: i64 = 201;
 /// The number of keys per range request when searching.
 const SEARCH_BATCH_KEYS: i64 = 10_000;
-/// The maximum number of revisions whose changes one request reads. If there are more, only the newest are
-/// read.
+/// The maximum number of revisions whose changes one request reads. Older revisions are skipped.
 const CHANGED_REVISIONS_MAX: i64 = 5000;
-/// The interval between progress requests on a watch. They are repeated because the server ignores them while
-/// the watch is catching up.
+/// The interval between progress requests on a watch. The request must be repeated, because the server
+/// ignores it while the watch is catching up.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The time that a request waits for the changes of a key range. Changes that have not arrived by then are
 /// omitted.

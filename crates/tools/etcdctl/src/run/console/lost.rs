@@ -14,10 +14,10 @@ use undo::{Change, Selection, Source};
 use super::history::in_period;
 use crate::failure::Failure;
 
-/// The maximum number of deleted keys to track. Beyond it, further deletions are not counted, except those of
-/// namespaces.
+/// The maximum number of deleted keys to track. Beyond this limit, only deletions of Kubernetes namespaces
+/// are counted.
 const KEYS_MAX: usize = 100_000;
-/// The maximum number of losses listed in a response.
+/// The maximum number of losses (groups of deleted keys) listed in a response.
 const LOSSES_MAX: usize = 12;
 
 pub async fn losses(

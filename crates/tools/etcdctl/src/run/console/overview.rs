@@ -20,8 +20,8 @@ use crate::run::survey::Survey;
 
 const PATH: &str = "/keelson/overview";
 
-/// The time for which a fallback source is used before searching for a better one. Both the search and
-/// collecting the facts of `doctor` take many requests.
+/// How long a fallback source of the state is used before searching for a better source. Searching and
+/// collecting the facts of `doctor` both take many requests.
 const SUBSTITUTE_AGE_MAX: Duration = Duration::from_secs(5);
 
 pub struct Overview<'a> {
@@ -30,7 +30,7 @@ pub struct Overview<'a> {
     /// The ID of the member that the user has chosen on the page, or empty.
     wanted: String,
     source: Option<Source>,
-    /// The time at which to search for a source again. It is `None` while the source is the wanted member.
+    /// When to search for a better source. `None` while the state comes from the member in `wanted`.
     expires: Option<Instant>,
 }
 
@@ -51,7 +51,7 @@ impl<'a> Overview<'a> {
         Ok(Overview { context, survey, wanted: String::new(), source: None, expires: None })
     }
 
-    /// Returns the state as JSON. It comes from the member that the query names if possible, else from a
+    /// Returns the cluster state as JSON: from the member that `query` names if possible, else from a
     /// fallback source.
     pub async fn state(&mut self, query: &Query) -> Result<String, Failure> {
         let (path, wanted) = (format!("{PATH}?since={}", query.number("since")), query.text("member"));

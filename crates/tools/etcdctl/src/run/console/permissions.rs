@@ -24,8 +24,8 @@ pub fn user_name(context: &Context) -> Option<String> {
     }
 }
 
-/// Returns ranges that cover exactly the readable keys under `prefix`. They may also extend beyond the
-/// prefix.
+/// Returns ranges that, within `prefix`, cover exactly the keys that the user may read. The ranges may extend
+/// beyond `prefix`.
 pub async fn readable(client: &Client, user: Option<&str>, prefix: &[u8]) -> Result<Vec<KeyRange>, Failure> {
     // Test the permission cheaply by reading at a future revision: the server checks the permission first,
     // and then rejects the revision without reading any key.
@@ -42,7 +42,7 @@ pub async fn readable(client: &Client, user: Option<&str>, prefix: &[u8]) -> Res
     let Some(name) = user else {
         return Err(denied.into());
     };
-    // Users may read their own roles.
+    // These calls need no root role: users may read their own roles.
     let request = AuthUserGetRequest { name: name.into() };
     let mut readable = Vec::new();
     for role in client.user_get(request).await.map_err(|_| denied)?.roles {

@@ -34,8 +34,7 @@ const STEPS_MAX: usize = 200;
 
 #[derive(Default)]
 pub struct Undo {
-    /// The number of plans made so far, which is also the ID of the latest, and the latest plan until it is
-    /// started.
+    /// The ID of the latest plan (plans are numbered from 1), and the plan itself until it is started.
     plans: RefCell<(i64, Option<UndoPlan>)>,
     /// A confirmed plan that [`execute`](Self::execute) has not picked up yet.
     confirmed: RefCell<Option<Execution>>,
@@ -130,7 +129,8 @@ impl Undo {
             file: file.path().to_owned(),
             ..UndoState::default()
         });
-        // Print the commands to the terminal, where they remain if the page is closed or this process ends.
+        // Print the follow-up commands to the terminal, where they stay visible if the page is closed or this
+        // process ends.
         eprintln!(
             "An undo writes {} of the keys. To continue it, or to take it back:\n  {}\n  {}",
             plan.summary.writes(),
@@ -146,7 +146,7 @@ impl Undo {
         self.report.borrow().clone()
     }
 
-    /// Executes the plans that are confirmed, and never returns.
+    /// Executes each plan that the user confirms. Never returns.
     pub async fn execute(&self) {
         loop {
             self.has_confirmed.notified().await;
@@ -173,7 +173,8 @@ impl Undo {
         }
     }
 
-    /// Fails if an undo is still running. Called before the process exits, which interrupts that undo.
+    /// Fails if an undo is still running. Called just before the process exits, since exiting interrupts the
+    /// undo.
     pub fn check_finished(&self) -> Result<(), Failure> {
         let report = self.report.borrow();
         let text = format!("an undo was interrupted after {} of {} keys", report.written, report.planned);
@@ -221,8 +222,10 @@ fn describe(plan: &UndoPlan, query: &Query) -> Result<Value, Failure> {
     }))
 }
 
-/// Converts a suggested alternative to the plan into JSON. Returns null for a key range, because the page
-/// cannot select ranges. No such alternative is offered to the page.
+/// Converts a suggested alternative to the undo plan into JSON.
+///
+/// Returns null for a key range, which the page cannot select. That case does not arise for the page's own
+/// plans.
 fn alternative(alternative: &Alternative) -> Value {
     let (kind, text) = match alternative.selection.form() {
         Form::Key(key) => ("key", key),

@@ -65,7 +65,8 @@ pub fn write(path: &str, collected: &Collected, findings: &[Finding]) -> Result<
     fs::write(path, text + "\n").map_err(|error| failed(&error))
 }
 
-/// The lines of a response to `/metrics` that may be shown to others, without those that are zero.
+/// Returns the lines of a `/metrics` response that are safe to share. Samples with the value zero are
+/// omitted.
 fn harmless(metrics: &str) -> Vec<&str> {
     let is_harmless = |line: &&str| {
         let parsed = Metrics::parse(line);

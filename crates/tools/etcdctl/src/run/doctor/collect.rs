@@ -25,8 +25,8 @@ use crate::run::http::{self, Response};
 use crate::run::members::{FoundMember, NoResponse, Responding, responding};
 use crate::run::survey::Survey;
 
-/// The time to wait until members have dropped their connections to a dead peer. They do so after
-/// `--raft-read-timeout`, 5 seconds by default, and the rest is a margin.
+/// The time to wait until members have dropped their connections to an unresponsive peer:
+/// `--raft-read-timeout` (5 seconds by default) plus a margin.
 const STALE_CONNECTION_WAIT: Duration = Duration::from_secs(7);
 
 pub struct Collected {
@@ -68,8 +68,8 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
         revisions.clear();
     }
     revisions.sort_unstable();
-    // Read from one member after another. If they have the same data, no linearizable read returns a lower
-    // revision than an earlier one, so any shortfall is missing revisions.
+    // Read the members' revisions one after another. With equal data, a linearizable read never returns a
+    // lower revision than an earlier read, so a member that returns a lower one is missing revisions.
     let (mut newest, mut missing) = (0, BTreeMap::new());
     for (_, endpoint) in revisions.iter().rev() {
         if let Some(revision) = survey.revision_of(endpoint).await {
@@ -203,8 +203,8 @@ async fn member(
     (facts, http)
 }
 
-/// Returns the facts about a server that is not in the member list. It is named by its endpoint, because a
-/// listed member may have the same name.
+/// Returns the facts about a server that is not in the member list. Its endpoint serves as its name, because
+/// a listed member may have the same member name.
 async fn unlisted(survey: &Survey<'_>, server: Responding) -> MemberFacts {
     let listed = survey.ids_listed_by(&server).await;
     MemberFacts {
@@ -245,8 +245,8 @@ async fn http_facts(context: &Context, responding: &Responding, authorization: O
         response.filter(|response| response.status.is_success())
     };
     let sent = unix_time().as_secs_f64();
-    // Measure the clock first, with a small response, because the round-trip time is the error of that
-    // measurement.
+    // Read the member's clock first and with a small response, because the round-trip time is the
+    // measurement's margin of error.
     let clock = get("/version").await.and_then(|response| clock(&response, sent, unix_time().as_secs_f64()));
     let (metrics, command_line, insight) = tokio::join!(
         get("/metrics"),
@@ -266,7 +266,7 @@ fn clock(response: &Response, sent: f64, received: f64) -> Option<Clock> {
     Some(Clock::from_response(written.as_secs() as i64, sent, received))
 }
 
-/// Connects to a URL that a member announces. Returns its certificates if it uses TLS.
+/// Connects to a URL that a member advertises. Returns the server's certificates if the URL uses TLS.
 async fn probe_url(context: &Context, url: &str, port: Port) -> Result<Vec<Certificate>, UrlFailure> {
     let failure = |error: http_probe::Error| UrlFailure {
         url: url.to_owned(),

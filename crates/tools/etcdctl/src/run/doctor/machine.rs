@@ -9,7 +9,6 @@ use rustix::fs::statfs;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// Local observations of a member that runs on this machine.
 pub struct LocalMember {
     /// The process's environment, as `NAME=value` entries. Only root can read the environment of another
     /// user's process.
@@ -17,7 +16,8 @@ pub struct LocalMember {
     pub directories: Vec<Directory>,
 }
 
-/// Examines the member with this command line, if it runs on this machine.
+/// Examines the member that was started with `command_line`. Returns `None` if it does not run on this
+/// machine, or after the timeout `limit`.
 pub async fn examine(command_line: Vec<String>, limit: Duration) -> Option<LocalMember> {
     let (done, result) = oneshot::channel();
     let examine = move || {
@@ -34,7 +34,7 @@ pub async fn examine(command_line: Vec<String>, limit: Duration) -> Option<Local
     timeout(limit, result).await.ok()?.ok()?
 }
 
-/// A process, which may be a member.
+/// A process on this machine, which may be a cluster member.
 struct Process {
     /// The process's directory in `/proc`.
     proc: PathBuf,
@@ -59,15 +59,15 @@ fn words(file: &Path) -> Option<Vec<String>> {
 }
 
 impl Process {
-    /// Whether this is the process of a member with this command line.
+    /// Whether this process is the member that was started with `command_line`.
     fn is_running(&self, command_line: &[String]) -> bool {
         // A command line without flags does not identify a member, because other processes may have the same
         // one.
         command_line.len() > 1 && self.command_line == command_line
     }
 
-    /// Returns the file system statistics of the member's data and WAL directories. For processes of other
-    /// users or in containers, only root can read them.
+    /// Returns the file system statistics of the member's data and WAL directories. This needs root if the
+    /// process belongs to another user or runs in a container.
     fn directories(&self, variables: &[String]) -> Vec<Directory> {
         let flag = |name: &str| setting(&self.command_line, variables, name).filter(|path| !path.is_empty());
         let name = flag("name").unwrap_or_else(|| "default".to_owned());
@@ -77,8 +77,8 @@ impl Process {
     }
 
     fn directory(&self, path: &str) -> Option<Directory> {
-        // Resolve the path as the process sees it: relative to its working directory, or to its root, which
-        // may be that of a container.
+        // Resolve the path as the process sees it: relative to the process's working directory or root. The
+        // root may be a container's.
         let seen = match Path::new(path).strip_prefix("/") {
             Ok(absolute) => self.proc.join("root").join(absolute),
             Err(_) => self.proc.join("cwd").join(path),

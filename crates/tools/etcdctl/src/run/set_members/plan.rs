@@ -4,12 +4,12 @@
 //!
 //! 1. Unlisted learners are removed.
 //! 2. Listed members are added as learners and promoted, one at a time.
-//! 3. Unlisted voters are removed, if a majority of the listed ones responds. An unlisted leader is removed
-//!    last, after it has transferred the leadership.
+//! 3. Unlisted voters are removed, if a majority of the listed members responds. An unlisted leader transfers
+//!    the leadership first, and is removed last.
 //!
-//! There is one exception. A cluster refuses new members while a voter is down, and if it keeps refusing, an
-//! unlisted voter that does not respond is removed before step 2. Silence alone is not enough, because this
-//! machine may just be unable to reach the voter's client URL.
+//! Exception: a cluster refuses new members while a voter is down. If the refusals persist, an unlisted voter
+//! that does not respond is removed before step 2. A missing response alone does not justify this, because
+//! this machine may just be unable to reach the voter's client URL.
 
 use std::fmt;
 
@@ -45,7 +45,7 @@ pub enum Condition {
     Quorum,
 }
 
-/// A difference between the list and the cluster that is probably a mistake.
+/// A difference between the wanted member list and the cluster that is probably the user's mistake.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Slip {
     NoCommonMember,
@@ -114,12 +114,11 @@ pub fn all_steps(wanted: &InitialCluster, mut members: Vec<ListedMember>) -> Res
     Ok(steps)
 }
 
-/// The peer URLs of a member in the list.
 pub fn urls_of(wanted: &InitialCluster, name: &str) -> Vec<String> {
     wanted.get(name).into_iter().flatten().map(|url| url.as_str().to_owned()).collect()
 }
 
-/// The `--initial-cluster` with which a new member joins these members.
+/// Returns the `--initial-cluster` value that a new member needs to join `members`.
 pub fn initial_cluster(wanted: &InitialCluster, members: &[ListedMember]) -> String {
     let entries = members.iter().map(|member| {
         let name = member.listed_name(wanted).map_or_else(|| member.name.clone(), str::to_owned);
@@ -147,7 +146,6 @@ fn check(wanted: &InitialCluster, members: &[ListedMember]) -> Result<(), Slip> 
     Ok(())
 }
 
-/// Whether a majority of the voters among these members responds.
 fn has_quorum<'a>(members: impl Iterator<Item = &'a ListedMember>) -> bool {
     let voters: Vec<_> = members.filter(|member| !member.is_learner).collect();
     voters.iter().filter(|voter| voter.responds).count() > voters.len() / 2
@@ -196,8 +194,8 @@ impl ListedMember {
         self.urls() == urls
     }
 
-    /// Returns this member's name in the wanted list. It is matched by its peer URLs, because it may have no
-    /// name yet.
+    /// Returns this member's name in `wanted`. The lookup is by peer URLs, because a member that has not
+    /// started has no name yet.
     fn listed_name<'a>(&self, wanted: &'a InitialCluster) -> Option<&'a str> {
         wanted.iter().find(|(_, urls)| self.has_urls(urls)).map(|(name, _)| name.as_str())
     }

@@ -1,7 +1,7 @@
-//! A member's report about its load. Keelson serves it as JSON at `/keelson/insight`; for members of etcd
-//! it is computed from their metrics, which lack prefixes, users and single requests.
+//! A member's load report. Keelson members serve it as JSON at `/keelson/insight`. For etcd members, the
+//! report is computed from metrics, and lacks key prefixes, users and individual requests.
 //!
-//! The types here are also the output of `top -w json`. Unlike the server's, they print unknown values as
+//! These types are also the output of `top -w json`. Unlike the server's types, they print unknown values as
 //! `null`.
 
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub struct MemberInsight {
     pub version: String,
     /// Distinguishes Keelson from etcd, which report the same `version`.
     pub server: Option<Server>,
-    /// Unknown for members of etcd, and of Keelson before 0.3.0.
+    /// `None` for etcd members, and for Keelson members before 0.3.0.
     pub keelson_version: Option<String>,
     /// The ID of the leader that this member follows.
     pub leader: String,
@@ -68,7 +68,8 @@ pub struct Prefix {
     pub writes_per_sec: f64,
     pub reads_per_sec: f64,
     pub watchers: u64,
-    /// The change in size within the last hour. It is unknown during the first minute after a member starts.
+    /// The change in the prefix's size within the last hour. `None` during the first minute after the member
+    /// starts.
     pub growth_bytes_per_hour: Option<f64>,
 }
 
@@ -84,8 +85,8 @@ pub struct Requests {
 }
 
 impl Insight {
-    /// Builds a report from the status and metrics of a member that runs etcd. Rates are computed from
-    /// `earlier`, the previous metrics and the time since then. Without `earlier`, they are zero.
+    /// Builds a report from the status and metrics of an etcd member. `earlier` holds the previous metrics
+    /// and the time since they were read. Without `earlier`, all rates are zero.
     pub fn from_metrics(
         status: &StatusResponse,
         now_secs: f64,
@@ -129,9 +130,9 @@ impl Insight {
     }
 }
 
-/// Returns a quantile of the histogram `name`, over the observations since `earlier`, or over all
-/// observations if there are no new ones. Unless `label` is empty, only series in which it equals `value`
-/// count.
+/// Returns the quantile `share` of the histogram `name`. Uses the observations since `earlier`, or all
+/// observations if there are no new ones. A non-empty `label` selects only the series where that label equals
+/// `value`.
 fn quantile(
     metrics: &Metrics,
     earlier: Option<(&Metrics, Duration)>,
@@ -148,8 +149,8 @@ fn quantile(
         .or_else(|| all.quantile(share))
 }
 
-/// Computes the rates and latencies of each gRPC method. The metrics count a stream only when it ends, so the
-/// rate of a streaming method is that of its sent messages.
+/// Computes the rates and latencies of each gRPC method. For a streaming method, the rate is messages sent
+/// per second, because the metrics count a stream only when it ends.
 fn requests(metrics: &Metrics, earlier: Option<(&Metrics, Duration)>) -> Vec<Requests> {
     const HANDLED: &str = "grpc_server_handled_total";
     const SENT: &str = "grpc_server_msg_sent_total";
@@ -183,8 +184,8 @@ fn requests(metrics: &Metrics, earlier: Option<(&Metrics, Duration)>) -> Vec<Req
     let requests = methods.into_iter().map(|method| {
         let is_stream = is_stream(metrics, method);
         let latency = |share| {
-            // The gRPC handling histogram exists only with `--metrics=extensive`. The fallback measures the
-            // server's work behind a call, and labels `Compact` as `Compaction`.
+            // The gRPC handling histogram exists only with `--metrics=extensive`. Otherwise fall back to the
+            // histogram of the server's internal request durations, where `Compact` is called `Compaction`.
             let calls = "grpc_server_handling_seconds";
             let call = quantile(metrics, earlier, calls, ("grpc_method", method), share);
             let kind = if method == "Compact" { "Compaction" } else { method };

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::insight::{Insight, MemberInsight, Prefix, Requests};
 
-/// The maximum number of slow requests.
+/// The maximum number of slow requests in a report.
 const SLOW_MAX: usize = 50;
 
 /// The report that `top` displays, or prints as JSON.
@@ -18,7 +18,7 @@ pub struct TopReport {
     pub prefixes: Vec<Prefix>,
     pub callers: Vec<CallerRate>,
     pub slow: Vec<SlowRequest>,
-    /// Whether there are prefixes, callers and slow requests, which members of etcd do not report.
+    /// Whether the report includes prefixes, callers and slow requests. etcd members do not report these.
     #[serde(skip)]
     pub has_accounts: bool,
     /// A hint that explains why some details are missing, if the user can change the cause.
@@ -69,8 +69,8 @@ impl Sort {
 }
 
 impl TopReport {
-    /// Combines the members' reports. Each member comes with its report, or with the reason why it did not
-    /// respond.
+    /// Combines the members' reports. Each element pairs a member with its report, or with the reason why the
+    /// member did not respond.
     pub fn new(members: Vec<(MemberInsight, Result<Insight, String>)>) -> Self {
         let longest = members
             .iter()
@@ -110,8 +110,8 @@ impl TopReport {
                 Some(known) => {
                     known.per_sec += new.per_sec;
                     known.errors_per_sec += new.errors_per_sec;
-                    // Quantiles cannot be merged exactly. The cluster's lies between those of its members, so
-                    // show the worst.
+                    // Quantiles cannot be merged exactly. The cluster's quantile lies between those of its
+                    // members, so show the highest.
                     known.p50_secs = larger(known.p50_secs, new.p50_secs);
                     known.p99_secs = larger(known.p99_secs, new.p99_secs);
                 }
@@ -121,7 +121,8 @@ impl TopReport {
         for new in insight.prefixes.iter().flatten() {
             match self.prefixes.iter_mut().find(|known| known.prefix == new.prefix) {
                 Some(known) => {
-                    // Every member has all keys and applies all writes, but serves its own reads and watches.
+                    // Take the maximum for keys, sizes and writes, which every member shares. Sum the reads
+                    // and watches, which each member serves separately.
                     known.keys = known.keys.max(new.keys);
                     known.bytes = known.bytes.max(new.bytes);
                     known.writes_per_sec = known.writes_per_sec.max(new.writes_per_sec);
@@ -171,7 +172,8 @@ impl TopReport {
         }
     }
 
-    /// The report with only those prefixes, callers and slow requests in which a name contains this text.
+    /// Returns a copy that keeps only the prefixes, callers and slow requests with `text` in one of their
+    /// names.
     pub fn filtered(&self, text: &str) -> Self {
         let matches = |names: &[&String]| names.iter().any(|name| name.contains(text));
         let mut report = self.clone();
@@ -183,7 +185,6 @@ impl TopReport {
         report
     }
 
-    /// The requests per second of the whole cluster.
     pub fn per_sec(&self) -> f64 {
         self.requests.iter().map(|requests| requests.per_sec).sum()
     }

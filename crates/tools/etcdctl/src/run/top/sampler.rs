@@ -1,4 +1,4 @@
-//! Requests the load of all members.
+//! Collects the load reports of all members.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const NEEDS_ROOT: &str = "More is shown to root only: --user=root";
 const NEEDS_LEADER: &str = "No login: only --endpoints are shown";
 const NEEDS_KEELSON: &str = "Members of etcd report no more than this";
 
-/// The metrics of a member of etcd, and when they were read.
+/// The metrics of an etcd member, and when they were read.
 type Reading = (Instant, Metrics);
 
 pub struct Sampler<'a> {
@@ -38,8 +38,8 @@ pub struct Sampler<'a> {
     readings: HashMap<u64, Reading>,
 }
 
-/// The report of one member. For a member that runs etcd, `reading` has the metrics from which the next
-/// report computes rates.
+/// The report of one member. For an etcd member, `reading` keeps the metrics, so that the next report can
+/// compute rates from them.
 struct Sampled {
     insight: Insight,
     is_keelson: bool,
@@ -61,8 +61,8 @@ impl<'a> Sampler<'a> {
         })
     }
 
-    /// Waits for the interval, and returns the next report. Rates of members that run etcd need two readings,
-    /// so with such members the first call samples twice.
+    /// Waits for the interval, and returns the next report. If the cluster has etcd members, the first call
+    /// samples twice, because their rates need two readings.
     pub async fn next(&mut self) -> Result<TopReport, Failure> {
         let is_first = self.due.is_none();
         if let Some(due) = self.due {
@@ -126,11 +126,11 @@ impl<'a> Sampler<'a> {
     ) -> Result<Sampled, String> {
         let endpoint = &responding.endpoint;
         let response = http::get(self.context, endpoint, http::INSIGHT, authorization).await;
-        // On an error, fall back to the metrics, which need neither a password nor a leader. A member of an
-        // earlier release needs a leader to check a password.
+        // On an error, fall back to the metrics, which need neither a password nor a leader. Earlier Keelson
+        // releases cannot check a password without a leader.
         let response = response.ok();
-        // Only a 404 identifies etcd, which lacks the route. Keelson may refuse the route to users without
-        // the role `root`.
+        // Only a 404 identifies etcd, which lacks the route. Other errors may come from Keelson, which can
+        // refuse users without the role `root`.
         let is_keelson = response.as_ref().is_none_or(|response| response.status != StatusCode::NOT_FOUND);
         let insight = response
             .filter(|response| response.status.is_success())

@@ -16,7 +16,7 @@ pub enum Panel {
     Slow,
 }
 
-/// The user's choice of tables and their order.
+/// The display settings that the user controls from the keyboard.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     pub sort: Sort,
@@ -65,7 +65,7 @@ impl Panel {
     }
 }
 
-/// The whole report as plain lines.
+/// Renders the whole report for printing, as opposed to the full-screen view.
 pub fn text(report: &TopReport, width: usize) -> Vec<Line> {
     let mut lines = vec![summary(report)];
     lines.extend(members(report, width));
@@ -80,7 +80,7 @@ pub fn text(report: &TopReport, width: usize) -> Vec<Line> {
     lines
 }
 
-/// Renders the full screen for a terminal of this size. The last line shows the key bindings.
+/// Renders the full screen for a terminal of `width` by `height`. The last line shows the key bindings.
 pub fn screen(report: &TopReport, view: &View, width: usize, height: usize) -> Vec<Line> {
     let mut lines = vec![summary(report)];
     lines.extend(members(report, width));
@@ -102,9 +102,11 @@ pub fn screen(report: &TopReport, view: &View, width: usize, height: usize) -> V
     lines
 }
 
-/// Divides `room` lines among tables with these lengths, and returns the number of rows for each. Each table
-/// also needs an empty line and a header. Short tables leave their share to the others, and tables that do
-/// not fit are omitted.
+/// Divides `room` screen lines among tables whose row counts are `lengths`, and returns the number of rows to
+/// show for each.
+///
+/// Each table also takes an empty line and a header. Short tables leave their unused lines to the others.
+/// Tables that do not fit are omitted.
 fn share(lengths: &[usize], room: usize) -> Vec<usize> {
     let mut rows = vec![0; lengths.len().min(room / 3)];
     let mut left = room - 2 * rows.len();
@@ -238,7 +240,8 @@ fn prefixes(report: &TopReport) -> Table {
     let row = |prefix: &super::insight::Prefix| {
         vec![
             match prefix.prefix.as_str() {
-                // The empty prefix stands for the remaining keys. All other prefixes end with a slash.
+                // The empty prefix collects the keys that belong to no other prefix. All other prefixes end
+                // with a slash.
                 "" => "(other keys)".to_owned(),
                 prefix => prefix.to_owned(),
             },
@@ -371,7 +374,7 @@ fn footer(report: &TopReport, view: &View) -> Line {
         if view.is_paused { "go on" } else { "pause" },
     );
     match &report.hint {
-        // The hint comes first, because a narrow terminal has no room for both.
+        // Put the hint before the key bindings, so that a narrow terminal cuts off the bindings instead.
         Some(hint) if view.panel.is_none() => {
             Line::styled(hint, Style::Yellow).with(&format!("  {keys}"), Style::Dim)
         }

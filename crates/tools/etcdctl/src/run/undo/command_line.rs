@@ -1,6 +1,7 @@
-//! Builds the follow-up commands that `undo` prints, quoted for a shell. They use revisions, because a
-//! relative time such as `10m ago` changes its meaning. They omit `--yes`, so that each shows its own plan
-//! first.
+//! Builds the follow-up commands that `undo` prints, quoted for a shell.
+//!
+//! The commands use revisions, because a relative time such as `10m ago` changes its meaning. They omit
+//! `--yes`, so that each command shows its plan before writing.
 
 use std::os::unix::ffi::OsStrExt;
 use std::time::SystemTime;

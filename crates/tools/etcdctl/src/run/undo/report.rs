@@ -30,8 +30,8 @@ impl<'a> UndoReport<'a> {
         })
     }
 
-    /// Prints the plan. Its description and summary follow the steps, so that they are still on the screen at
-    /// the confirmation prompt.
+    /// Prints the plan. The description and summary come after the steps, so that both are still on the
+    /// screen at the confirmation prompt.
     pub fn plan(&mut self, plan: &UndoPlan, lists_all: bool) -> Result<(), Failure> {
         let lists_all = lists_all || self.document.is_some();
         let mut writes = 0;
