@@ -238,9 +238,9 @@ impl Wal {
     /// Appends entries, followed by the hard state if it has changed. The records are only buffered in
     /// memory.
     pub fn append(&mut self, entries: &[raftpb::Entry], hard_state: Option<&raftpb::HardState>) {
+        assert!(entries.is_sorted_by(|a, b| a.index + 1 == b.index), "the entries have no gap");
         let mut head = Vec::new();
         for entry in entries {
-            assert!(entry.index <= self.last + 1, "the log has no gap");
             replay::encode_entry_head(entry, &mut head);
             self.push(WalRecordType::Entry, &[&head, entry.data.as_deref().unwrap_or_default()]);
             self.must_sync = true;

@@ -304,14 +304,11 @@ async fn serve(
         () = stopped => End::Stopped,
         end = wait_for_end(running, parts, id_check) => end,
     };
-    if matches!(end, End::Stopped | End::Ordered(_)) && !parts.replica.status.is_removed() {
+    if matches!(end, End::Stopped | End::Ordered(_)) && !status.is_removed() {
         parts.replica.raft_group().transfer_leader_on_shutdown().await;
     }
 
-    tracing::info!(
-        name = %parts.replica.config.name, "data-dir" = %parts.replica.config.data_dir.display(),
-        "closing etcd server"
-    );
+    tracing::info!(name = %config.name, "data-dir" = %config.data_dir.display(), "closing etcd server");
     drop(listeners);
     if matches!(end, End::Stopped) {
         process.listeners.close();
