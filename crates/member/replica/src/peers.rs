@@ -1,4 +1,4 @@
-//! Sends messages to the other members. [`PeerReceiver`] handles incoming messages.
+//! Sends messages to the other members. `PeerReceiver` handles incoming messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
