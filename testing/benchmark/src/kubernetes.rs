@@ -37,7 +37,7 @@ const ATTEMPTS: usize = 2;
 #[derive(Args)]
 pub(crate) struct Plan {
     /// Nodes of the first step.
-    #[arg(long, default_value_t = 1_250, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 625, value_parser = clap::value_parser!(u32).range(1..))]
     nodes: u32,
     /// Nodes of the last step at most. Each takes up to 0.5 MB on the disks of three members.
     #[arg(long, default_value_t = 40_000)]
