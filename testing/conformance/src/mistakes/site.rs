@@ -255,8 +255,8 @@ impl Site {
         Err("the rollout would empty the last member that has data".into())
     }
 
-    /// Whether a member is a cluster of one by accident. Then it calls nobody, and never meets a copy of
-    /// itself.
+    /// Whether a member is a cluster of one by accident. It then sends no requests to other members, and so
+    /// never meets a copy of itself.
     fn has_bootstrapped_alone(&self, member: Member) -> bool {
         let beginning = |machine: &Machine| self.ledger.borrow().beginning(&machine.data());
         let mut others = self.machines.iter().filter(|it| it.member != member);
