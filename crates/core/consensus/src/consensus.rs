@@ -12,7 +12,7 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proto::raftpb::{self, ConfChangeV2, ConfState, Message, MessageType, SnapshotMetadata};
-use raft::{RawNode, StateRole, eraftpb};
+use raft::{INVALID_ID, RawNode, StateRole, eraftpb};
 use types::{Index, MemberId, Term};
 
 use self::elections::Succession;
@@ -247,7 +247,7 @@ impl Consensus {
             // Step down: this leader is no longer a voter. raft-rs would keep leading without the progress
             // entry for itself that it relies on.
             let term = self.node.raft.term;
-            self.node.raft.become_follower(term, raft::INVALID_ID);
+            self.node.raft.become_follower(term, INVALID_ID);
         }
         self.finish_input();
         Ok(next)
@@ -372,7 +372,7 @@ impl Consensus {
         let raft = &self.node.raft;
         Leadership {
             term: raft.term,
-            leader: (raft.leader_id != raft::INVALID_ID).then_some(MemberId(raft.leader_id)),
+            leader: (raft.leader_id != INVALID_ID).then_some(MemberId(raft.leader_id)),
             role: match raft.state {
                 StateRole::Follower => Role::Follower,
                 StateRole::PreCandidate => Role::PreCandidate,

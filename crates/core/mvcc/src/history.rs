@@ -83,15 +83,7 @@ impl Mvcc {
     /// state is compacted.
     pub fn previous(&self, key: &[u8], main: i64, wait: Wait) -> Result<Option<Bytes>, ReadError> {
         let reader = Reader { mvcc: self, pending: None, at: main - 1 };
-        let read = || {
-            let Some(meta) = reader.get(key)? else {
-                return Ok(None);
-            };
-            let mut out = Vec::with_capacity(1);
-            reader.values(&[meta.mod_rev], wait, &mut out)?;
-            Ok(out.pop())
-        };
-        match read() {
+        match reader.value(key, wait) {
             Ok(kv) => Ok(kv),
             Err(RangeError::Compacted | RangeError::FutureRev | RangeError::TooLarge(_)) => Ok(None),
             Err(RangeError::Read(err)) => Err(err),

@@ -218,13 +218,7 @@ impl View {
 
     /// `KeyValue` bytes of the key.
     pub fn value(&self, key: &[u8], wait: Wait) -> Result<Option<Bytes>, RangeError> {
-        let reader = self.reader(self.rev);
-        let Some(meta) = reader.get(key)? else {
-            return Ok(None);
-        };
-        let mut out = Vec::with_capacity(1);
-        reader.values(&[meta.mod_rev], wait, &mut out)?;
-        Ok(out.pop())
+        self.reader(self.rev).value(key, wait)
     }
 
     /// Reads a range with etcd's semantics for filters, sorting and limits.

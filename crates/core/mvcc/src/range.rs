@@ -199,6 +199,16 @@ impl Reader<'_> {
         self.look(|index| index.get(key, self.at))
     }
 
+    /// `KeyValue` bytes of the key.
+    pub(crate) fn value(&self, key: &[u8], wait: Wait) -> Result<Option<Bytes>, RangeError> {
+        let Some(meta) = self.get(key)? else {
+            return Ok(None);
+        };
+        let mut out = Vec::with_capacity(1);
+        self.values(&[meta.mod_rev], wait, &mut out)?;
+        Ok(out.pop())
+    }
+
     /// Number of keys in the range, from the cursor on.
     pub(crate) fn count(
         &self,

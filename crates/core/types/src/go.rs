@@ -55,13 +55,14 @@ fn underscores_are_valid(text: &str) -> bool {
 
 /// Parses a signed integer: an optional sign, then the same formats as in [`parse_uint`].
 pub fn parse_int(text: &str) -> Result<i64, NumberError> {
-    let (negative, digits) = match text.as_bytes().first() {
-        Some(b'-') => (true, &text[1..]),
-        Some(b'+') => (false, &text[1..]),
-        _ => (false, text),
-    };
+    let (negative, digits) = split_sign(text);
     let magnitude = i128::from(parse_uint(digits)?);
     i64::try_from(if negative { -magnitude } else { magnitude }).map_err(|_| NumberError::Range)
+}
+
+/// Returns whether a number is negative, and its text without the sign.
+fn split_sign(text: &str) -> (bool, &str) {
+    (text.starts_with('-'), text.strip_prefix(['-', '+']).unwrap_or(text))
 }
 
 /// The units of a duration, each with its length in nanoseconds.
@@ -79,11 +80,7 @@ const UNITS: [(&str, u64); 8] = [
 /// Parses a duration such as `1h15m30.5s`. Negative durations are refused, except for `-0s`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("time: invalid duration {text:?}");
-    let (negative, mut rest) = match text.as_bytes().first() {
-        Some(b'-') => (true, &text[1..]),
-        Some(b'+') => (false, &text[1..]),
-        _ => (false, text),
-    };
+    let (negative, mut rest) = split_sign(text);
     if rest == "0" {
         return Ok(Duration::ZERO);
     }

@@ -38,6 +38,7 @@ use settings::{
 };
 use state_machine::Member;
 use thiserror::Error;
+use tracing::warn;
 use types::{ClusterId, MemberId};
 
 use crate::id_check::{MISSING_BOOTSTRAP_MEMBER, OTHER_ORIGIN};
@@ -231,7 +232,7 @@ pub fn warn_if_flags_are_ignored(replica: &Replica) {
     let (config, members) = (&replica.config, replica.members());
     let [own] = &members[..] else { return };
     if new_cluster(config).is_some() && config.initial_cluster.len() > 1 {
-        tracing::warn!(
+        warn!(
             "initial-cluster" = show_cluster(&config.initial_cluster),
             cure = "the flag counts only for an empty data directory. To form one cluster, keep the data of \
                     one member, and add the others to it with `etcdctl member add` and empty data \
@@ -240,7 +241,7 @@ pub fn warn_if_flags_are_ignored(replica: &Replica) {
         );
     }
     if is_listed_with_other_urls(replica) {
-        tracing::warn!(
+        warn!(
             "listed-peer-urls" = own.peer_urls.join(","),
             cure = format!(
                 "new members call the listed URLs. If those are outdated, run `etcdctl member update {} \
@@ -360,10 +361,9 @@ async fn finds_cluster(context: &Context, config: &Config, planned: &Bootstrap) 
         };
         context.waiting.set(cure);
         if reminder.is_due(Instant::now()) {
-            tracing::warn!(
+            warn!(
                 error = received.describe_failures(),
-                cure,
-                "waiting for another member to confirm this member's ID"
+                cure, "waiting for another member to confirm this member's ID"
             );
         }
         tokio::time::sleep(JOIN_PAUSE).await;
@@ -450,7 +450,7 @@ async fn join_cluster(context: &Context) -> Result<Contact, BootstrapError> {
         let Reports { reports, failures } = query.send(&urls).await;
         for (url, error) in failures {
             if logged_failures.insert((url.clone(), error.to_string())) {
-                tracing::warn!(
+                warn!(
                     "remote-peer-url" = url,
                     %error,
                     "failed to list the members of the cluster to join"

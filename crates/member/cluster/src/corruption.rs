@@ -34,6 +34,7 @@ use replica::{Replica, alarm_request};
 use serde::{Deserialize, Serialize};
 use settings::Gate;
 use tasks::join_all;
+use tracing::{info, warn};
 use types::{ErrorKind, Index, MemberId};
 
 use crate::Unfit;
@@ -136,7 +137,7 @@ async fn peer_hashes(replica: &Replica, revision: i64) -> Vec<(MemberId, Option<
         });
         let id = member.id;
         let response = response.inspect_err(|error| {
-            tracing::warn!(
+            warn!(
                 "remote-peer-id" = %id, "requested-revision" = revision, error, "failed hash kv request"
             );
         });
@@ -169,7 +170,7 @@ fn comparable_hashes(
 /// member.
 pub fn check_at_start(replica: &Replica) -> LocalBoxFuture<'_, Result<(), Unfit>> {
     Box::pin(async move {
-        tracing::info!("local-member-id" = %replica.id, "starting initial corruption check");
+        info!("local-member-id" = %replica.id, "starting initial corruption check");
         let own = own_hash(replica, 0).await;
         let own = own.map_err(|error| Unfit::NoHash(replica.id, error))?;
         let peers = peer_hashes(replica, own.revision).await;
@@ -180,18 +181,14 @@ pub fn check_at_start(replica: &Replica) -> LocalBoxFuture<'_, Result<(), Unfit>
             Verdict::Equal => false,
             Verdict::Undecided => true,
             Verdict::Wrong(wrong) => {
-                tracing::warn!(
-                    members = list(&wrong, ","),
-                    revision = own.revision,
-                    "found different hash values"
-                );
+                warn!(members = list(&wrong, ","), revision = own.revision, "found different hash values");
                 wrong.contains(&replica.id)
             }
         };
         if inconsistent {
             return Err(Unfit::Inconsistent(replica.id));
         }
-        tracing::info!("local-member-id" = %replica.id, "initial corruption checking passed; no corruption");
+        info!("local-member-id" = %replica.id, "initial corruption checking passed; no corruption");
         Ok(())
     })
 }
@@ -218,7 +215,7 @@ pub(crate) async fn check_periodically(replica: Arc<Replica>) {
 async fn check_now(replica: &Replica) {
     match own_hash(replica, 0).await {
         Ok(own) => _ = compare_with_peers(replica, own, "found hash mismatch").await,
-        Err(error) => tracing::warn!(%error, "failed to check hash KV"),
+        Err(error) => warn!(%error, "failed to check hash KV"),
     }
 }
 
@@ -235,7 +232,7 @@ async fn compare_with_peers(replica: &Replica, own: HashKv, mismatch: &str) -> b
         let peers = peer_hashes(replica, own.revision).await;
         // After this barrier, this member has applied everything that the others had when they responded.
         if let Err(error) = replica.reads().barrier().await {
-            tracing::warn!(%error, "failed to check hash KV");
+            warn!(%error, "failed to check hash KV");
             break;
         }
         let (revision, compacted) = (replica.mvcc.current(), replica.mvcc.compacted());
@@ -245,7 +242,7 @@ async fn compare_with_peers(replica: &Replica, own: HashKv, mismatch: &str) -> b
         if !is_undecided(&verdict, hashes.len(), members, round) {
             let is_final = verdict != Verdict::Equal || hashes.len() == members;
             raise_alarm(replica, mismatch, verdict).await;
-            tracing::info!("number-of-peers-checked" = hashes.len() - 1, "finished peer corruption check");
+            info!("number-of-peers-checked" = hashes.len() - 1, "finished peer corruption check");
             return is_final;
         }
         tokio::time::sleep(UNDECIDED_PAUSE).await;
@@ -273,7 +270,7 @@ pub(crate) async fn check_compactions(replica: Arc<Replica>) {
                 break;
             }
         }
-        tracing::info!("number-of-hashes-checked" = compared, "finished compaction hash check");
+        info!("number-of-hashes-checked" = compared, "finished compaction hash check");
     }
 }
 
@@ -300,7 +297,7 @@ async fn raise_alarm(replica: &Replica, what: &str, verdict: Verdict) {
             "{what}; raising alarm CORRUPT"
         );
         if let Err(error) = replica.proposals().propose(alarm_request(AlarmAction::Activate, raised)).await {
-            tracing::warn!(error = %error, "failed to raise alarm CORRUPT");
+            warn!(error = %error, "failed to raise alarm CORRUPT");
         }
     }
 }

@@ -18,6 +18,7 @@ use peer::Proposer;
 use replica::{Replica, unconfirmed_member};
 use settings::{Config, VERSION};
 use state_machine::{Member, MemberChange};
+use tracing::{info, warn};
 use types::{ClusterId, ErrorKind, MemberId};
 
 use crate::bootstrap::{BootstrapError, joining, new_cluster, other_peer_urls};
@@ -83,7 +84,7 @@ pub async fn rejoin(
         let gives_way = without_data.first().is_some_and(|url| Some(url) < own_url.as_ref());
         let step = match driver.affiliation.standing(reports, &without_data) {
             Standing::ClusterIsGone => {
-                tracing::info!("no member has the data of this member's former cluster any more");
+                info!("no member has the data of this member's former cluster any more");
                 return Ok(None);
             }
             Standing::Added(report, id) => return Ok(Some(driver.join(&report, id, reports))),
@@ -106,7 +107,7 @@ pub async fn rejoin(
                 _ => advice(obstacle, driver.lost_id()),
             };
             if context.waiting.set(&cure) {
-                tracing::info!(reason = cure, "waiting before this member is replaced");
+                info!(reason = cure, "waiting before this member is replaced");
             }
             // If another member lost its data first, exit without waiting for an election, because a new
             // leader would not change that order.
@@ -115,7 +116,7 @@ pub async fn rejoin(
                 > if is_certain { join_timeout } else { join_timeout.max(EXIT_AFTER) };
             if exits || obstacle != Obstacle::Delay && reminder.is_due(Instant::now()) {
                 let error = received.describe_failures();
-                tracing::warn!(error, cure, "this member has lost its data, and cannot be replaced yet");
+                warn!(error, cure, "this member has lost its data, and cannot be replaced yet");
             }
             if exits {
                 return Err(BootstrapError::CannotBeReplaced(cure));
@@ -155,7 +156,7 @@ impl Driver<'_> {
                 is_learner: true,
                 ..replacement.new.clone()
             })),
-            None => tracing::info!("new-member-id" = %id, "this member was already added with a new ID"),
+            None => info!("new-member-id" = %id, "this member was already added with a new ID"),
         }
         joining(id, report, reports)
     }
@@ -180,7 +181,7 @@ impl Driver<'_> {
         let planned_id = planned.map(|planned| planned.cluster_id);
         let is_permitted = may_replace(&config.name, planned_id, lost, report.cluster_id);
         if self.lost_since.is_none() && is_permitted {
-            tracing::warn!(
+            warn!(
                 "lost-member-id" = %lost.id,
                 delay = %types::go::duration(delay),
                 "this member has lost its data; the cluster will replace it with a new member, unless an \
@@ -215,7 +216,7 @@ impl Driver<'_> {
             })?;
         }
         if is_change {
-            tracing::info!("lost-member-id" = %lost.id, "removing the ID of this member, whose data is lost");
+            info!("lost-member-id" = %lost.id, "removing the ID of this member, whose data is lost");
         }
         self.propose(&step, &replacement, report, reports).await;
         Ok(step)
@@ -243,7 +244,7 @@ impl Driver<'_> {
                 (self.context.audit)(&MemberChange::Remove(replacement.lost));
             }
             self.additions += 1;
-            tracing::info!(
+            info!(
                 "new-member-id" = %replacement.new.id,
                 "adding this member as a learner with a new ID"
             );
@@ -340,11 +341,9 @@ impl Driver<'_> {
             let to = (to.id, report.url.as_str());
             match proposer.propose(&self.context.client, to, &change, REQUEST_TIMEOUT).await {
                 Ok(()) => return,
-                Err(error) => tracing::warn!(
-                    "remote-peer-url" = report.url,
-                    error,
-                    "a member did not accept the change"
-                ),
+                Err(error) => {
+                    warn!("remote-peer-url" = report.url, error, "a member did not accept the change")
+                }
             }
         }
     }
@@ -414,7 +413,7 @@ pub fn promote<'a>(replica: &'a Replica, context: &'a Context) -> LocalBoxFuture
         }
         // From now on, the log shows which cluster this member belongs to.
         if let Err(error) = affiliation::remove(&replica.config) {
-            tracing::warn!(%error, "cannot remove replacement.json");
+            warn!(%error, "cannot remove replacement.json");
         }
     })
 }
@@ -430,12 +429,12 @@ async fn become_voter(replica: &Replica, context: &Context, replacement: &Replac
                     Ok(_) => (context.audit)(&change),
                     // The leader has promoted this member first.
                     Err(ErrorKind::MemberNotLearner) => {}
-                    Err(error) => tracing::warn!(%error, "this member was not promoted yet"),
+                    Err(error) => warn!(%error, "this member was not promoted yet"),
                 },
                 ReplacementStep::Wait(obstacle) => {
                     let reason = advice(obstacle, replacement.lost);
                     if context.waiting.set(&reason) {
-                        tracing::info!(reason, "waiting before this member may vote and serve clients");
+                        info!(reason, "waiting before this member may vote and serve clients");
                     }
                 }
                 ReplacementStep::Done | ReplacementStep::AddedByOther(_) | ReplacementStep::IdIsAlive => {
@@ -446,7 +445,7 @@ async fn become_voter(replica: &Replica, context: &Context, replacement: &Replac
         tokio::time::sleep(STEP_PAUSE).await;
     }
     let lost = Some(replacement.lost).filter(|id| *id != UNKNOWN_ID);
-    tracing::info!(
+    info!(
         "lost-member-id" = lost.map(tracing::field::display),
         "local-member-id" = %replica.id,
         "the member that lost its data is replaced"

@@ -28,6 +28,7 @@ use serde::Deserialize;
 use settings::VERSION;
 use state_machine::{Member, Version};
 use tasks::join_all;
+use tracing::{info, warn};
 use types::{ErrorKind, Term};
 
 use crate::Unfit;
@@ -90,13 +91,13 @@ async fn update_cluster_version(replica: &Replica, term: Term) -> Result<(), Err
         }
     };
     match versions.version() {
-        Some(from) => tracing::info!(
+        Some(from) => info!(
             from = from.major_minor(),
             to = version.major_minor(),
             "updating cluster version using v3 API"
         ),
         None => {
-            tracing::info!(
+            info!(
                 "cluster-version" = version.major_minor(),
                 "setting up initial cluster version using v3 API"
             );
@@ -108,8 +109,8 @@ async fn update_cluster_version(replica: &Replica, term: Term) -> Result<(), Err
     // request must not be forwarded.
     let outcome = replica.proposals().propose_as(Proposer::Leader(term), request).await.map(|_| ());
     match &outcome {
-        Ok(()) => tracing::info!("cluster-version" = version.major_minor(), "cluster version is updated"),
-        Err(error) => tracing::warn!(error = %error, "failed to update cluster version"),
+        Ok(()) => info!("cluster-version" = version.major_minor(), "cluster version is updated"),
+        Err(error) => warn!(error = %error, "failed to update cluster version"),
     }
     outcome
 }
@@ -128,11 +129,11 @@ pub(crate) async fn end_downgrade(replica: Arc<Replica>) {
         }
         if versions.is_downgraded(server_versions(&replica).await) {
             let target = &versions.downgrade().target_version;
-            tracing::info!("cluster-version" = target, "the cluster has been downgraded");
+            info!("cluster-version" = target, "the cluster has been downgraded");
             if let Err(error) =
                 replica.proposals().propose_as(Proposer::Leader(raft.term), set_downgrade(None)).await
             {
-                tracing::warn!(error = %error, "failed to cancel downgrade");
+                warn!(error = %error, "failed to cancel downgrade");
             }
         }
     }
@@ -148,7 +149,7 @@ async fn server_versions(replica: &Replica) -> Vec<Option<Version>> {
         }
         let server = Version::parse(&fetch_versions(&MemberClient::of(replica), member).await?.etcdserver);
         if server > own {
-            tracing::warn!(
+            warn!(
                 "local-member-version" = VERSION,
                 "remote-member-id" = %member.id,
                 "remote-member-version" = server.map(|server| server.to_string()),
@@ -168,8 +169,8 @@ async fn fetch_versions(client: &MemberClient, member: &Member) -> Option<Member
         .inspect_err(|error| {
             let id = member.id;
             let address = member.peer_urls.join(",");
-            tracing::warn!(address, "remote-member-id" = %id, error, "failed to reach the peer URL");
-            tracing::warn!("remote-member-id" = %id, error, "failed to get version");
+            warn!(address, "remote-member-id" = %id, error, "failed to reach the peer URL");
+            warn!("remote-member-id" = %id, error, "failed to get version");
         })
         .ok()
 }
@@ -180,7 +181,7 @@ pub fn check_other_members(replica: &Replica) -> LocalBoxFuture<'_, Result<(), U
     Box::pin(async move {
         let replicated = replica.status.replicated();
         if replicated.versions.version().map(Version::minor_version) > Some(state_machine::NEWEST) {
-            tracing::warn!(
+            warn!(
                 cure = "run `etcdctl downgrade enable 3.7`; until then, no member of this release can join",
                 "the cluster version is newer than this release"
             );

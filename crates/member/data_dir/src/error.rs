@@ -1,7 +1,7 @@
 //! The errors of opening a data directory. Their messages include the remedy.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use snapshot_db::ImportError;
 use thiserror::Error;
@@ -16,7 +16,7 @@ const REPLACE: &str = "remove this member from the cluster, move its data direct
 #[derive(Debug, Error)]
 pub enum StorageError {
     #[error("cannot access data directory: {path}: {error}")]
-    Directory { path: PathBuf, error: std::io::Error },
+    Directory { path: PathBuf, error: io::Error },
     #[error(
         "cannot rename {0}, as in a lower layer of an overlay file system: copy the data directory to a \
          volume, and try again there"
@@ -51,7 +51,7 @@ pub enum StorageError {
     LogVanished(PathBuf),
     /// Another directory was moved or mounted over one that was in use: see [`disk::Pinned::check`].
     #[error("cannot access data directory: {0}")]
-    Exchanged(std::io::Error),
+    Exchanged(io::Error),
     #[error(
         "this member started without data, but {0} has data now, which it has left unchanged: start the \
          member again when all of it is in place"
@@ -69,9 +69,9 @@ pub enum StorageError {
     #[error("the raft log in {0} has no member ID; it is damaged, or not the log of a member")]
     NoMetadata(PathBuf),
     #[error("cannot store the identity of the cluster's history: {0}")]
-    Lineage(std::io::Error),
+    Lineage(io::Error),
     #[error("cannot read the snapshot files: {0}")]
-    Snapshots(std::io::Error),
+    Snapshots(io::Error),
     #[error(transparent)]
     Store(#[from] store::OpenError),
     #[error(transparent)]
@@ -166,7 +166,7 @@ impl StorageError {
     }
 
     /// Returns a function for `map_err`, which adds the path to an I/O error.
-    pub(crate) fn at(path: &Path) -> impl Fn(std::io::Error) -> Self {
+    pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> Self {
         move |error| StorageError::Directory { path: path.to_owned(), error }
     }
 }

@@ -21,6 +21,7 @@ use snapshot_db::v2store;
 use state_machine::membership::bootstrap_entries;
 use state_transfer::Received;
 use store::{Recovered, Store, UnopenedStore};
+use tracing::warn;
 use types::{ClusterId, Index, MemberId, print};
 use wal::{SnapDir, Wal};
 
@@ -190,7 +191,7 @@ impl Storage {
             log.load_data(|entry| entry.index > applied)?;
         }
         for kept in removal::list_set_aside(&*disk, dir) {
-            tracing::warn!(
+            warn!(
                 path = %kept.path.display(),
                 size = print::size(kept.bytes),
                 "the data directory has data that was moved aside"
@@ -220,7 +221,7 @@ impl Storage {
         let dropped = log.wal.dropped;
         let (wal, replay) = log.wal.open(options.of_log())?;
         if let Some(repaired) = &replay.repaired {
-            tracing::warn!(
+            warn!(
                 path = %repaired.file.display(),
                 offset = repaired.offset,
                 "saved-as" = %repaired.copy.display(),
@@ -261,7 +262,7 @@ impl Storage {
             restored,
         };
         if plan == StartPlan::UseStoreAfterLog {
-            tracing::warn!(
+            warn!(
                 "applied-index" = storage.restored.applied,
                 "the store is newer than the raft log, as in a copy of a running member; continuing after \
                  the store"
@@ -297,7 +298,7 @@ impl Storage {
         let entries = remove_other_members(self.id, &mut self.restored)?;
         self.wal.append(&entries, Some(&self.restored.hard_state));
         self.wal.sync()?;
-        tracing::warn!(
+        warn!(
             "local-member-id" = %self.id,
             "cluster-id" = %self.cluster_id,
             "commit-index" = self.restored.hard_state.commit,
@@ -335,7 +336,7 @@ fn open_snapshots(disk: &Arc<dyn Disk>, dir: &DataDir, log: &ReadLog) -> Result<
     let snaps = SnapDir::open(disk.clone(), &dir.snapshots()).map_err(StorageError::Snapshots)?;
     let loaded = snaps.load_newest(&log.recorded).map_err(StorageError::Snapshots)?;
     for broken in &loaded.broken {
-        tracing::warn!(path = %broken.display(), "renamed a broken snapshot file");
+        warn!(path = %broken.display(), "renamed a broken snapshot file");
     }
     Ok(snaps)
 }
@@ -358,7 +359,7 @@ fn open_store(
         None => Store::open(disk.clone(), dir.store(), options.store.clone())?,
     };
     if let Some(error) = &recovered.unusable_checkpoint {
-        tracing::warn!(error = %error, "cannot use the index checkpoint; all segments of the store were read \
+        warn!(error = %error, "cannot use the index checkpoint; all segments of the store were read \
             instead");
     }
     if let Some(cut) = &recovered.cut {

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use disk::{Disk, RealDisk};
+use disk::{Disk, RealDisk, Unsynced};
 use snapshot_db::{Database, ImportError};
 use store::Store;
 use thiserror::Error;
@@ -182,7 +182,7 @@ fn read_store(store: &Path, scratch: &Path) -> Result<Backup, SourceError> {
     check_not_in_use(store, "LOCK")?;
     let (copied, file) = prepare(scratch)?;
     copy_directory(store, copied.path())?;
-    let disk = Arc::new(disk::Unsynced(RealDisk));
+    let disk = Arc::new(Unsynced(RealDisk));
     let opened = Store::open(disk, copied.path(), store::Options::default());
     let (opened, _) = opened.map_err(|error| storage_error(&error.into(), copied.path(), store))?;
     write_backup(opened.snapshot()?, &file)?;
@@ -208,7 +208,7 @@ pub fn read_member(
     if !member.join("wal").is_dir() {
         copy_directory(wal, &dir.wal())?;
     }
-    let disk: Arc<dyn Disk> = Arc::new(disk::Unsynced(RealDisk));
+    let disk: Arc<dyn Disk> = Arc::new(Unsynced(RealDisk));
     // Logging is off while the copy is opened, because messages about repairs and moves in the copy would
     // read as if the original had been changed.
     let options = Options { is_for_member: false, ..Options::default() };

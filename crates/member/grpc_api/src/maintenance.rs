@@ -10,10 +10,10 @@ use grpc::Reply;
 use grpc::etcdserverpb::maintenance_server;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo,
-    DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
-    InternalRaftRequest, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse,
-    StatusRequest, StatusResponse,
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
+    DowngradeInfo, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
+    HashResponse, InternalRaftRequest, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest,
+    SnapshotResponse, StatusRequest, StatusResponse,
 };
 use replica::job_progress::JobProgress;
 use replica::pending::Done;
@@ -270,7 +270,7 @@ fn defragment(replica: &Replica, job: &JobProgress) -> Result<(), store::Rewrite
 }
 
 /// An alarm in Go's text format for protobuf messages.
-fn alarm_text(alarm: &proto::etcdserverpb::AlarmMember) -> String {
+fn alarm_text(alarm: &AlarmMember) -> String {
     let name = AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |alarm| alarm.as_str_name());
     format!("memberID:{} alarm:{name}", alarm.member_id)
 }

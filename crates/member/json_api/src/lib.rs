@@ -46,7 +46,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::metadata::MetadataMap;
-use tonic::{Status, Streaming};
+use tonic::{Extensions, Status, Streaming};
 
 /// The ratio of the JSON size limit to the gRPC request size limit. Base64 needs four bytes for three, and
 /// the JSON of small fields in a transaction is a few times as large as the fields.
@@ -235,8 +235,8 @@ impl Caller {
         }
     }
 
-    fn extensions(&self) -> tonic::Extensions {
-        let mut extensions = tonic::Extensions::default();
+    fn extensions(&self) -> Extensions {
+        let mut extensions = Extensions::default();
         extensions.insert(AsJson);
         if let Some(address) = self.address {
             extensions.insert(address);
@@ -367,7 +367,7 @@ fn server_stopped() -> ErrorResponse {
 struct Call {
     method: &'static Method,
     metadata: MetadataMap,
-    extensions: tonic::Extensions,
+    extensions: Extensions,
     limits: CallLimits,
     has_memory_limit: bool,
     stop: StopSignal,

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use futures_util::future::{BoxFuture, select_all};
 use http::header::CONTENT_TYPE;
-use http::uri::{PathAndQuery, Scheme};
+use http::uri::{Parts, PathAndQuery, Scheme};
 use http::{HeaderMap, Request, Response, StatusCode, Uri};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::body::Incoming;
@@ -266,7 +266,7 @@ impl Subchannel {
     fn set_target(&self, request: &mut Request<Body>) {
         let path = request.uri().path_and_query().cloned();
         let scheme = if self.endpoint.is_secure { Scheme::HTTPS } else { Scheme::HTTP };
-        let mut parts = http::uri::Parts::default();
+        let mut parts = Parts::default();
         parts.scheme = Some(scheme);
         parts.authority = Some(self.endpoint.authority.clone());
         parts.path_and_query = path.or(Some(PathAndQuery::from_static("/")));

@@ -14,6 +14,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
+use tracing::warn;
 
 use crate::address_limit::AddressLimit;
 use crate::client::{Client, ClientAddress, TlsClient};
@@ -191,7 +192,7 @@ impl Acceptor {
                 Ok(connection) => return Some((connection, permit)),
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
-                    tracing::warn!(error = %error, "failed to accept a connection");
+                    warn!(error = %error, "failed to accept a connection");
                     sleep(ACCEPT_PAUSE).await;
                 }
             }
@@ -222,7 +223,7 @@ impl Acceptor {
             };
             let socket = match accepted.and_then(open) {
                 Ok(socket) => socket,
-                Err(error) => return tracing::warn!(error = %error, "failed to register a connection"),
+                Err(error) => return warn!(error = %error, "failed to register a connection"),
             };
             let address = from.map(|from| ClientAddress(from.ip()));
             service.set_local_address(socket.local_address());
@@ -347,10 +348,10 @@ fn log_rejection(port: Port, from: Option<SocketAddr>, error: &io::Error) {
             tracing::debug!("remote-addr" = from, error = text, "rejected connection on client endpoint");
         }
         (_, Port::Peer) => {
-            tracing::warn!("remote-addr" = from, error = text, "rejected connection on peer endpoint");
+            warn!("remote-addr" = from, error = text, "rejected connection on peer endpoint");
         }
         (_, _) => {
-            tracing::warn!("remote-addr" = from, error = text, "rejected connection on client endpoint")
+            warn!("remote-addr" = from, error = text, "rejected connection on client endpoint")
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
 use types::{ClusterId, MemberId};
 
@@ -103,9 +103,9 @@ pub(crate) fn identity_headers(id: MemberId, cluster_id: ClusterId, version: &st
     values.into_iter().filter_map(to_header).collect()
 }
 
-fn to_header((name, value): (&'static str, String)) -> Option<(http::HeaderName, HeaderValue)> {
+fn to_header((name, value): (&'static str, String)) -> Option<(HeaderName, HeaderValue)> {
     let value = HeaderValue::try_from(value).ok()?;
-    Some((http::HeaderName::from_static(name), value))
+    Some((HeaderName::from_static(name), value))
 }
 
 /// Checks that the sender of a request is in this cluster and has a compatible version. The error is the text

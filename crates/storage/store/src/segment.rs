@@ -1,5 +1,6 @@
 //! One segment: a file of records, and its in-memory metadata.
 
+use std::fmt::Display;
 use std::io::IoSlice;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -44,7 +45,7 @@ pub(crate) struct SegmentFile {
 
 impl SegmentFile {
     /// Marks the file as damaged, and returns the reader's error for the damage at `offset`.
-    fn damaged(&self, offset: u64, what: impl std::fmt::Display) -> ReadError {
+    fn damaged(&self, offset: u64, what: impl Display) -> ReadError {
         self.damage.note();
         ReadError::Damaged(Damage::new(&self.path, offset, what).to_string())
     }
@@ -329,7 +330,7 @@ fn read_dictionary(path: &Path, file: &dyn File) -> Result<Vec<u8>, OpenError> {
     let mut record = vec![0; HEADER_LEN + DICTIONARY_MAX];
     let read = file.read_at(&mut record, SEGMENT_HEADER.into());
     record.truncate(read.map_err(DiskError::at("reading", path))?);
-    let damaged = |what: &dyn std::fmt::Display| Damage::new(path, SEGMENT_HEADER.into(), what);
+    let damaged = |what: &dyn Display| Damage::new(path, SEGMENT_HEADER.into(), what);
     match Frame::decode(&record) {
         Ok(frame) if frame.kind == RecordKind::Dictionary && !frame.body.is_empty() => {
             Ok(frame.body.to_vec())
@@ -464,7 +465,7 @@ impl RecordLocation {
         Ok(frame)
     }
 
-    fn damaged(&self, what: impl std::fmt::Display) -> ReadError {
+    fn damaged(&self, what: impl Display) -> ReadError {
         self.file.damaged(self.bytes.start, what)
     }
 

@@ -10,7 +10,8 @@ use std::{
 use bytes::Bytes;
 use disk::{Disk, File, IfTaken, RemovedFiles};
 use prost::Message;
-use proto::{raftpb, walpb};
+use proto::raftpb::{Entry, HardState};
+use proto::walpb;
 use types::Index;
 
 use crate::{
@@ -77,7 +78,7 @@ pub struct Wal {
     filled: u64,
     encoder: Encoder,
     /// The newest hard state appended.
-    hard_state: raftpb::HardState,
+    hard_state: HardState,
     /// Index of the last entry or snapshot appended.
     last: Index,
     /// Whether something was appended since the last write.
@@ -115,8 +116,8 @@ impl Wal {
         disk: Arc<dyn Disk>,
         dir: &Path,
         metadata: &[u8],
-        entries: &[raftpb::Entry],
-        hard_state: Option<&raftpb::HardState>,
+        entries: &[Entry],
+        hard_state: Option<&HardState>,
         options: Options,
     ) -> io::Result<Wal> {
         if !list_segments_if_any(&*disk, dir)?.is_empty() {
@@ -224,7 +225,7 @@ impl Wal {
             end: 0,
             filled: 0,
             encoder: Encoder::default(),
-            hard_state: raftpb::HardState::default(),
+            hard_state: HardState::default(),
             last: 0,
             dirty: false,
             must_sync: false,
@@ -237,7 +238,7 @@ impl Wal {
 
     /// Appends entries, followed by the hard state if it has changed. The records are only buffered in
     /// memory.
-    pub fn append(&mut self, entries: &[raftpb::Entry], hard_state: Option<&raftpb::HardState>) {
+    pub fn append(&mut self, entries: &[Entry], hard_state: Option<&HardState>) {
         assert!(entries.is_sorted_by(|a, b| a.index + 1 == b.index), "the entries have no gap");
         let mut head = Vec::new();
         for entry in entries {
@@ -263,9 +264,9 @@ impl Wal {
         self.push(WalRecordType::Snapshot, &[&snapshot.encode_to_vec()]);
         self.must_sync = true;
         self.last = self.last.max(snapshot.index);
-        let raftpb::HardState { term, vote, commit } = self.hard_state;
+        let HardState { term, vote, commit } = self.hard_state;
         if snapshot.index > commit {
-            let hard_state = raftpb::HardState {
+            let hard_state = HardState {
                 term: term.max(snapshot.term),
                 // Clear the vote if the snapshot raises the term. This member can't have voted in the new
                 // term, or the log would already have that term.
@@ -425,7 +426,7 @@ impl Wal {
         self.sync_mark_due = false;
         self.encoder.push(WalRecordType::Checksum, &[]);
         self.encoder.push(WalRecordType::Metadata, &[&self.metadata]);
-        if self.hard_state != raftpb::HardState::default() {
+        if self.hard_state != HardState::default() {
             self.encoder.push(WalRecordType::HardState, &[&self.hard_state.encode_to_vec()]);
         }
     }

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use prost::{Message, encoding::encode_varint};
-use proto::{raftpb, walpb};
+use proto::raftpb::{Entry, EntryType, HardState};
+use proto::walpb;
 use types::{Index, Term};
 
 use crate::{
@@ -22,9 +23,9 @@ pub struct Replay {
     pub metadata: Bytes,
     /// The newest term, vote and commit index. After a torn write the term may be lower than the last
     /// entry's. Such an entry was never acknowledged.
-    pub hard_state: raftpb::HardState,
+    pub hard_state: HardState,
     /// The entries after the snapshot, without gaps.
-    pub entries: Vec<raftpb::Entry>,
+    pub entries: Vec<Entry>,
     /// Set if a torn write at the end of the log was cut off.
     pub repaired: Option<Repaired>,
 }
@@ -109,7 +110,7 @@ impl<'a> Replayer<'a> {
     }
 
     /// Adds an entry, replacing any entries at its index or later.
-    fn entry(&mut self, entry: raftpb::Entry, position: RecordBoundary) -> Result<(), Damage> {
+    fn entry(&mut self, entry: Entry, position: RecordBoundary) -> Result<(), Damage> {
         let last = std::mem::replace(&mut self.last, entry.index);
         let Some(behind) = entry.index.checked_sub(self.start.index).filter(|behind| *behind > 0) else {
             return Ok(());
@@ -136,7 +137,7 @@ impl<'a> Replayer<'a> {
         Ok(())
     }
 
-    fn hard_state(&mut self, state: raftpb::HardState) -> Result<(), Damage> {
+    fn hard_state(&mut self, state: HardState) -> Result<(), Damage> {
         check_term(self.replay.hard_state.term, state.term)?;
         self.replay.hard_state = state;
         self.uncommitted = self.uncommitted.filter(|index| *index > state.commit);
@@ -195,7 +196,7 @@ fn check_term(from: Term, to: Term) -> Result<(), Damage> {
 
 /// Encodes the fields of an entry that precede its data and, if it has data, the tag and length of that
 /// field.
-pub(crate) fn encode_entry_head(entry: &raftpb::Entry, head: &mut Vec<u8>) {
+pub(crate) fn encode_entry_head(entry: &Entry, head: &mut Vec<u8>) {
     head.clear();
     for (tag, value) in [(0x08, entry.r#type as u64), (0x10, entry.term), (0x18, entry.index)] {
         head.push(tag);
@@ -210,8 +211,8 @@ pub(crate) fn encode_entry_head(entry: &raftpb::Entry, head: &mut Vec<u8>) {
 // The checksum does not cover the type of a record. To detect a damaged type, the functions below reject
 // unknown fields and values that no writer produces.
 
-fn entry(data: &[u8]) -> Result<raftpb::Entry, Damage> {
-    let mut entry = raftpb::Entry::default();
+fn entry(data: &[u8]) -> Result<Entry, Damage> {
+    let mut entry = Entry::default();
     let mut fields = Fields(data);
     for field in &mut fields {
         match field {
@@ -224,8 +225,8 @@ fn entry(data: &[u8]) -> Result<raftpb::Entry, Damage> {
             _ => return Err(Damage::Malformed),
         }
     }
-    let content = match raftpb::EntryType::try_from(entry.r#type) {
-        Ok(raftpb::EntryType::EntryNormal) => true,
+    let content = match EntryType::try_from(entry.r#type) {
+        Ok(EntryType::EntryNormal) => true,
         Ok(_) => entry.data.is_some(),
         Err(_) => false,
     };
@@ -233,8 +234,8 @@ fn entry(data: &[u8]) -> Result<raftpb::Entry, Damage> {
     if fields.0.is_empty() && plausible { Ok(entry) } else { Err(Damage::Malformed) }
 }
 
-fn hard_state(data: &[u8]) -> Result<raftpb::HardState, Damage> {
-    let mut state = raftpb::HardState::default();
+fn hard_state(data: &[u8]) -> Result<HardState, Damage> {
+    let mut state = HardState::default();
     let mut fields = Fields(data);
     for field in &mut fields {
         match field {
@@ -244,7 +245,7 @@ fn hard_state(data: &[u8]) -> Result<raftpb::HardState, Damage> {
             _ => return Err(Damage::Malformed),
         }
     }
-    let plausible = state.term > 0 || state == raftpb::HardState::default();
+    let plausible = state.term > 0 || state == HardState::default();
     if fields.0.is_empty() && plausible { Ok(state) } else { Err(Damage::Malformed) }
 }
 

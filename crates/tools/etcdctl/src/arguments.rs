@@ -11,7 +11,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use clap::{Arg, Args, Parser, Subcommand};
 use types::go;
 use undo::Allow;
 
@@ -527,7 +528,7 @@ pub struct Undo {
 
 /// Rewords the help of `--at` for `undo`. The default help says "Read", because read-only commands share the
 /// flag.
-fn with_undo_help(arg: clap::Arg) -> clap::Arg {
+fn with_undo_help(arg: Arg) -> Arg {
     if arg.get_id().as_str() != "at" {
         return arg;
     }
@@ -537,8 +538,7 @@ fn with_undo_help(arg: clap::Arg) -> clap::Arg {
     )
 }
 
-fn allowance() -> impl clap::builder::TypedValueParser<Value = Allow> {
-    use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+fn allowance() -> impl TypedValueParser<Value = Allow> {
     let names = PossibleValuesParser::new(
         Allow::all().map(|allow| PossibleValue::new(allow.name()).help(allow.text())),
     );

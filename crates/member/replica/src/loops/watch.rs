@@ -10,7 +10,7 @@ use std::task::{Wake, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use mvcc::{Mvcc, RangeError, Wait};
+use mvcc::{Change, Mvcc, RangeError, Wait};
 use prefix_usage::Prefixes;
 use tokio::sync::oneshot;
 use types::ErrorKind;
@@ -55,7 +55,7 @@ pub enum Request {
     /// End a stream with an error.
     End(StreamId, ErrorKind),
     /// The changes up to this revision were published.
-    Published(i64, Vec<mvcc::Change>),
+    Published(i64, Vec<Change>),
     /// The history below this revision was compacted.
     Compacted(i64),
     /// Raft has a new term.
@@ -153,7 +153,7 @@ impl WatchHandle {
 
     /// Sends changes to the hub, unless no stream is open. The changes must already be visible in the store,
     /// so that the hub can read them there for a new stream that is not counted yet.
-    pub fn publish(&self, revision: i64, changes: Vec<mvcc::Change>) {
+    pub fn publish(&self, revision: i64, changes: Vec<Change>) {
         if self.shared.streams.load(SeqCst) == 0 {
             return;
         }
@@ -399,7 +399,7 @@ fn pause_after(revisions: i64, bytes: usize, responses: usize) -> Duration {
     }
 }
 
-fn events(changes: Vec<mvcc::Change>) -> Result<Vec<Event>, prost::DecodeError> {
+fn events(changes: Vec<Change>) -> Result<Vec<Event>, prost::DecodeError> {
     changes.into_iter().map(|change| Event::parse(change.rev.main, change.tombstone, change.kv)).collect()
 }
 
@@ -422,7 +422,7 @@ mod tests {
     fn watch_batches_are_joined_but_not_across_other_requests() {
         let published = |main| {
             let change =
-                mvcc::Change { rev: Revision::new(main, 0), tombstone: false, kv: Bytes::new(), offset: 0 };
+                Change { rev: Revision::new(main, 0), tombstone: false, kv: Bytes::new(), offset: 0 };
             Request::Published(main, vec![change])
         };
         let mut requests =

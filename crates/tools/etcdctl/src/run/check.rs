@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use cli::progress::{Progress, Unit};
 use client::Client;
 use proto::etcdserverpb::{CompactionRequest, DefragmentRequest, PutRequest, RangeRequest};
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 
 use super::context::{self, Context, unknown_value};
 use super::interrupt::Signals;
@@ -212,7 +212,7 @@ impl Writers {
     async fn start(context: &Context, callers: usize) -> Result<Self, Failure> {
         let client = context.connect().await?;
         let (requests, waiting) = mpsc::channel(callers);
-        let waiting = Arc::new(tokio::sync::Mutex::new(waiting));
+        let waiting = Arc::new(Mutex::new(waiting));
         let mut tasks = tokio::task::JoinSet::new();
         let done = Arc::new(AtomicU64::new(0));
         let mut connection = client.clone();
@@ -246,7 +246,7 @@ impl Writers {
 
 async fn write(
     client: Client,
-    requests: Arc<tokio::sync::Mutex<mpsc::Receiver<PutRequest>>>,
+    requests: Arc<Mutex<mpsc::Receiver<PutRequest>>>,
     done: Arc<AtomicU64>,
 ) -> Measured {
     let mut times = Measured::default();

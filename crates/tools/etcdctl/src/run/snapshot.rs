@@ -1,7 +1,7 @@
 //! The `snapshot` commands. A backup file holds a member's database, followed by the SHA-256 of that
 //! database.
 
-use std::fs::{File, OpenOptions, remove_file};
+use std::fs::{File, Metadata, OpenOptions, remove_file};
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
@@ -92,7 +92,7 @@ impl Target {
         let stdout = stdout().and_then(|stdout| stdout.metadata());
         // A path counts as standard output only if it is a symbolic link or a FIFO. A regular file is
         // replaced as usual, even if standard output is redirected to that file.
-        let is_stdout = |found: &std::fs::Metadata| {
+        let is_stdout = |found: &Metadata| {
             let is_same = stdout.as_ref().is_ok_and(|it| (it.dev(), it.ino()) == (found.dev(), found.ino()));
             is_same && (path.is_symlink() || found.file_type().is_fifo())
         };
