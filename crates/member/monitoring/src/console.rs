@@ -6,7 +6,7 @@
 //!
 //! Keys can be changed only with `--console-writes`: see [`write`].
 //!
-//! [`crate::policy::decide`] determines what each caller may see. A page of another site can't use the
+//! [`crate::policy`] determines what each caller may see. A page of another site can't use the
 //! console: browsers don't send the token automatically, and no CORS header allows other origins. Even if
 //! that site's name resolves to this server (DNS rebinding), its page gets no sensitive data and can't log
 //! in: see [`crate::known_hosts`].
@@ -46,6 +46,8 @@ pub struct Console {
     pub audit: Audit,
     pub insight: Arc<Insight>,
     pub calls: Arc<dyn ConsoleCalls>,
+    /// Whether users may change keys (`--console-writes`).
+    pub can_write: bool,
 }
 
 /// Prepares a console request before access is checked. Counts a request for keys in its caller's load. For a
@@ -89,7 +91,7 @@ pub(crate) async fn respond(
             write::respond(console, request).await
         }
         (_, method) if !matches!(*method, Method::GET | Method::HEAD) => method_not_allowed(),
-        (ConsoleRoute::State, _) => state::respond(&console.insight, request, grant.hidden).await,
+        (ConsoleRoute::State, _) => state::respond(console, request, grant.hidden).await,
         (ConsoleRoute::Keys(route), _) => {
             keys::respond(&console.access, route, request, grant.identity).await
         }

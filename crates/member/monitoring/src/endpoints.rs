@@ -1,4 +1,4 @@
-//! The HTTP endpoints of one port. Each request is checked, authorized by [`decide`], and passed to its
+//! The HTTP endpoints of one port. Each request is checked, authorized by the [`Policy`], and passed to its
 //! handler.
 //!
 //! Response bodies, status codes and headers match etcd's byte for byte, including newlines, because load
@@ -12,6 +12,7 @@ mod debug;
 pub(crate) mod health;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use auth::Principal;
 use call_middleware::audit::AuditRecord;
@@ -25,12 +26,13 @@ use metrics::Metrics;
 use serde::Serialize;
 use settings::{Config, VERSION};
 
+use crate::known_hosts::KnownHosts;
 use crate::member_status::MemberStatus;
-use crate::policy::{Decision, Denial, Distance, Grant, HttpCaller, Login, decide};
+use crate::policy::{Decision, Denial, Distance, Grant, HttpCaller, Login, Policy};
 use crate::request_checks::RequestChecks;
 use crate::response::{json, refused};
 use crate::routes::Route;
-use crate::{console, insight, known_hosts, login};
+use crate::{console, insight, login};
 
 /// The HTTP endpoints of one port. Cheap to clone.
 #[derive(Clone)]
@@ -40,8 +42,11 @@ struct Inner {
     port: Port,
     member: Arc<dyn MemberStatus>,
     metrics: Arc<Metrics>,
-    config: Config,
+    policy: Policy,
+    known_hosts: KnownHosts,
     request_checks: RequestChecks,
+    enable_pprof: bool,
+    request_timeout: Duration,
 }
 
 impl HttpEndpoints {
@@ -50,8 +55,11 @@ impl HttpEndpoints {
             port,
             member,
             metrics,
-            config: config.clone(),
+            policy: Policy::new(config),
+            known_hosts: KnownHosts::new(config),
             request_checks: RequestChecks::new(config),
+            enable_pprof: config.enable_pprof,
+            request_timeout: config.request_timeout(),
         }))
     }
 
@@ -59,7 +67,7 @@ impl HttpEndpoints {
     /// audited.
     pub fn begin(&self, request: &mut Parts) -> Option<AuditRecord> {
         match Route::of(request.uri.path())? {
-            Route::Console(route) if self.0.port == Port::Metrics && self.0.config.console => {
+            Route::Console(route) if self.0.port == Port::Metrics && self.0.policy.console => {
                 self.0.member.begin_console_request(route, request)
             }
             _ => None,
@@ -69,7 +77,7 @@ impl HttpEndpoints {
     /// Whether the handler of `request` needs the body, which it receives as a
     /// [`ReceivedValue`](crate::console::ReceivedValue).
     pub fn takes_body(&self, request: &Parts) -> bool {
-        self.0.port == Port::Metrics && self.0.config.console && console::takes_body(request)
+        self.0.port == Port::Metrics && self.0.policy.console && console::takes_body(request)
     }
 
     pub fn respond<'a>(&'a self, request: &'a Parts) -> BoxFuture<'a, HttpResponse> {
@@ -86,7 +94,7 @@ impl HttpEndpoints {
         let route = Route::of(request.uri.path());
         let is_monitoring =
             matches!(route, Some(Route::Health | Route::Checks | Route::Metrics | Route::Insight));
-        if !(is_monitoring && known_hosts::is_known(request, &endpoints.config))
+        if !(is_monitoring && endpoints.known_hosts.has_host_of(request))
             && let Some(refusal) = endpoints.request_checks.refuse_host(request)
         {
             return refusal;
@@ -154,7 +162,7 @@ impl Inner {
         }
     }
 
-    /// Applies [`decide`] to a request. Checks a password or token only if a missing login is the sole reason
+    /// Applies the policy to a request. Checks a password or token only if a missing login is the sole reason
     /// for denial.
     async fn authorize(&self, route: Route, request: &Parts) -> Result<Grant, HttpResponse> {
         let address = request.extensions.get::<ClientAddress>();
@@ -162,12 +170,12 @@ impl Inner {
             port: self.port,
             distance: Distance::of(address.map(|address| address.0)),
             has_tls: request.extensions.get::<TlsClient>().is_some(),
-            is_host_known: known_hosts::is_known(request, &self.config),
+            is_host_known: self.known_hosts.has_host_of(request),
             login: if self.member.has_users() { Login::Anonymous } else { Login::NoUsers },
         };
         let mut identity = Principal::default();
         if let Decision::Refuse(Denial::NeedsLogin) | Decision::WithoutDetails(Denial::NeedsLogin) =
-            decide(&self.config, route, caller)
+            self.policy.decide(route, caller)
         {
             match self.member.identify_caller(self.port, route, request).await {
                 Ok(identified) => (caller.login, identity) = identified,
@@ -183,7 +191,7 @@ impl Inner {
                 }
             }
         }
-        let hidden = match decide(&self.config, route, caller) {
+        let hidden = match self.policy.decide(route, caller) {
             Decision::NotFound => return Err(not_found()),
             Decision::Refuse(denial) => return Err(login::denied(denial)),
             Decision::WithoutDetails(denial) => Some(denial),

@@ -3,11 +3,11 @@
 //! `/keelson/insight` returns the current [`InsightReport`], for `etcdctl top` and for scripts. The console
 //! shows the same.
 //!
-//! Requests only update counters. [`collect`] reads these every few seconds, and `Samples` turns them into
-//! rates, percentiles and charts.
+//! Requests only update counters. [`collect_insight`] reads these every few seconds, and `Samples` turns them
+//! into rates, percentiles and charts.
 //!
 //! In this crate, *details* means the sensitive parts of a report: names of prefixes, keys and users,
-//! addresses, paths and flags. [`crate::policy::decide`] determines who may see them.
+//! addresses, paths and flags. [`crate::policy`] determines who may see them.
 
 mod addresses;
 mod callers;
@@ -17,7 +17,7 @@ mod events;
 mod findings;
 
 mod members;
-pub mod metrics;
+pub(crate) mod metrics;
 mod report;
 mod samples;
 
@@ -40,11 +40,11 @@ use events::Events;
 use members::MemberReports;
 use samples::{SAMPLE_INTERVAL_MS, Sample, Samples};
 
-pub use charts::Point;
-pub use events::{Event, current_events};
-pub use findings::find;
-pub use members::member_reports;
-pub use report::{InsightReport, member_report, with_details};
+pub(crate) use charts::Point;
+pub(crate) use events::{Event, current_events};
+pub(crate) use findings::find;
+pub(crate) use members::member_reports;
+pub(crate) use report::{InsightReport, member_report, with_details};
 
 /// The load statistics and cluster events that this member has collected for operators.
 pub struct Insight {
@@ -101,7 +101,7 @@ impl Insight {
 }
 
 /// Reads all counters at regular intervals, and never returns.
-pub fn collect(insight: Arc<Insight>) -> BoxFuture<'static, ()> {
+pub fn collect_insight(insight: Arc<Insight>) -> BoxFuture<'static, ()> {
     Box::pin(take_samples(insight))
 }
 

@@ -18,24 +18,29 @@ pub(crate) const UNKNOWN_HOST: &str = "this server does not know the host name i
                                 so another web site could have sent this request (DNS rebinding)\n\
                                 add the name to --host-whitelist, or use an IP address or TLS\n";
 
-/// Whether the host name of a request is known to be this server's.
-pub(crate) fn is_known(request: &Parts, config: &Config) -> bool {
-    if request.extensions.get::<TlsClient>().is_some() {
-        return true;
+/// The host names of this member's URLs, and those in `--host-whitelist`.
+pub(crate) struct KnownHosts(Vec<String>);
+
+impl KnownHosts {
+    pub(crate) fn new(config: &Config) -> Self {
+        let urls = [
+            &config.listen_metrics_urls,
+            &config.listen_client_urls,
+            &config.advertise_client_urls,
+            &config.initial_advertise_peer_urls,
+        ];
+        let own = urls.into_iter().flatten().map(|url| url.host().to_ascii_lowercase());
+        let listed = config.host_whitelist.names().iter().filter(|_| !config.host_whitelist.is_all());
+        KnownHosts(own.chain(listed.cloned()).collect())
     }
-    let host = host(request).to_ascii_lowercase();
-    let is_address = host.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok();
-    let urls = [
-        &config.listen_metrics_urls,
-        &config.listen_client_urls,
-        &config.advertise_client_urls,
-        &config.initial_advertise_peer_urls,
-    ];
-    let is_own = || urls.into_iter().flatten().any(|url| url.host().eq_ignore_ascii_case(&host));
-    is_address
-        || host == "localhost"
-        || is_own()
-        || (!config.host_whitelist.is_all() && config.host_whitelist.contains(&host))
+
+    /// Whether the host name of a request is known to be this server's.
+    pub(crate) fn has_host_of(&self, request: &Parts) -> bool {
+        let host = host(request).to_ascii_lowercase();
+        let is_address = host.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok();
+        let has_tls = request.extensions.get::<TlsClient>().is_some();
+        has_tls || is_address || host == "localhost" || self.0.contains(&host)
+    }
 }
 
 #[cfg(test)]
@@ -50,7 +55,7 @@ mod tests {
         let config = Config { host_whitelist: NameSet::hosts("etcd.example,b"), ..Config::default() };
         let is_known = |host: &str, config| {
             let request = Request::get("/console/state").header("host", host).body(());
-            super::is_known(&request.unwrap().into_parts().0, config)
+            KnownHosts::new(config).has_host_of(&request.unwrap().into_parts().0)
         };
         for host in ["10.0.0.7:2381", "[::1]:2381", "localhost:2381", "LOCALHOST", "etcd.example"] {
             assert!(is_known(host, &config), "{host}");

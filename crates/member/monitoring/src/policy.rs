@@ -26,9 +26,9 @@ use settings::{Config, Url};
 
 use crate::routes::{ConsoleRoute, Route};
 
-/// The facts about a request's sender on which `decide` bases its decision.
+/// The facts about a request's sender on which [`Policy::decide`] bases its decision.
 #[derive(Clone, Copy, Debug)]
-pub struct HttpCaller {
+pub(crate) struct HttpCaller {
     pub port: Port,
     pub distance: Distance,
     /// Whether the caller has completed a TLS handshake, and so has a valid certificate if the port requires
@@ -41,7 +41,7 @@ pub struct HttpCaller {
 
 /// How far away a caller is in the network. Variants are ordered from nearest to farthest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Distance {
+pub(crate) enum Distance {
     UnixSocket,
     Loopback,
     Network,
@@ -58,7 +58,7 @@ pub enum Login {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decision {
+pub(crate) enum Decision {
     /// The port does not have the route.
     NotFound,
     Refuse(Denial),
@@ -69,7 +69,7 @@ pub enum Decision {
 /// The reason for a denial. The console page has a message for each variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Denial {
+pub(crate) enum Denial {
     NeedsCertificate,
     /// The client port is not reachable from where the caller is.
     NeedsLocalCaller,
@@ -80,63 +80,84 @@ pub enum Denial {
     NeedsRoot,
 }
 
-pub fn decide(config: &Config, route: Route, caller: HttpCaller) -> Decision {
-    let all_or_nothing =
-        |check: Result<(), Denial>| check.map_or_else(Decision::Refuse, |()| Decision::Serve);
-    let client = check_client(config, caller);
-    let details = client.and(match caller.login {
-        Login::NoUsers | Login::Root => Ok(()),
-        Login::Anonymous => Err(Denial::NeedsLogin),
-        Login::User => Err(Denial::NeedsRoot),
-    });
-    let figures = details.map_or_else(Decision::WithoutDetails, |()| Decision::Serve);
-    match (route, caller.port) {
-        (Route::Version, Port::Client | Port::Peer)
-        | (Route::Health | Route::Checks, Port::Client | Port::Metrics)
-        | (Route::Gateway, Port::Client)
-        | (Route::Members, Port::Peer) => Decision::Serve,
-        (Route::Metrics, Port::Client | Port::Metrics) if config.public_prefix_metrics => Decision::Serve,
-        (Route::Metrics, Port::Client | Port::Metrics) | (Route::Insight, Port::Metrics) => figures,
-        (Route::Insight | Route::Overview, Port::Client) => all_or_nothing(details),
-        // As in etcd, the debug routes need no login.
-        (Route::Debug, Port::Client) => all_or_nothing(client),
-        (Route::Console(route), Port::Metrics) if config.console => match route {
-            ConsoleRoute::Page => Decision::Serve,
-            ConsoleRoute::State => figures,
-            ConsoleRoute::Login => all_or_nothing(client),
-            ConsoleRoute::Keys(_) => all_or_nothing(client.and(match caller.login {
-                Login::NoUsers => Err(Denial::NeedsUsers),
-                Login::Anonymous => Err(Denial::NeedsLogin),
-                Login::User | Login::Root => Ok(()),
-            })),
-        },
-        (Route::Report, Port::Peer) if caller.has_tls && config.peer_tls.settings.requires_certificate => {
-            Decision::Serve
-        }
-        (Route::Report, Port::Peer) => figures,
-        _ => Decision::NotFound,
-    }
+/// The settings that decide who may use which route.
+pub(crate) struct Policy {
+    pub console: bool,
+    public_prefix_metrics: bool,
+    peers_need_certificates: bool,
+    clients_need_certificates: bool,
+    /// With the JSON gateway off, a port of `--listen-client-http-urls` serves no keys, so it is checked like
+    /// the metrics port.
+    http_serves_keys: bool,
+    /// The farthest distance from which a caller can reach a port that serves keys.
+    client_distance_max: Option<Distance>,
 }
 
-/// Checks that the client port would accept this caller.
-fn check_client(config: &Config, caller: HttpCaller) -> Result<(), Denial> {
-    // With the JSON gateway off, a port of `--listen-client-http-urls` serves no keys, so it is checked like
-    // the metrics port.
-    let http_serves_keys = config.listen_client_http_urls.is_empty() || config.enable_grpc_gateway;
-    if caller.port == Port::Client && http_serves_keys {
-        return Ok(());
+impl Policy {
+    pub(crate) fn new(config: &Config) -> Self {
+        let http_serves_keys = config.listen_client_http_urls.is_empty() || config.enable_grpc_gateway;
+        let http_urls = config.listen_client_http_urls.iter().filter(|_| http_serves_keys);
+        let urls = config.listen_client_urls.iter().chain(http_urls);
+        Policy {
+            console: config.console,
+            public_prefix_metrics: config.public_prefix_metrics,
+            peers_need_certificates: config.peer_tls.settings.requires_certificate,
+            clients_need_certificates: requires_client_certificates(config),
+            http_serves_keys,
+            client_distance_max: urls.map(Distance::served_by).max(),
+        }
     }
-    let http_urls = config.listen_client_http_urls.iter().filter(|_| http_serves_keys);
-    let urls = config.listen_client_urls.iter().chain(http_urls);
-    let has_certificate = caller.has_tls && caller.port != Port::Peer;
-    if requires_client_certificates(config) && !has_certificate {
-        Err(Denial::NeedsCertificate)
-    } else if urls.map(Distance::served_by).all(|served| served < caller.distance) {
-        Err(Denial::NeedsLocalCaller)
-    } else if caller.port != Port::Client && !caller.is_host_known {
-        Err(Denial::UnknownHost)
-    } else {
-        Ok(())
+
+    pub(crate) fn decide(&self, route: Route, caller: HttpCaller) -> Decision {
+        let all_or_nothing =
+            |check: Result<(), Denial>| check.map_or_else(Decision::Refuse, |()| Decision::Serve);
+        let client = self.check_client(caller);
+        let details = client.and(match caller.login {
+            Login::NoUsers | Login::Root => Ok(()),
+            Login::Anonymous => Err(Denial::NeedsLogin),
+            Login::User => Err(Denial::NeedsRoot),
+        });
+        let figures = details.map_or_else(Decision::WithoutDetails, |()| Decision::Serve);
+        match (route, caller.port) {
+            (Route::Version, Port::Client | Port::Peer)
+            | (Route::Health | Route::Checks, Port::Client | Port::Metrics)
+            | (Route::Gateway, Port::Client)
+            | (Route::Members, Port::Peer) => Decision::Serve,
+            (Route::Metrics, Port::Client | Port::Metrics) if self.public_prefix_metrics => Decision::Serve,
+            (Route::Metrics, Port::Client | Port::Metrics) | (Route::Insight, Port::Metrics) => figures,
+            (Route::Insight | Route::Overview, Port::Client) => all_or_nothing(details),
+            // As in etcd, the debug routes need no login.
+            (Route::Debug, Port::Client) => all_or_nothing(client),
+            (Route::Console(route), Port::Metrics) if self.console => match route {
+                ConsoleRoute::Page => Decision::Serve,
+                ConsoleRoute::State => figures,
+                ConsoleRoute::Login => all_or_nothing(client),
+                ConsoleRoute::Keys(_) => all_or_nothing(client.and(match caller.login {
+                    Login::NoUsers => Err(Denial::NeedsUsers),
+                    Login::Anonymous => Err(Denial::NeedsLogin),
+                    Login::User | Login::Root => Ok(()),
+                })),
+            },
+            (Route::Report, Port::Peer) if caller.has_tls && self.peers_need_certificates => Decision::Serve,
+            (Route::Report, Port::Peer) => figures,
+            _ => Decision::NotFound,
+        }
+    }
+
+    /// Checks that the client port would accept this caller.
+    fn check_client(&self, caller: HttpCaller) -> Result<(), Denial> {
+        let has_certificate = caller.has_tls && caller.port != Port::Peer;
+        if caller.port == Port::Client && self.http_serves_keys {
+            Ok(())
+        } else if self.clients_need_certificates && !has_certificate {
+            Err(Denial::NeedsCertificate)
+        } else if Some(caller.distance) > self.client_distance_max {
+            Err(Denial::NeedsLocalCaller)
+        } else if caller.port != Port::Client && !caller.is_host_known {
+            Err(Denial::UnknownHost)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -180,7 +201,7 @@ fn open_peer_url(config: &Config) -> Option<&Url> {
 
 impl Distance {
     /// `address` is `None` for a Unix socket.
-    pub fn of(address: Option<IpAddr>) -> Self {
+    pub(crate) fn of(address: Option<IpAddr>) -> Self {
         match address {
             None => Distance::UnixSocket,
             Some(address) if address.to_canonical().is_loopback() => Distance::Loopback,
@@ -204,7 +225,7 @@ impl Distance {
 pub struct Grant {
     /// Why the response must omit sensitive details (names, addresses, paths and flags). `None` if it may
     /// include them.
-    pub hidden: Option<Denial>,
+    pub(crate) hidden: Option<Denial>,
     /// Empty unless the route needed a login.
     pub identity: Principal,
 }
@@ -223,6 +244,10 @@ mod tests {
         is_host_known: true,
         login: Login::NoUsers,
     };
+
+    fn decide(config: &Config, route: Route, caller: HttpCaller) -> Decision {
+        Policy::new(config).decide(route, caller)
+    }
 
     fn config(client_urls: &str, requires_certificate: bool) -> Config {
         let mut config =

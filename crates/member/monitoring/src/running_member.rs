@@ -112,7 +112,7 @@ impl MemberStatus for RunningMember {
             Route::Console(route) => console::respond(&self.console, route, request, grant).await,
             _ if request.method != Method::GET => method_not_allowed(),
             Route::Insight => json(&insight::InsightReport::of(&self.console.insight, shows_details)),
-            Route::Overview => console::state::respond(&self.console.insight, request, grant.hidden).await,
+            Route::Overview => console::state::respond(&self.console, request, grant.hidden).await,
             Route::Report => {
                 json(&insight::with_details(insight::member_report(&self.console.insight), shows_details))
             }

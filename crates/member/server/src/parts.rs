@@ -15,8 +15,7 @@ use cluster::waiting::Waiting;
 use cluster_policy::lineage::{LineageIdentity, Origin};
 use grpc_api::Services;
 use logging::QueuedLog;
-use monitoring::insight::Insight;
-use monitoring::{Console, RunningMember};
+use monitoring::{Console, Insight, RunningMember};
 use replica::Replica;
 
 use crate::ports::PeerEndpoints;
@@ -78,6 +77,7 @@ impl MemberParts {
             audit: audit.clone(),
             insight: insight.clone(),
             calls: services.clone(),
+            can_write: replica.config.console_writes,
         };
         MemberParts {
             timekeeper: Timekeeper { replica: replica.clone(), times, archiver: archiver.clone() },
@@ -99,6 +99,7 @@ impl MemberParts {
                 access,
                 audit: audit.clone(),
                 archiver: archiver.clone(),
+                read_timeout: replica.config.raft_read_timeout,
             },
             replica,
             audit,

@@ -12,7 +12,8 @@ use serde::Serialize;
 use types::MemberId;
 use types::print::without_user;
 
-use crate::insight::{self, Event, Insight, InsightReport, Point};
+use super::Console;
+use crate::insight::{self, Event, InsightReport, Point};
 use crate::policy::Denial;
 use crate::response::json;
 
@@ -68,7 +69,8 @@ struct ConsoleMember {
     peer_urls: Vec<String>,
 }
 
-pub(crate) async fn respond(insight: &Insight, request: &Parts, hidden: Option<Denial>) -> HttpResponse {
+pub(crate) async fn respond(console: &Console, request: &Parts, hidden: Option<Denial>) -> HttpResponse {
+    let insight = &console.insight;
     let since = Query::of(&request.uri).number("since");
     let shows_details = hidden.is_none();
     let (can_read, members) =
@@ -98,7 +100,7 @@ pub(crate) async fn respond(insight: &Insight, request: &Parts, hidden: Option<D
         findings: insight::find(insight, &members, shows_details),
         is_serving: can_read && replicated.alarms.is_empty(),
         is_auth_enabled: insight.replica.status.auth_enabled(),
-        can_write: insight.replica.config.console_writes,
+        can_write: console.can_write,
         details: hidden.map_or(Details::Shown, Details::Hidden),
         report: InsightReport::of(insight, shows_details),
         history: insight.points_since(since.try_into().unwrap_or(0)),

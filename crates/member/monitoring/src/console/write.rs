@@ -19,7 +19,7 @@ use crate::response::{json, refused, refused_with};
 const DISABLED: &str = "keys can be changed here only if the member runs with --console-writes\n";
 
 pub(crate) async fn respond(console: &Console, request: &Parts) -> HttpResponse {
-    if !console.replica.config.console_writes {
+    if !console.can_write {
         return text(StatusCode::FORBIDDEN, DISABLED);
     }
     if let Some(refusal) = refuse_other_pages(request) {

@@ -38,7 +38,7 @@ struct Vars {
 impl Inner {
     pub(super) async fn debug(&self, request: &Parts) -> HttpResponse {
         let path = request.uri.path();
-        let page = path.strip_prefix(PPROF).filter(|_| self.config.enable_pprof);
+        let page = path.strip_prefix(PPROF).filter(|_| self.enable_pprof);
         match page {
             None if path != "/debug/vars" => not_found(),
             _ if request.method != Method::GET => method_not_allowed(),

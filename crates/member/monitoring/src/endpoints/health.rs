@@ -123,7 +123,7 @@ impl Inner {
     }
 
     async fn read(&self, linearizable: bool) -> Result<(), ErrorKind> {
-        tokio::time::timeout(self.config.request_timeout(), self.member.probe(linearizable))
+        tokio::time::timeout(self.request_timeout, self.member.probe(linearizable))
             .await
             .unwrap_or(Err(ErrorKind::Timeout))
     }

@@ -17,7 +17,7 @@ const WRITES: [&str; 3] = ["Put", "DeleteRange", "Txn"];
 
 /// The statistics of one interval.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Point {
+pub(crate) struct Point {
     /// The end of the interval, in Unix seconds.
     pub time: u64,
     requests_per_sec: f64,

@@ -16,7 +16,7 @@ const EVENTS_MAX: usize = 200;
 const COMPACTIONS_MAX: usize = 24;
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Event {
+pub(crate) struct Event {
     /// Seconds since 1970.
     time: u64,
     #[serde(flatten)]
@@ -74,7 +74,7 @@ struct ObservedMember {
 }
 
 #[derive(Clone, Default)]
-pub struct Events {
+pub(crate) struct Events {
     last: Option<Observation>,
     down_since: BTreeMap<MemberId, u64>,
     /// Ordered from oldest to newest.
@@ -82,7 +82,7 @@ pub struct Events {
 }
 
 /// Observes the cluster once more, and returns all recorded events.
-pub fn current_events(insight: &Insight) -> Events {
+pub(crate) fn current_events(insight: &Insight) -> Events {
     observe(insight);
     insight.events.lock().clone()
 }
@@ -118,7 +118,7 @@ pub(crate) fn observe(insight: &Insight) {
 }
 
 impl Events {
-    pub fn list(&self) -> Vec<Event> {
+    pub(crate) fn list(&self) -> Vec<Event> {
         self.events.iter().cloned().collect()
     }
 

@@ -16,7 +16,7 @@ const SYNCS_MIN: u64 = 100;
 /// Runs the checks of crate `doctor` on the cluster. Unless `shows_details` is set, URLs and certificate
 /// names are left out of the checks' input, so that the findings can't contain them.
 /// [`super::member_reports`] has already removed the flags and paths from `statuses`.
-pub fn find(insight: &Insight, statuses: &Statuses, shows_details: bool) -> Vec<FindingReport> {
+pub(crate) fn find(insight: &Insight, statuses: &Statuses, shows_details: bool) -> Vec<FindingReport> {
     let replicated = insight.replica.status.replicated();
     let status = |member: &etcdserverpb::Member| statuses.get(&member.id).cloned().unwrap_or_default();
     let up: Vec<_> = replicated

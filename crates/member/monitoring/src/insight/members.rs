@@ -18,7 +18,7 @@ const AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The result of the last request for a member's report.
 #[derive(Clone, Debug, Default)]
-pub struct MemberStatus {
+pub(crate) struct MemberStatus {
     /// `None` if the member can't be reached, or runs etcd rather than Keelson.
     pub report: Option<MemberReport>,
     /// The version of a member that responds, but has no report.
@@ -37,7 +37,7 @@ pub(crate) struct MemberReports(tokio::sync::Mutex<Option<(Instant, Statuses)>>)
 pub(crate) type Statuses = BTreeMap<u64, MemberStatus>;
 
 /// Returns the status of each member. Unless `shows_details` is set, the reports have no flags and paths.
-pub async fn member_reports(insight: &Insight, shows_details: bool) -> Statuses {
+pub(crate) async fn member_reports(insight: &Insight, shows_details: bool) -> Statuses {
     let mut statuses = recent_statuses(insight).await;
     for status in statuses.values_mut() {
         status.report = status.report.take().map(|report| with_details(report, shows_details));

@@ -33,7 +33,7 @@ const FAMILIES: [Family; 6] = [
     ),
 ];
 
-pub fn write(usages: &[PrefixUsage], out: &mut Text) {
+pub(crate) fn write(usages: &[PrefixUsage], out: &mut Text) {
     for (name, kind, help, value) in FAMILIES {
         out.family(name, kind, help);
         for usage in usages {

@@ -13,7 +13,7 @@ use super::{Insight, disks};
 
 /// The state and load of this member, as `/keelson/insight` returns them.
 #[derive(Serialize)]
-pub struct InsightReport {
+pub(crate) struct InsightReport {
     pub member: MemberReport,
     pub requests: Vec<RequestRate>,
     #[serde(flatten)]
@@ -47,7 +47,7 @@ pub(crate) struct PrefixReport {
 }
 
 impl InsightReport {
-    pub fn of(insight: &Insight, shows_details: bool) -> Self {
+    pub(crate) fn of(insight: &Insight, shows_details: bool) -> Self {
         InsightReport {
             member: with_details(member_report(insight), shows_details),
             requests: insight.samples.lock().requests(),
@@ -90,7 +90,7 @@ impl PrefixReport {
 }
 
 /// Removes flags, paths and URLs from `report`, unless `shows_details` is set.
-pub fn with_details(mut report: MemberReport, shows_details: bool) -> MemberReport {
+pub(crate) fn with_details(mut report: MemberReport, shows_details: bool) -> MemberReport {
     if !shows_details {
         report.flags = None;
         report.archive = report.archive.map(doctor::Archive::without_details);
@@ -101,7 +101,7 @@ pub fn with_details(mut report: MemberReport, shows_details: bool) -> MemberRepo
     report
 }
 
-pub fn member_report(insight: &Insight) -> MemberReport {
+pub(crate) fn member_report(insight: &Insight) -> MemberReport {
     let two_histories = cluster::meetings::notice(&insight.replica);
     let samples = insight.samples.lock();
     let raft = insight.replica.status.raft();

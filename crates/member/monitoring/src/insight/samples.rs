@@ -39,7 +39,7 @@ impl Sample {
 
 /// The request rate, error rate and latencies of one method.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct RequestRate {
+pub(crate) struct RequestRate {
     method: &'static str,
     per_sec: f64,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -33,7 +33,7 @@ use cluster::versions::{self, DOWNGRADE_ENABLED, OLDEST_PATH};
 use cluster::{leader_requests, nospace};
 use connections::NetworkBody;
 use connections::response::{HttpResponse, not_found, text, typed};
-use http::header::{ALLOW, HeaderValue};
+use http::header::{ALLOW, AUTHORIZATION, HeaderValue};
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
@@ -53,6 +53,7 @@ pub(crate) struct PeerEndpoints {
     pub access: Arc<Access>,
     pub audit: Audit,
     pub archiver: Option<Arc<Archiver>>,
+    pub read_timeout: Duration,
 }
 
 impl PeerEndpoints {
@@ -61,7 +62,7 @@ impl PeerEndpoints {
             return text(StatusCode::PRECONDITION_FAILED, peer::LINEAGE_MISMATCH);
         }
         let (request, body) = request.into_parts();
-        let body = match read_body(body, self.replica.config.raft_read_timeout).await {
+        let body = match read_body(body, self.read_timeout).await {
             Ok(body) => body,
             Err(refusal) => return refusal,
         };
@@ -172,7 +173,7 @@ impl PeerEndpoints {
 
 /// The token of the user whose request another member has forwarded.
 fn authorization(headers: &HeaderMap) -> Option<&str> {
-    let header = headers.get(http::header::AUTHORIZATION)?;
+    let header = headers.get(AUTHORIZATION)?;
     Some(header.to_str().unwrap_or_default())
 }
 

@@ -24,7 +24,7 @@ use cluster_policy::id_check::{IdRefusal, LocalData, PeerReport};
 use connections::{ClientLoads, ConnectionRuntimes, Port};
 use initial_cluster::Bootstrap;
 use metrics::Metrics;
-use monitoring::{EarlyEndpoints, HttpEndpoints, insight};
+use monitoring::{EarlyEndpoints, HttpEndpoints};
 use replica::loops::FailureReason;
 use replica::request_ids::random_seed;
 use replica::{Replica, Running, StartOptions, background, start};
@@ -426,7 +426,7 @@ fn spawn_periodic_tasks(shell: &Shell, parts: &MemberParts) {
     let runtime = shell.runtimes.handle(0);
     let _runtime = runtime.enter();
     cluster::periodic::spawn_tasks(&parts.replica, &shell.context);
-    spawn(insight::collect(parts.insight.clone()));
+    spawn(monitoring::collect_insight(parts.insight.clone()));
     spawn(crate::memory::follow_limit(parts.replica.clone()));
     if let Some(archiver) = &parts.archiver {
         spawn(archiver::limit_hold(archiver.clone()));
