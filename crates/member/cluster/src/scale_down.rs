@@ -7,7 +7,6 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use dialer::Problem;
 use http::Request;
 use peer::{CallError, Client};
 use replica::Replica;
@@ -59,9 +58,8 @@ async fn is_held(url: &str) -> Option<bool> {
     let client = Client::new(None, DRAIN);
     match client.call(url, request, DRAIN, RESPONSE_BYTES_MAX).await {
         Ok(response) => (response.status() == 200).then_some(true),
-        Err(CallError::Refused) => Some(false),
-        // The host name no longer exists, so the Helm chart was uninstalled.
-        Err(error) if error.to_string().contains(&Problem::NoSuchHost.to_string()) => Some(false),
+        // If the host name no longer exists, the Helm chart was uninstalled.
+        Err(CallError::Refused | CallError::NotFound(_)) => Some(false),
         Err(_) => None,
     }
 }
@@ -87,5 +85,16 @@ async fn leave(replica: &Replica, context: &Context) {
     match replica.proposals().change_members(&change).await {
         Ok(_) => (context.audit)(&change),
         Err(error) => tracing::info!(%error, "this member has not left the cluster yet"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn pod_is_not_held_by_a_service_that_no_longer_exists() {
+        // The resolver knows without a query that names under `invalid` don't exist.
+        assert_eq!(is_held("http://hold.invalid:2381").await, Some(false));
     }
 }

@@ -29,7 +29,7 @@ pub const IDLE_CONNECTIONS_MAX: usize = 64;
 
 /// Both the idle time and the probe interval of TCP keepalive, as in Go. Requests without a timeout rely on
 /// keepalive to detect a dead connection.
-pub(crate) const KEEPALIVE: Duration = Duration::from_secs(15);
+const KEEPALIVE: Duration = Duration::from_secs(15);
 
 pub(crate) type RequestBody = UnsyncBoxBody<Bytes, io::Error>;
 
@@ -53,6 +53,9 @@ pub enum CallError {
     /// The host is up, but no process listens at the port.
     #[error("connection refused")]
     Refused,
+    /// The host name or the Unix socket does not exist.
+    #[error("{0}")]
+    NotFound(String),
     /// The connection could not be opened, or it broke.
     #[error("{0}")]
     Broken(String),
@@ -177,6 +180,7 @@ fn classify(error: &(dyn Error + 'static)) -> CallError {
     loop {
         match cause.downcast_ref::<io::Error>().map(io::Error::kind) {
             Some(ErrorKind::ConnectionRefused) => return CallError::Refused,
+            Some(ErrorKind::NotFound) => return CallError::NotFound(cause.to_string()),
             Some(ErrorKind::TimedOut) => return CallError::TimedOut,
             _ => {}
         }

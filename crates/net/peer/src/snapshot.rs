@@ -2,7 +2,7 @@
 //!
 //! A transfer and its response have no timeout. A follower with a slow disk may sync for minutes after the
 //! last byte, and a sender that gave up would only have to send everything again. A transfer ends when its
-//! connection breaks, which the kernel detects ([`KEEPALIVE`](crate::client::KEEPALIVE)).
+//! connection breaks, which the kernel detects by TCP keepalive.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
