@@ -22,9 +22,9 @@ const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL
 pub const HELP: &str = "etcdctl --help lists commands, and etcdctl <command> --help their options.";
 
 /// Commands that etcd's etcdctl lacks.
-const ADDED: [&str; 13] = [
+const ADDED: [&str; 14] = [
     "archive", "ls", "tree", "du", "history", "diff", "undo", "top", "doctor", "console", "man", "status",
-    "restore",
+    "restore", "replace",
 ];
 
 #[derive(Debug)]
@@ -347,7 +347,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::arguments::Lease;
+    use crate::arguments::{Lease, MemberCommand};
 
     fn parsed(words: &str, variables: &[(&str, &str)]) -> Result<Parsed, Failure> {
         with_warnings(words, variables).0
@@ -485,6 +485,16 @@ mod tests {
             panic!("{line:?}")
         };
         assert_eq!((words, once), (vec!["1f".into()], true));
+    }
+
+    #[test]
+    fn added_commands_leave_the_abbreviations_of_etcd_unambiguous() {
+        let member_command = |text| match line_of(text, &[]).0.command {
+            Chosen::Member(Group { command }) => command,
+            other => panic!("{other:?}"),
+        };
+        assert!(matches!(member_command("etcdctl member r 1f"), MemberCommand::Remove(_)));
+        assert!(matches!(member_command("etcdctl member rep 1f"), MemberCommand::Replace(_)));
     }
 
     #[test]
