@@ -45,11 +45,11 @@ use facts::LeaseTable;
 pub const TTL_SECS_MAX: i64 = 9_000_000_000;
 
 /// A new leader spreads the deadlines over time if there are at least this many leases.
-pub const SPREAD_FROM: usize = 1000;
+const SPREAD_FROM: usize = 1000;
 
 /// The maximum number of leases that expire per second after a new leader has spread their deadlines. A
 /// leader proposes up to 1000 revokes per second, so a quarter remains for other expired leases.
-pub const SPREAD_PER_SEC: u64 = 750;
+const SPREAD_PER_SEC: u64 = 750;
 
 /// A key that is attached to a lease. The lookups by lease and by key share its bytes.
 pub type AttachedKey = Arc<[u8]>;
@@ -246,8 +246,8 @@ impl Lessor {
     /// remaining TTL of its checkpoint, plus `extend_ms`, the election timeout.
     ///
     /// Leases that were granted together would expire together, and all leases would expire at once after a
-    /// long time without a leader. So with [`SPREAD_FROM`] leases or more, deadlines are delayed until at
-    /// most [`SPREAD_PER_SEC`] fall into each second. Their order is kept, and no deadline becomes earlier.
+    /// long time without a leader. So with `SPREAD_FROM` leases or more, deadlines are delayed until at
+    /// most `SPREAD_PER_SEC` fall into each second. Their order is kept, and no deadline becomes earlier.
     /// (etcd delays only those leases of a second that exceed this rate.)
     pub fn promote(&mut self, now_ms: u64, extend_ms: u64) {
         let mut deadlines: Vec<(u64, LeaseId)> = self

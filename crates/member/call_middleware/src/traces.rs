@@ -37,7 +37,8 @@ use crate::access::CallHead;
 use context::Parent;
 use variables::Variables;
 
-pub use export::{Exporter, Flush};
+pub use export::Exporter;
+use export::Flush;
 
 /// The capacity of the export queue, the same as in etcd's exporter. Further spans are dropped.
 const SPANS_MAX: usize = 2048;
@@ -148,7 +149,7 @@ fn id(bytes: &[u8]) -> Bytes {
 
 /// Identifies a traced call. It is an extension of the request, so that handlers can add spans to the trace.
 #[derive(Clone)]
-pub struct TraceContext {
+pub(crate) struct TraceContext {
     tracer: Arc<Tracer>,
     trace_id: u128,
     span_id: u64,

@@ -37,7 +37,7 @@ pub struct MemberClient {
 
 /// Why a request to a path that only Keelson serves has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unanswered {
+pub(crate) enum Unanswered {
     /// The member runs etcd, or a release that lacks the path.
     NoSuchPath,
     Failed,

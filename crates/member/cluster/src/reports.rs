@@ -69,7 +69,7 @@ struct Contacts {
 }
 
 /// Requests reports about this member from others.
-pub struct ReportQuery<'a> {
+pub(crate) struct ReportQuery<'a> {
     pub client: &'a peer::Client,
     /// The peer URLs in this member's flags.
     pub peer_urls: &'a [Url],
@@ -136,7 +136,7 @@ impl<'a> ReportQuery<'a> {
         }
     }
 
-    pub fn of(replica: &'a Replica, timeout: Duration, wants_current: bool) -> Self {
+    pub(crate) fn of(replica: &'a Replica, timeout: Duration, wants_current: bool) -> Self {
         ReportQuery {
             client: replica.peers.client(),
             peer_urls: &replica.config.initial_advertise_peer_urls,
@@ -149,7 +149,7 @@ impl<'a> ReportQuery<'a> {
     }
 
     /// Sends the requests to all URLs at the same time.
-    pub async fn send(&self, urls: &[String]) -> Reports {
+    pub(crate) async fn send(&self, urls: &[String]) -> Reports {
         let requests = urls.iter().map(async |url| (url, self.request_report(url).await));
         let mut requests: FuturesUnordered<_> = requests.collect();
         let mut received = Reports::default();

@@ -41,10 +41,10 @@ impl Waiting {
 }
 
 /// Decides when a long wait is logged.
-pub struct Reminder(Instant);
+pub(crate) struct Reminder(Instant);
 
 impl Reminder {
-    pub fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Reminder(now + FIRST_REMINDER)
     }
 

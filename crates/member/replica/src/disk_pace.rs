@@ -13,7 +13,7 @@ const LIGHT_BYTES_PER_SECOND: f64 = 2e6;
 const WINDOW: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DiskPace {
+pub(crate) enum DiskPace {
     /// The write load is light, so small steps keep up and delay clients least.
     Slow,
     Normal,

@@ -63,7 +63,7 @@ impl Peers {
     }
 
     /// Sends the state to members that need entries which the log no longer has. At most
-    /// [`SENDING_MAX`](crate::snapshot_sender::SENDING_MAX) are sent at the same time.
+    /// `SENDING_MAX` are sent at the same time.
     pub(crate) fn send_snapshots(&self, messages: Vec<Message>) {
         for message in messages {
             let (snapshots, transport, receiver) =

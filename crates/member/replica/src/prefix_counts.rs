@@ -21,7 +21,7 @@ pub struct PrefixCounts {
 
 /// The counts of one thread since the last collection.
 #[derive(Default)]
-pub struct ThreadCounts {
+pub(crate) struct ThreadCounts {
     prefixes: Arc<Prefixes>,
     /// The activity by prefix number. It is empty if nothing was counted.
     activity: Vec<Activity>,

@@ -24,7 +24,7 @@ use crate::outgoing_transfers::Content;
 use crate::snapshot_stream::{Aborted, send_piece};
 
 /// At most this many snapshots are sent at the same time, because each one reads the whole store.
-pub(crate) const SENDING_MAX: usize = 2;
+const SENDING_MAX: usize = 2;
 /// At most this many chunks wait for the network.
 const CHUNKS_MAX: usize = 8;
 

@@ -7,7 +7,7 @@ use settings::Config;
 /// The argument with which the server's binary runs [`probe_landlock`] and nothing else.
 pub const PROBE_COMMAND: &str = "--internal-probe-landlock";
 
-pub fn confine_if_enabled(_: &Config) {
+pub(crate) fn confine_if_enabled(_: &Config) {
     tracing::info!("file access is not restricted: only Linux has Landlock");
 }
 

@@ -13,7 +13,7 @@
 //!
 //! Every resource that a client can occupy is limited: the number of connections, in total and per address;
 //! the time until the first request, and for the head of a request; the time that a request or a response may
-//! make no progress; HTTP/2 frames without content ([`http2::Budget`]); the size of headers.
+//! make no progress; HTTP/2 frames without content ([`http2::FrameLimits`]); the size of headers.
 //! `docs/reference/limits.md` lists all limits.
 
 mod accept;

@@ -40,7 +40,7 @@ mod stall;
 pub use connection::{BodyParts, Connection, Event, Settings, Trailers};
 pub use frame::{ConnectionError, ErrorCode};
 pub use hpack::{Decoder, Encoder, Field, HeaderBlock, Malformed};
-pub use limits::{Budget, FrameLimits};
+pub use limits::FrameLimits;
 pub use output::Output;
 pub use request::RequestHead;
 pub use stall::{PROGRESS_BYTES, STALL_CHECKS};

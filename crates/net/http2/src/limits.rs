@@ -44,7 +44,7 @@ const WINDOWS: u64 = 2;
 /// Counts the idle frames, such as pings and resets, that a client may still send. In the methods, `now` is
 /// the time since an arbitrary fixed instant.
 #[derive(Debug)]
-pub struct Budget {
+pub(crate) struct Budget {
     limits: FrameLimits,
     left: u32,
     refilled: Duration,
@@ -56,7 +56,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    pub fn new(limits: FrameLimits) -> Self {
+    pub(crate) fn new(limits: FrameLimits) -> Self {
         Budget {
             limits,
             left: limits.burst,
@@ -116,7 +116,7 @@ impl Budget {
 
     /// Records that a response frame with `data_bytes` of data was sent. Also resets the count of early
     /// pings, because clients may ping after each frame to measure the round trip.
-    pub fn responded(&mut self, data_bytes: usize) {
+    pub(crate) fn responded(&mut self, data_bytes: usize) {
         self.unreturned += WINDOWS * data_bytes as u64;
         self.earn(FRAMES_PER_RESPONSE);
         (self.last_ping, self.early_pings) = (None, 0);

@@ -68,11 +68,11 @@ use types::{ClusterId, MemberId};
 pub use changes::{ChangesError, ChangesReceived, ChangesSender};
 pub use client::{CallError, Client, Connector, IDLE_CONNECTIONS_MAX, Socket};
 pub use handshake::{LINEAGE_HEADER, LINEAGE_MISMATCH, SERVER_FROM, sender};
-pub use outbox::{QUEUE_BYTES, QUEUE_MESSAGES, URGENT_MESSAGES};
+pub use outbox::QUEUE_MESSAGES;
 pub use proposal::Proposer;
 pub use serve::ResponseBody;
 pub use snapshot::snapshot_index;
-pub use transport::{MAX_REMOTES, Transport};
+pub use transport::Transport;
 
 /// The minimum read and write timeout of a stream. It spans three `LINK_HEARTBEAT` intervals.
 pub const STREAM_TIMEOUT: Duration = Duration::from_secs(5);

@@ -26,10 +26,10 @@ use crate::peer::Peer;
 pub const QUEUE_MESSAGES: usize = 4096;
 /// The limit for the total size of a stream's queued messages. It is many times what raft has in flight on a
 /// working connection. An empty queue accepts a single larger message.
-pub const QUEUE_BYTES: usize = 256 << 20;
+const QUEUE_BYTES: usize = 256 << 20;
 /// The maximum number of queued raft heartbeats. They are small, and each one makes the earlier ones
 /// obsolete.
-pub const URGENT_MESSAGES: usize = 256;
+const URGENT_MESSAGES: usize = 256;
 /// No more messages are added to a write once it has reached this size, so that a long queue doesn't become
 /// one large buffer.
 const WRITE_BYTES: usize = 1 << 20;

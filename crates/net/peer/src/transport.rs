@@ -23,7 +23,7 @@ const EAGER_BYTES_MAX: usize = 64 << 10;
 
 /// The maximum number of unknown members whose URLs are remembered. It exceeds the number of members that
 /// join at the same time. At the limit, one member is forgotten until its next request.
-pub const MAX_REMOTES: usize = 64;
+const MAX_REMOTES: usize = 64;
 
 /// Sends messages to other members and receives theirs. See the documentation of the crate.
 pub struct Transport {

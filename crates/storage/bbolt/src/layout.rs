@@ -1,7 +1,7 @@
 //! The byte layout of pages, shared by reader and writer.
 
 /// Page size of the files that this crate writes. bbolt uses the same size on all common machines.
-pub const PAGE_SIZE: usize = 4096;
+pub(crate) const PAGE_SIZE: usize = 4096;
 
 pub(crate) const PAGE_HEADER: usize = 16;
 /// Size of an element header, which is the same in leaf and branch pages.

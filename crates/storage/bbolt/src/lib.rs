@@ -7,6 +7,5 @@ mod layout;
 mod reader;
 mod writer;
 
-pub use layout::PAGE_SIZE;
 pub use reader::{ReadError, Reader};
 pub use writer::{FileLayout, Writer};

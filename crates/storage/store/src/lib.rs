@@ -77,5 +77,5 @@ pub use recovery::{Cut, IntactPart, Recovered, UnopenedStore};
 pub use repair::{Copies, LostChange, Repair};
 pub use rewrite::Rewriting;
 pub use snapshot::{ChangeSize, Changes, Snapshot};
-pub use store::{Backlog, Options, SEGMENTS, Store, Tables, UNSYNCED_BYTES_MAX};
+pub use store::{Backlog, Options, Store, Tables};
 pub use verify::Verified;

@@ -21,7 +21,7 @@ use crate::writer::Writer;
 
 /// Limit for unsynced bytes. At the limit, nothing should be appended until a sync has caught up. A disk with
 /// 100 MB/s writes this amount in about half a second; a higher limit would only take more memory.
-pub const UNSYNCED_BYTES_MAX: u64 = 64 << 20;
+pub(crate) const UNSYNCED_BYTES_MAX: u64 = 64 << 20;
 
 /// Number of revisions marked as dead per acquisition of the state lock.
 const MARK_CHUNK: usize = 256;
@@ -34,7 +34,7 @@ pub type Tables = BTreeMap<Table, BTreeMap<Bytes, Bytes>>;
 pub struct Options {
     /// Size at which a segment is sealed while the store is small, in bytes.
     pub segment_bytes_min: u64,
-    /// Upper limit for the size at which a segment is sealed. Applies once the store is [`SEGMENTS`] times
+    /// Upper limit for the size at which a segment is sealed. Applies once the store is `SEGMENTS` times
     /// this size.
     pub segment_bytes_max: u64,
     /// Minimum bytes of segments that a restart would have to read before an index checkpoint is written.
@@ -53,7 +53,7 @@ pub struct Options {
 
 /// A segment is sealed when it reaches the store's size divided by this number. So small stores free
 /// compacted data in small steps, and large stores do not have too many files.
-pub const SEGMENTS: u64 = 16;
+const SEGMENTS: u64 = 16;
 
 impl Default for Options {
     fn default() -> Self {

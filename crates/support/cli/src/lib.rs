@@ -2,7 +2,7 @@
 //!
 //! Those tools are built with cobra and pflag, and scripts rely on rules that clap does not have:
 //!
-//! * the flags of a command may precede it, as in `etcdctl endpoint --cluster health` ([`commands_first`]);
+//! * the flags of a command may precede it, as in `etcdctl endpoint --cluster health`;
 //! * a command may be abbreviated as long as it is unambiguous;
 //! * a switch may be given as `--flag=false`, the value of a flag may begin with a dash, and the last of
 //!   several flags wins ([`with_go_flags`]).
@@ -104,7 +104,7 @@ fn boolean(text: &str) -> Result<bool, String> {
 ///
 /// An abbreviation selects one of Keelson's own commands, listed in `added`, only if it matches no other
 /// command.
-pub fn commands_first(
+fn commands_first(
     tree: &Command,
     added: &[&str],
     words: impl IntoIterator<Item = OsString>,

@@ -28,7 +28,7 @@ mod rotation;
 mod severity;
 
 pub use limit::Limit;
-pub use line::{Line, harmless_json, source_location, timestamp};
+pub use line::{Line, harmless_json, timestamp};
 pub use log::{Log, LogSetup};
 pub use options::Options;
 pub use outputs::Destination;

@@ -11,7 +11,7 @@ use crate::fields::JSON_MARK;
 
 /// Formats the `caller` field from the last two path components other than `src`, and the line number:
 /// `ports/serve.rs:139`.
-pub fn source_location(file: &str, line: u32) -> String {
+pub(crate) fn source_location(file: &str, line: u32) -> String {
     let mut parts: Vec<_> = file.split('/').filter(|part| *part != "src").collect();
     let last = parts.split_off(parts.len().saturating_sub(2));
     format!("{}:{line}", last.join("/"))

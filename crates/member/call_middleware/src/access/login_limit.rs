@@ -26,17 +26,17 @@ use connections::network;
 
 /// The wrong passwords that are allowed for one user from one address before the limit applies. This leaves
 /// room for typing errors.
-pub const USER_BURST: u64 = 5;
+pub(crate) const USER_BURST: u64 = 5;
 
 /// After this time, one more wrong password is allowed for a user. That is about ten thousand attempts a day,
 /// where the cost of hashing alone would allow a million.
-pub const USER_INTERVAL_MS: u64 = 8_000;
+const USER_INTERVAL_MS: u64 = 8_000;
 
 /// The wrong passwords that are allowed from one address, for all users together. It exceeds `USER_BURST`,
 /// because many users may share an address.
-pub const ADDRESS_BURST: u64 = 50;
+const ADDRESS_BURST: u64 = 50;
 
-pub const ADDRESS_INTERVAL_MS: u64 = 500;
+const ADDRESS_INTERVAL_MS: u64 = 500;
 
 /// The maximum number of buckets, of about a hundred bytes each. Beyond that, the bucket that would drain
 /// first is dropped. Filling the table gains an attacker nothing: with that many addresses, the attacker
@@ -56,7 +56,7 @@ pub struct LoginAttempt {
 
 /// A hash over three things: a password, its [`LoginAttempt`], and the user's stored password hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Fingerprint(pub u64);
+pub(crate) struct Fingerprint(pub u64);
 
 /// The error for a login attempt whose bucket is over its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,7 +118,7 @@ impl LoginAttempt {
 }
 
 #[derive(Debug, Default)]
-pub struct LoginLimit {
+pub(crate) struct LoginLimit {
     /// When each bucket will be empty.
     empty_at: BTreeMap<Bucket, u64>,
     /// The buckets of `empty_at`, ordered by the time at which they will be empty.
@@ -129,7 +129,7 @@ pub struct LoginLimit {
 
 impl LoginLimit {
     /// Fails if the attempt's user bucket or address bucket is over its limit.
-    pub fn check(&self, attempt: LoginAttempt, now_ms: u64) -> Result<(), OverLimit> {
+    pub(crate) fn check(&self, attempt: LoginAttempt, now_ms: u64) -> Result<(), OverLimit> {
         for bucket in [attempt.user, attempt.address] {
             let empty_at = self.empty_at.get(&bucket).unwrap_or(&now_ms);
             let wait_ms = empty_at.saturating_sub(now_ms).saturating_sub(bucket.burst_ms());

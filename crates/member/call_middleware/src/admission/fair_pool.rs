@@ -91,7 +91,7 @@ type Notification = oneshot::Sender<()>;
 type Queue = Mutex<FairQueue<CallerId, TurnKind, Notification>>;
 
 /// A limited resource, counted in units, and the queue of requests that wait for units.
-pub struct FairPool {
+pub(crate) struct FairPool {
     limit: &'static Limit,
     queue: Arc<Queue>,
     timeout: Duration,
@@ -101,7 +101,7 @@ pub struct FairPool {
 impl FairPool {
     /// Up to `places` requests can wait, each for at most `timeout`. Waits and refusals are reported to
     /// `limit`, which logs them.
-    pub fn new(limit: &'static Limit, units: u64, places: usize, timeout: Duration) -> Self {
+    pub(crate) fn new(limit: &'static Limit, units: u64, places: usize, timeout: Duration) -> Self {
         FairPool {
             limit,
             queue: Arc::new(Mutex::new(FairQueue::new(units, places))),

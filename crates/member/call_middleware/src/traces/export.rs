@@ -46,7 +46,7 @@ const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Expor
 const SCOPE: &str = "go.etcd.io/etcd";
 
 /// Notified when a flush is done.
-pub type Flush = oneshot::Sender<()>;
+pub(crate) type Flush = oneshot::Sender<()>;
 
 pub struct Exporter {
     items: mpsc::Receiver<Item>,
