@@ -66,9 +66,8 @@ fn build(cargo: impl AsRef<std::ffi::OsStr>, test: &Path) -> Result<PathBuf, Str
     // `cargo test --workspace` does. So that command has built everything already. With other features, most
     // crates would be compiled a second time.
     build.args(["--example", "counter"]);
-    if test.iter().any(|directory| directory == "release") {
-        build.arg("--release");
-    }
+    let is_release = test.iter().any(|directory| directory == "release");
+    build.args(["--profile", if is_release { "release" } else { "test" }]);
     let output = build
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .stderr(Stdio::inherit())

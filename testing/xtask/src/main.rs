@@ -114,7 +114,8 @@ fn release(words: Vec<String>) -> ExitCode {
 fn clients(script: &str) -> ExitCode {
     let home = Path::new(env!("CARGO_MANIFEST_DIR"));
     let target = home.join("../../target");
-    let build = Command::new("cargo").args(["build", "-p", "etcd", "-p", "etcdctl"]).status();
+    let build =
+        Command::new("cargo").args(["build", "--profile", "test", "-p", "etcd", "-p", "etcdctl"]).status();
     let run = || {
         Command::new(home.join("clients").join(script))
             .args([target.join("debug/etcd"), target.join("clients")])
