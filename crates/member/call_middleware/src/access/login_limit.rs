@@ -6,8 +6,8 @@
 //!
 //! | bucket | failures at once | then one per | emptied by a correct password |
 //! |---|---|---|---|
-//! | user name and address | [`USER_BURST`] | [`USER_INTERVAL_MS`] | yes |
-//! | address | [`ADDRESS_BURST`] | [`ADDRESS_INTERVAL_MS`] | no |
+//! | user name and address | `USER_BURST` | `USER_INTERVAL_MS` | yes |
+//! | address | `ADDRESS_BURST` | `ADDRESS_INTERVAL_MS` | no |
 //!
 //! User names count only in combination with an address, so that a client elsewhere can't lock a user out.
 //! Names of users that don't exist count as well, so that the limit does not reveal which users exist.
