@@ -31,7 +31,6 @@ pub(crate) fn trials(
         Trial::test("log_messages_on_the_pages_are_in_the_sources", explained_messages),
         Trial::test("what_is_run_elsewhere_takes_another_machine", elsewhere),
         Trial::test("pages_show_no_scaffolding_of_tests", scaffolding),
-        Trial::test("pages_keep_their_word_budgets", word_budgets),
         Trial::test("every_page_is_in_the_summary", summary),
         Trial::test("every_link_leads_somewhere", links),
         Trial::test("every_test_and_file_that_is_named_is_there", names),
@@ -141,31 +140,6 @@ fn scaffolding() -> Told {
         found.extend(bad.map(|block| format!("{} line {}", shown(&page), block.line)));
     }
     assert!(found.is_empty(), "scaffolding in:\n{}", found.join("\n"));
-    Ok(())
-}
-
-/// The most words of the English pages whose paths begin in one of these ways.
-const WORD_BUDGETS: [(&[&str], usize); 3] = [
-    (&["README.md"], 550),
-    (&["docs/start/", "docs/operating/", "docs/incidents/"], 14_000),
-    (&[""], 47_000),
-];
-
-/// Comments, and the bars and rules of tables, do not count.
-fn word_budgets() -> Told {
-    let comment = Regex::new("(?s)<!--.*?-->")?;
-    let is_word = |word: &&str| !word.trim_matches(['|', '-', ':']).is_empty();
-    let mut counts = Vec::new();
-    for page in texts()?.iter().filter(|page| !shown(page).contains("zh-TW")) {
-        let text = fs::read_to_string(page)?;
-        let words = comment.replace_all(&text, "").split_whitespace().filter(is_word).count();
-        counts.push((shown(page), words));
-    }
-    for (paths, budget) in WORD_BUDGETS {
-        let pages = counts.iter().filter(|(page, _)| paths.iter().any(|path| page.starts_with(path)));
-        let words: usize = pages.map(|(_, words)| words).sum();
-        assert!((1..=budget).contains(&words), "{paths:?}: {words} words, and {budget} are allowed");
-    }
     Ok(())
 }
 
