@@ -1,5 +1,5 @@
 //! Starts servers and clusters, Keelson's and etcd's, and compares what they do. The trials are in
-//! `tests/conformance`.
+//! `tests/conformance`, except those of plain `cargo test`, which are in `testing/quick`.
 //!
 //! A *script* (`scripts/*.txt`) is a list of calls in the terms of etcd's API, one per line, followed by the
 //! responses that etcd 3.7.1 gave:
@@ -25,11 +25,11 @@
 //! does not support counts as ignored as well, and gives the reason.
 //!
 //! ```text
-//! cargo test -p conformance -- scripts::range_             our server, and the scripts about ranges
-//! cargo xtask reference                                   fetches the real etcd, once
-//! cargo test -p conformance -- --include-ignored          all trials
-//! UPDATE=1 cargo test -p conformance -- --ignored "as recorded"    records the responses of etcd 3.7.1
-//! KEELSON_ETCD=$PWD/target/reference/etcd cargo test -p conformance    compares etcd with itself
+//! cargo test --test quick scripts::range_              our server, and the scripts about ranges
+//! cargo xtask reference                                fetches the real etcd, once
+//! cargo conformance --include-ignored                  all other trials
+//! UPDATE=1 cargo conformance --ignored "as recorded"   records the responses of etcd 3.7.1
+//! KEELSON_ETCD=$PWD/target/reference/etcd cargo conformance    compares etcd with itself
 //! ```
 
 pub mod browser;

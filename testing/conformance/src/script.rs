@@ -11,6 +11,7 @@ pub mod compare;
 pub mod differences;
 pub mod json;
 pub mod locks;
+pub mod pairing;
 pub mod requests;
 pub mod responses;
 pub mod session;

@@ -58,18 +58,18 @@ fn test_run() -> Option<String> {
 /// Runs `cargo build` and returns the directory of the binaries.
 fn build(cargo: impl AsRef<std::ffi::OsStr>, test: &Path) -> Result<PathBuf, String> {
     let mut build = Command::new(cargo);
-    build.args(["build", "--quiet", "--workspace", "--message-format=json"]);
+    build.args(["build", "--quiet", "--message-format=json"]);
     for name in NAMES {
         build.args(["--bin", name]);
     }
-    // With an example to build, cargo also enables the features that dev-dependencies ask for, as
-    // `cargo test --workspace` does. So that command has built everything already. With other features, most
-    // crates would be compiled a second time.
-    build.args(["--example", "counter"]);
-    let is_release = test.iter().any(|directory| directory == "release");
-    build.args(["--profile", if is_release { "release" } else { "test" }]);
+    if test.iter().any(|directory| directory == "release") {
+        build.arg("--release");
+    }
+
+    // In the root of the workspace, the features are those of plain `cargo test`. So after that command,
+    // nothing is left to compile.
     let output = build
-        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
         .stderr(Stdio::inherit())
         .output()
         .map_err(|error| format!("cargo: {error}"))?;

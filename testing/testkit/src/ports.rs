@@ -133,7 +133,8 @@ impl Block {
         let locked = |block| {
             let ports = ports(block);
             let path = std::env::temp_dir().join(format!("keelson-test-ports-{}", ports.start));
-            let file = File::options().create(true).append(true).open(path).ok()?;
+            // The file may belong to another user. Reading it is enough for the lock.
+            let file = File::open(&path).or_else(|_| File::create(&path)).ok()?;
             flock(&file, FlockOperation::NonBlockingLockExclusive).ok()?;
             Some(Self { ports, _lock: Some(file) })
         };

@@ -3,7 +3,7 @@
 mod mutants;
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::{Command, ExitCode, Stdio};
 use std::time::SystemTime;
 
 const USAGE: &str = "cargo xtask proto [kubernetes]   generates the Rust code of the .proto files again; or \
@@ -11,6 +11,8 @@ the descriptors of Kubernetes (needs Go)
 cargo xtask reference [FOLDER]   fetch the etcd to compare with (into target/reference)
 cargo xtask compare              the tests that need the real etcd: that one, or 3.5, 3.6 or 3.7 in the \
 directory KEELSON_REFERENCE
+cargo xtask previous COMMIT [FILTER]  tries today's programs with those of an earlier release, which it \
+builds once
 cargo xtask advisories           checks the dependencies against the RustSec database (needs cargo-deny and \
 the network)
 cargo xtask dist                 the binaries of a release for this machine, and etcd-benchmark (into \
@@ -40,6 +42,7 @@ fn main() -> ExitCode {
         Some("proto") => proto(words.next()),
         Some("reference") => reference(words.next().map(PathBuf::from)),
         Some("compare") => compare(),
+        Some("previous") => previous(words),
         Some("advisories") => advisories(),
         Some("dist") => release(vec!["dist".to_owned()]),
         Some("release") => release(words.collect()),
@@ -79,6 +82,27 @@ fn compare() -> ExitCode {
     if cargo.is_ok_and(|status| status.success()) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+/// Builds the commit that the first word names, and runs the trials with its programs. Further words select
+/// among these trials.
+fn previous(mut words: impl Iterator<Item = String>) -> ExitCode {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("previous/build");
+    let directory = match Command::new(script).args(words.next()).stderr(Stdio::inherit()).output() {
+        Ok(built) if built.status.success() => String::from_utf8_lossy(&built.stdout).trim_end().to_owned(),
+        Ok(_) => return ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("cargo xtask previous: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+
+    let cargo = Command::new("cargo")
+        .args(["test", "--workspace", "--test", "conformance", "--"])
+        .args(words)
+        .env("KEELSON_PREVIOUS", Path::new(&directory).join("bin"))
+        .status();
+    if cargo.is_ok_and(|status| status.success()) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
 /// Fails on each advisory that `deny.toml` does not accept. CI does not run this, because the result changes
 /// without a change of the code.
 fn advisories() -> ExitCode {
@@ -114,8 +138,7 @@ fn release(words: Vec<String>) -> ExitCode {
 fn clients(script: &str) -> ExitCode {
     let home = Path::new(env!("CARGO_MANIFEST_DIR"));
     let target = home.join("../../target");
-    let build =
-        Command::new("cargo").args(["build", "--profile", "test", "-p", "etcd", "-p", "etcdctl"]).status();
+    let build = Command::new("cargo").args(["build", "--bin", "etcd", "--bin", "etcdctl"]).status();
     let run = || {
         Command::new(home.join("clients").join(script))
             .args([target.join("debug/etcd"), target.join("clients")])
@@ -217,7 +240,7 @@ fn nightly(rounds: &str) -> ExitCode {
     println!("seed {day}");
     let run = |group: &str| {
         let cargo = Command::new("cargo")
-            .args(["test", "-p", "conformance", "--test", "conformance", "--"])
+            .args(["test", "--workspace", "--test", "conformance", "--"])
             .args([group, "--include-ignored"])
             .env("KEELSON_CRASH_ROUNDS", (count * CRASHES_PER_ROUND).to_string())
             .env("KEELSON_CRASH_SEED", &day)

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use store::{Options, Store};
 
@@ -85,9 +86,8 @@ impl Go {
             .into()
     }
 
-    fn stop(mut self, signal: &str) {
-        let id = self.process.id().to_string();
-        assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
+    fn stop(mut self, signal: Signal) {
+        kill_process(Pid::from_child(&self.process), signal).unwrap();
         self.process.wait().unwrap();
     }
 }
@@ -119,7 +119,7 @@ fn assert_hashes(data_dir: &Path, expected: &BTreeMap<i64, u64>) {
     assert!(compared > 3);
 }
 
-fn convert_both_ways(signal: &str) {
+fn convert_both_ways(signal: Signal) {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("m.etcd");
     let peer = free_url();
@@ -172,7 +172,7 @@ fn convert_both_ways(signal: &str) {
         go.ctl(&format!("put k{} x{i}", i % 5));
     }
     let hashes = go.hashes(20);
-    go.stop("-TERM");
+    go.stop(Signal::TERM);
     let (done, text) = convert(&data_dir, "native");
     assert!(done, "{text}");
     assert_hashes(&data_dir, &hashes);
@@ -181,13 +181,13 @@ fn convert_both_ways(signal: &str) {
 #[test]
 #[ignore = "needs the real etcd: cargo xtask compare"]
 fn convert_keeps_hashes_after_etcd_was_terminated() {
-    convert_both_ways("-TERM");
+    convert_both_ways(Signal::TERM);
 }
 
 #[test]
 #[ignore = "needs the real etcd: cargo xtask compare"]
 fn convert_keeps_hashes_after_etcd_was_killed() {
-    convert_both_ways("-KILL");
+    convert_both_ways(Signal::KILL);
 }
 
 #[test]

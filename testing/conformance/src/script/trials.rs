@@ -1,42 +1,58 @@
 //! Trials that run scripts.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use testkit::tools::Tools;
 
 use crate::script::compare::{Step, compare};
 use crate::script::differences::DIFFERENCES;
+use crate::script::pairing::Agreement;
 use crate::script::{self, Script, session, tool_differences};
 use crate::trial::{Trial, TrialError, require_recorded_version};
 
-/// The trials of the scripts in a directory. The first of each needs no etcd: our server and our tools
-/// respond as recorded. The others show that the real etcd still does, and that the tools of each work with
-/// the other's server.
-pub fn of_directory(directory: &str) -> Vec<Trial> {
+/// Trials that our server and our tools respond as the scripts in a directory have recorded.
+pub fn against_recordings(directory: &str) -> Vec<Trial> {
+    let trial = |script: Script| {
+        Trial::new(script.name.clone(), move |tools| check(&script, &tools.with_our_tools(), &tools.ours))
+    };
+    script::in_directory(directory).into_iter().map(trial).collect()
+}
+
+/// Trials that the real etcd still responds as the scripts in a directory have recorded, and that the tools
+/// of each work with the other's server.
+pub fn with_etcd(directory: &str) -> Vec<Trial> {
     let mut trials = Vec::new();
     for script in script::in_directory(directory).into_iter().map(Arc::new) {
-        let with_etcd = |suffix: &str, work: fn(&Script, &Tools) -> Result<(), String>| {
-            let script = script.clone();
-            let trial = Trial::new(format!("{} {suffix}", script.name), move |tools| {
-                require_recorded_version(tools)?;
-                work(&script, tools).map_err(TrialError::Failed)
-            });
-            trial.with_etcd()
-        };
-        trials.push(with_etcd("as recorded", check_recording));
         if script.runs_tools() {
-            trials
-                .push(with_etcd("with the tools of etcd", |script, tools| check(script, tools, &tools.ours)));
-            trials.push(with_etcd("with the server of etcd", |script, tools| {
-                check(script, &tools.with_our_tools(), &tools.reference)
-            }));
+            trials.extend(pairs_with_etcd(&script));
         }
-        trials.push(Trial::new(script.name.clone(), move |tools| {
-            check(&script, &tools.with_our_tools(), &tools.ours)
+        trials.push(Trial::new(format!("{} as recorded", script.name), move |tools| {
+            require_recorded_version(tools)?;
+            check_recording(&script, tools).map_err(TrialError::Failed)
         }));
     }
-    trials
+    trials.into_iter().map(Trial::with_etcd).collect()
+}
+
+/// Pairs etcd's tools with our server, and the reverse. If etcd is not the recorded version, only the steps
+/// count in which the two versions agree.
+fn pairs_with_etcd(script: &Arc<Script>) -> [Trial; 2] {
+    let agreement = Arc::new(OnceLock::new());
+    [("with the tools of etcd", true), ("with the server of etcd", false)].map(|(suffix, has_our_server)| {
+        let script = script.clone();
+        let agreement = agreement.clone();
+        Trial::new(format!("{} {suffix}", script.name), move |tools| {
+            let clients = if has_our_server { tools.clone() } else { tools.with_our_tools() };
+            let server = if has_our_server { &tools.ours } else { &tools.reference };
+            if require_recorded_version(tools).is_ok() {
+                return check(&script, &clients, server);
+            }
+
+            let agreement = agreement.get_or_init(|| Agreement::find(&script, tools, &tools.reference));
+            agreement.as_ref()?.check(&script, &clients, server)
+        })
+    })
 }
 
 /// The number of attempts that the real etcd has to respond as recorded. It starts a watcher shortly before

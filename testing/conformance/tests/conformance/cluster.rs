@@ -22,9 +22,9 @@ use self::faults::{ALL_FAULTS, Fault, Members, NetworkKind, SOME_FAULTS};
 pub(crate) mod faults;
 mod full_store;
 mod health;
-mod kept_data;
+pub(crate) mod kept_data;
 mod lagging_peers;
-mod lease_holder;
+pub(crate) mod lease_holder;
 mod migration;
 mod missing_changes;
 mod renewals;
@@ -110,7 +110,7 @@ fn default_trials() -> Vec<Trial> {
     trials.push(Trial::new("new_member_receives_and_stores_compressed_changes", |tools| {
         trial::runtime()?.block_on(missing_changes::send_compressed(tools))
     }));
-    trials.extend(script::trials::of_directory("cluster"));
+    trials.extend(script::trials::with_etcd("cluster"));
     trials
 }
 

@@ -9,7 +9,7 @@ use testkit::server::Server;
 use testkit::tools::Tools;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let mut trials = script::trials::of_directory("etcdctl");
+    let mut trials = script::trials::with_etcd("etcdctl");
     trials.extend([
         Trial::new("etcd_restores_our_backup", etcd_restores_our_backup).with_etcd(),
         Trial::new("users_survive_migration_to_ours_and_back", users_survive_migration_to_ours_and_back)

@@ -1,6 +1,6 @@
 //! Compares our server and tools with the real etcd, and runs them in clusters together.
 //!
-//! The names of the trials begin with their group: `cargo test -p conformance -- cluster::` runs one group.
+//! The names of the trials begin with their group: `cargo conformance cluster::` runs one group.
 
 mod access;
 mod archive;
@@ -30,6 +30,7 @@ mod mistakes;
 mod our_tools;
 mod out_of_service;
 mod permissions;
+mod previous;
 mod process;
 mod raft_group;
 mod raft_snapshots;
@@ -47,6 +48,10 @@ use std::process::ExitCode;
 use conformance::{script, trial};
 
 fn main() -> ExitCode {
+    if let Some(programs) = std::env::var_os("KEELSON_PREVIOUS") {
+        return trial::run(previous::trials(programs.as_ref()));
+    }
+
     let groups = [
         ("access", access::trials()),
         ("archive", archive::trials()),
@@ -65,7 +70,7 @@ fn main() -> ExitCode {
         ("bootstrap", bootstrap::trials()),
         ("full_disk", full_disk::trials()),
         ("lineages", lineages::trials()),
-        ("json_gateway", script::trials::of_directory("gateway")),
+        ("json_gateway", script::trials::with_etcd("gateway")),
         ("jwt", jwt::trials()),
         ("locks", locks::trials()),
         ("lost_data", lost_data::trials()),
@@ -82,7 +87,7 @@ fn main() -> ExitCode {
         ("random_requests", random_requests::trials()),
         ("replacement", replacement::trials()),
         ("scale_down", scale_down::trials()),
-        ("scripts", script::trials::of_directory("")),
+        ("scripts", script::trials::with_etcd("")),
         ("security", security::trials()),
         ("shared_connection", shared_connection::trials()),
         ("tls", tls::trials()),

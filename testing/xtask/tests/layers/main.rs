@@ -162,9 +162,10 @@ fn core_crates_have_no_io() {
 /// Tests get what they share from `testkit`, of which they build only a part. `conformance` would build half
 /// of the workspace for them.
 #[test]
-fn no_crate_depends_on_conformance() {
-    for (name, names) in dependencies_of(|_| true) {
-        assert!(!names.contains("conformance"), "{name} must not use conformance");
+fn no_crate_of_the_product_depends_on_conformance() {
+    let dependencies = dependencies_of(|_| true);
+    for name in layers().keys() {
+        assert!(!dependencies[name].contains("conformance"), "{name} must not use conformance");
     }
 }
 

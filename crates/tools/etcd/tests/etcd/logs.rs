@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use testkit::eventually;
 use testkit::http;
@@ -188,8 +189,7 @@ async fn systemd_is_notified_of_start_watchdog_and_stop() {
     };
     notified("READY=1".into()).await;
     notified("WATCHDOG=1".into()).await;
-    let told = Command::new("kill").arg(id.to_string()).status().await;
-    assert!(told.expect("there is kill").success());
+    send_signal(id, Signal::TERM);
     notified("STOPPING=1".into()).await;
     process.wait().await.expect("it ends");
 }
@@ -199,10 +199,14 @@ async fn systemd_is_notified_of_start_watchdog_and_stop() {
 async fn signals_that_go_ignores_do_not_end_the_server() {
     let mut server = server(&[]);
     server.launch().await.expect("it starts");
-    let process = server.pid().expect("it runs").to_string();
-    for signal in ["-USR1", "-USR2", "-ALRM", "-PROF"] {
-        let sent = Command::new("kill").args([signal, &process]).status().await;
-        assert!(sent.expect("there is such a program").success());
+    let process = server.pid().expect("it runs");
+    for signal in [Signal::USR1, Signal::USR2, Signal::ALARM, Signal::PROF] {
+        send_signal(process, signal);
     }
     server.ready().await.expect("it goes on");
+}
+
+fn send_signal(process: u32, signal: Signal) {
+    let process = Pid::from_raw(process.cast_signed()).expect("a process ID is positive");
+    kill_process(process, signal).expect("the process runs");
 }

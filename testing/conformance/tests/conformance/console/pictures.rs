@@ -1,4 +1,4 @@
-//! `KEELSON_PICTURES=docs/pictures cargo test -p conformance -- console::pictures` makes the pictures of the
+//! `KEELSON_PICTURES=docs/pictures cargo conformance console::pictures` makes the pictures of the
 //! handbook.
 
 use std::path::{Path, PathBuf};

@@ -1,0 +1,152 @@
+//! What docs/reference/ports.md promises for each port, on three members.
+//!
+//! `docs_tests` runs the page's own commands, for which it needs a network namespace and several programs.
+//! These members have free ports of loopback instead.
+
+use std::net::SocketAddr;
+
+use conformance::command::{etcdctl, run_on_thread};
+use testkit::certificates::{self, Authority, Template};
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use testkit::tools::Tools;
+use testkit::{eventually, http};
+
+pub(crate) async fn follow(tools: &Tools) -> Result<(), String> {
+    let mut members = three_members(tools, "http")?;
+
+    // The metrics port responds before there is a quorum.
+    members[0].spawn()?;
+    let metrics = metrics_address(&members[0]);
+    eventually("the first member lives", async || get(metrics, "/livez").await).await?;
+    expect_error(get(metrics, "/readyz").await, "503")?;
+
+    members[1..].iter_mut().try_for_each(Server::spawn)?;
+    wait_until_healthy(&members).await?;
+    expect(etcdctl(tools, members[0].address(), &["put", "mykey", "myvalue"]).await, "OK")?;
+    for member in &members {
+        expect(etcdctl(tools, member.address(), &["get", "mykey"]).await, "mykey\nmyvalue")?;
+        check_http(member).await?;
+    }
+
+    check_login(tools, members[1].address()).await
+}
+
+async fn check_http(member: &Server) -> Result<(), String> {
+    let metrics = metrics_address(member);
+    let peer = member.ports.at(member.ports.peer);
+
+    expect(get(member.address(), "/version").await, r#""etcdserver":"3.7."#)?;
+    expect(get(metrics, "/health").await, r#""health":"true""#)?;
+    expect(get(metrics, "/metrics").await, "\netcd_server_has_leader 1\n")?;
+    for check in ["data_corruption", "serializable_read", "linearizable_read"] {
+        expect(get(metrics, "/readyz?verbose").await, &format!("[+]{check} ok"))?;
+    }
+
+    // Only the client port gives keys. These are `mykey` and `myvalue` in base64.
+    let read_key = async |address| request(address, "POST", "/v3/kv/range", r#"{"key":"bXlrZXk="}"#).await;
+    expect(read_key(member.address()).await, r#""value":"bXl2YWx1ZQ==""#)?;
+    expect_error(read_key(peer).await, "404")?;
+    expect_error(read_key(metrics).await, "404")
+}
+
+async fn check_login(tools: &Tools, address: SocketAddr) -> Result<(), String> {
+    let run = async |line: &str| etcdctl(tools, address, &Vec::from_iter(line.split(' '))).await;
+    run("user add root:password").await?;
+    run("auth enable").await?;
+
+    expect(run("--user=root:password put key value").await, "OK")?;
+    expect_error(run("put key value").await, "user name is empty")
+}
+
+pub(crate) async fn follow_with_tls(tools: &Tools) -> Result<(), String> {
+    let mut members = three_members(tools, "https")?;
+    let directory = members[0].directory().to_owned();
+    let [ca, cert, key] = ["ca.crt", "etcd.crt", "etcd.key"].map(|name| directory.join(name));
+
+    let authority = Authority::new("etcd-ca")?;
+    let pair = authority.sign(&Template::new("etcd", 1))?;
+    certificates::write(&ca, authority.pem())?;
+    certificates::write(&cert, pair.cert)?;
+    certificates::write(&key, pair.key)?;
+
+    for member in &mut members {
+        for prefix in ["--", "--peer-"] {
+            member.add_flag(format!("{prefix}cert-file={}", cert.display()));
+            member.add_flag(format!("{prefix}key-file={}", key.display()));
+            member.add_flag(format!("{prefix}trusted-ca-file={}", ca.display()));
+            member.add_flag(format!("{prefix}client-cert-auth"));
+        }
+        member.spawn()?;
+    }
+    wait_until_healthy(&members).await?;
+
+    let run = async |member: &Server, words: &[&str]| {
+        let endpoints = format!("--endpoints=https://{}", member.address());
+        let ca = format!("--cacert={}", ca.display());
+        run_on_thread(&tools.etcdctl, &[&[endpoints.as_str(), &ca], words].concat()).await
+    };
+    let cert = format!("--cert={}", cert.display());
+    let key = format!("--key={}", key.display());
+    expect(run(&members[0], &[&cert, &key, "put", "mykey", "myvalue"]).await, "OK")?;
+    expect(run(&members[2], &[&cert, &key, "get", "mykey"]).await, "myvalue")?;
+    expect_error(run(&members[2], &["get", "mykey"]).await, "certificate")
+}
+
+/// Members that are not started yet, with this scheme on their client and peer ports.
+fn three_members(tools: &Tools, scheme: &str) -> Result<Vec<Server>, String> {
+    let members = ["etcd1", "etcd2", "etcd3"].map(|name| (name, Ports::free()));
+    let peers = members.map(|(name, ports)| format!("{name}={scheme}://{}", ports.at(ports.peer)));
+
+    let server = |(name, ports): (&str, Ports)| {
+        let client = ports.at(ports.client);
+        let peer = ports.at(ports.peer);
+        let flags = [
+            format!("--listen-client-urls={scheme}://{client}"),
+            format!("--advertise-client-urls={scheme}://{client}"),
+            format!("--listen-peer-urls={scheme}://{peer}"),
+            format!("--initial-advertise-peer-urls={scheme}://{peer}"),
+            // A busy machine must not cause an election, during which any request may fail.
+            "--election-timeout=5000".to_owned(),
+        ];
+        let member =
+            MemberConfig { initial_cluster: peers.join(","), ..MemberConfig::discovered(name, ports) };
+        Server::new(&tools.ours, &flags, ports, member)
+    };
+    members.into_iter().map(server).collect()
+}
+
+async fn wait_until_healthy(members: &[Server]) -> Result<(), String> {
+    for member in members {
+        let healthy = eventually("a member is ready", async || get(metrics_address(member), "/readyz").await);
+        healthy.await.map_err(|error| format!("{error}; its log ends with\n{}", member.log_end()))?;
+    }
+    Ok(())
+}
+
+fn metrics_address(member: &Server) -> SocketAddr {
+    member.ports.at(member.ports.metrics)
+}
+
+async fn get(address: SocketAddr, path: &str) -> Result<String, String> {
+    request(address, "GET", path, "").await
+}
+
+/// Returns the body of a successful response. The error has any other status.
+async fn request(address: SocketAddr, method: &str, path: &str, body: &str) -> Result<String, String> {
+    let response = http::request(address, method, path, body).await.map_err(|error| error.to_string())?;
+    let body = String::from_utf8_lossy(&response.body).into_owned();
+    if response.status == "200 OK" { Ok(body) } else { Err(format!("{path}: {}: {body}", response.status)) }
+}
+
+fn expect(result: Result<String, String>, part: &str) -> Result<(), String> {
+    let output = result?;
+    if output.contains(part) { Ok(()) } else { Err(format!("expected {part:?} in {output:?}")) }
+}
+
+fn expect_error(result: Result<String, String>, part: &str) -> Result<(), String> {
+    match result {
+        Err(error) if error.contains(part) => Ok(()),
+        other => Err(format!("expected an error with {part:?}, got {other:?}")),
+    }
+}
