@@ -19,7 +19,8 @@ pub(crate) fn unlisted_segments(
     dir: &Path,
     manifest: &Manifest,
 ) -> Result<Vec<PathBuf>, DiskError> {
-    let (mut rewrites, mut others) = (Vec::new(), Vec::new());
+    let mut rewrites = Vec::new();
+    let mut others = Vec::new();
     for name in disk.list(dir).map_err(DiskError::at("listing", dir))? {
         let Some((first, id)) = parse_segment_name(&name).filter(|_| !manifest.contains(&name)) else {
             continue;
@@ -31,6 +32,7 @@ pub(crate) fn unlisted_segments(
         }
         if may_be_rewrite(manifest, first, id) { rewrites.push(path) } else { others.push(path) }
     }
+
     // If there are other unlisted segments, the apparent rewrite outputs may belong to another store too.
     // List those outputs first: if a partial cleanup left only them, they would no longer be reported.
     Ok(if others.is_empty() { others } else { [rewrites, others].concat() })

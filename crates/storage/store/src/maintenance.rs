@@ -105,6 +105,7 @@ impl Maintenance {
     /// Runs the steps that are due. `mvcc` must belong to `store`.
     pub fn step(&mut self, store: &Store, mvcc: &Mvcc, pace: Pace, worker: &dyn Worker) -> Findings {
         let mut findings = Findings::default();
+
         if self.write_at <= worker.now() {
             let written = self.write(store, mvcc, pace, worker);
             let pause = match written {
@@ -117,16 +118,24 @@ impl Maintenance {
             self.write_at = worker.now() + pause;
             findings.failed_write = written.err();
         }
+
         if self.verify_at <= worker.now() {
             if !self.is_verifying {
                 store.verify_all();
             }
-            let verified = store.verify_step(mvcc, pace.step_bytes);
-            self.is_verifying = verified.as_ref().map_or(true, |it| it.has_more);
+            match store.verify_step(mvcc, pace.step_bytes) {
+                Ok(verified) => {
+                    self.is_verifying = verified.has_more;
+                    findings.corrected_keys = verified.corrected_keys;
+                }
+                // Damage does not end the verification, because other segments may be damaged too.
+                Err(damage) => {
+                    self.is_verifying = true;
+                    findings.damage = Some(damage);
+                }
+            }
             let pause = if self.is_verifying { VERIFY_PAUSE } else { self.intervals.verification };
             self.verify_at = worker.now() + pause;
-            findings.corrected_keys = verified.as_ref().map_or(0, |it| it.corrected_keys);
-            findings.damage = verified.err();
         }
         findings
     }
@@ -143,6 +152,7 @@ impl Maintenance {
         // Checkpoint first, because that may let rewriting drop more tombstones. An error in one step does
         // not prevent the other.
         let checkpointed = store.checkpoint_step(mvcc, pace.step_bytes, &|| worker.pause());
+
         let pause_unless_urgent = || {
             if !pace.is_urgent {
                 worker.pause();
@@ -151,12 +161,17 @@ impl Maintenance {
         let started = worker.now();
         let rewriting = store.rewrite_step(pace.step_bytes, &pause_unless_urgent)?;
         let took = worker.now() - started;
+
+        // An error would delay the next step. So a failed checkpoint is not reported while rewriting is still
+        // freeing space.
         let is_checkpointing = match checkpointed {
             Err(_) if matches!(rewriting, Rewriting::Working | Rewriting::Done) => false,
             checkpointed => checkpointed?,
         };
+
         let revision = mvcc.current();
-        let has_writes = std::mem::replace(&mut self.last_revision, revision) != revision;
+        let has_writes = revision != self.last_revision;
+        self.last_revision = revision;
         Ok(match rewriting {
             Rewriting::Idle if !is_checkpointing => None,
             Rewriting::Compressing if !is_checkpointing => Some(compression_pause(pace, took, has_writes)),
@@ -167,10 +182,12 @@ impl Maintenance {
 
 /// Returns the pause after a compression step that lasted `took`.
 fn compression_pause(pace: Pace, took: Duration, has_writes: bool) -> Duration {
-    match has_writes {
-        _ if pace.is_urgent => pace.step_pause,
-        true => pace.step_pause.max(took * COMPRESSION_PAUSE_FACTOR),
-        false => COMPRESSION_PAUSE,
+    if pace.is_urgent {
+        pace.step_pause
+    } else if has_writes {
+        pace.step_pause.max(took * COMPRESSION_PAUSE_FACTOR)
+    } else {
+        COMPRESSION_PAUSE
     }
 }
 

@@ -79,6 +79,7 @@ impl Store {
         let dir = dir.into();
         disk::create_dir(&*disk, &dir).map_err(DiskError::at("creating", &dir))?;
         let lock = lock(&*disk, &dir)?;
+
         let manifest = match load_manifest(&*disk, &dir)? {
             Some(manifest) => manifest,
             None => create(&*disk, &dir)?,
@@ -96,6 +97,7 @@ impl Store {
     ) -> Result<Option<UnopenedStore>, OpenError> {
         let has_lock = exists(&*disk, &dir.join(LOCK))?;
         let lock = has_lock.then(|| lock(&*disk, dir)).transpose()?;
+
         let Some(manifest) = load_manifest(&*disk, dir)? else {
             return Ok(None);
         };
@@ -117,11 +119,13 @@ impl Store {
         let Some(entry) = manifest.segments.last() else {
             return Ok(None);
         };
+
         let open = Segment::open(disk, dir, entry)?;
         let state: StateFile = load(disk, dir, &manifest.state_checkpoint)?.unwrap_or_default();
         let start = if state.segment_id == open.id { state.segment_offset } else { open.len };
         let len = open.file.file.len().map_err(DiskError::at("measuring", dir))?;
         let commit = find_last_batch(&open.file, start..len.max(start))?.commit;
+
         let tables = to_tables(state.entries).map_err(|what| Damage::new(dir, 0, what))?;
         Ok(commit.or(state.commit.clone()).map(|commit| IntactPart {
             commit,
@@ -176,15 +180,19 @@ impl UnopenedStore {
 
     /// Cuts off what follows the last complete batch, makes the rest durable, and removes leftovers.
     pub fn open(mut self) -> Result<(Arc<Store>, Recovered), OpenError> {
-        let (disk, dir) = (&*self.store.disk, &self.store.dir);
+        let disk = &*self.store.disk;
+        let dir = &self.store.dir;
+
         // `read` took no lock if the lock file was missing, as it may be in a copy of a store.
         if self.store.lock.get().is_none() {
             let _ = self.store.lock.set(lock(disk, dir)?);
         }
+
         // Make the manifest durable before removing unlisted files. Otherwise a crash could bring back the
         // previous manifest, which may list those files.
         disk.sync_dir(dir).map_err(DiskError::at("syncing", dir))?;
         self.recovered.cut = self.settle_end()?;
+
         let manifest = self.store.writer.lock().manifest.clone();
         for name in disk.list(dir).map_err(DiskError::at("listing", dir))? {
             if is_store_file(&name) && !manifest.contains(&name) {
@@ -195,9 +203,12 @@ impl UnopenedStore {
         Ok((self.store, self.recovered))
     }
 
+    /// Cuts the open segment after its last complete batch, and makes the batches of the last sync durable.
     fn settle_end(&self) -> Result<Option<Cut>, OpenError> {
         let open = Arc::clone(&self.store.state.read().open.file);
-        let (SegmentFile { path, file, .. }, len) = (&*open, self.end.offset);
+        let SegmentFile { path, file, .. } = &*open;
+        let len = self.end.offset;
+
         let cut = (self.file_len > len).then(|| Cut {
             file: path.clone(),
             offset: len,
@@ -206,6 +217,9 @@ impl UnopenedStore {
         if cut.is_some() {
             file.set_len(len).map_err(DiskError::at("cutting", path))?;
         }
+
+        // The batches are checked again afterwards. If the kernel has dropped their pages since they were
+        // first read, other bytes were just written.
         disk::write_again(&**file, self.synced_len..len).map_err(DiskError::at("writing", path))?;
         if find_last_batch(&open, self.synced_len..len)?.offset < len {
             return Err(DiskError::at("writing", path)(disk::dropped_from_cache()).into());
@@ -234,6 +248,7 @@ fn load_manifest(disk: &dyn Disk, dir: &Path) -> Result<Option<Manifest>, OpenEr
     if let Some(manifest) = Manifest::load(disk, dir)? {
         return Ok(Some(manifest));
     }
+
     // A crash in `create` leaves at most a segment without records. Any larger file means that an existing
     // store has lost its manifest.
     for name in names.iter().filter(|name| is_store_file(name) && *name != MANIFEST_NEXT) {
@@ -303,6 +318,8 @@ impl StoreFiles {
         manifest: &Manifest,
     ) -> Result<StoreFiles, OpenError> {
         let damaged = |what| Damage::new(&dir.join(MANIFEST), 0, what);
+
+        // The manifest has the length of each sealed segment. The end of the open one has to be searched for.
         let opened = manifest.segments.iter().map(|entry| Segment::open(disk, dir, entry));
         let segments = opened.collect::<Result<Vec<_>, _>>()?;
         let open = segments.last().ok_or_else(|| damaged("it lists no segments"))?;
@@ -310,6 +327,7 @@ impl StoreFiles {
         let file_len = file.file.len().map_err(DiskError::at("measuring", &file.path))?;
         let end = find_last_batch(&file, SEGMENT_HEADER.into()..file_len)?;
 
+        // The state checkpoint has the tables as of a position in the segments.
         let state: Option<StateFile> = load(disk, dir, &manifest.state_checkpoint)?;
         let checkpoint = state.as_ref().map(StateFile::position);
         let checkpoint_bytes = state.as_ref().map_or(0, |state| state.encoded_len() as u64);
@@ -324,21 +342,33 @@ impl StoreFiles {
                 (start, position.offset)
             }
         };
+
+        // A checkpoint covers only synced batches. If the open segment ends before it, durable data is lost.
         let last = segments.len() - 1;
-        if start == last && end.offset < start_at {
+        let checkpointed_len = if start == last { start_at } else { 0 };
+        if end.offset < checkpointed_len {
             return Err(Damage::new(&file.path, end.offset, end.why).into());
         }
-        let synced_len = end.synced.max(if start == last { start_at } else { 0 });
+        let synced_len = end.synced.max(checkpointed_len);
+
+        // The index checkpoint only saves time. Without it, the index is built from all segments.
         let (checkpoint_of_index, unusable_checkpoint) = load_index(disk, dir, &manifest.index_checkpoint);
         let mut index_coverage = match unusable_checkpoint {
             Some(_) => IndexCoverage::unusable(),
             None => IndexCoverage::none(),
         };
-        let (mut index, mut indexed, mut changes) = (kept.index, 0, HashMap::new());
+        let mut index = kept.index;
+        let mut indexed = 0;
+        let mut changes = HashMap::new();
         if let Some(checkpoint) = checkpoint_of_index {
-            (index_coverage.revision, index_coverage.bytes) = (checkpoint.revision, checkpoint.bytes);
-            (index, indexed, changes) = (checkpoint.index, checkpoint.revision, checkpoint.segments);
+            index_coverage.revision = checkpoint.revision;
+            index_coverage.bytes = checkpoint.bytes;
+            index = checkpoint.index;
+            indexed = checkpoint.revision;
+            changes = checkpoint.segments;
         }
+
+        // Together, the three checkpoints determine what must be read of each segment.
         let dead: Option<DeadFile> = load(disk, dir, &manifest.dead_checkpoint)?;
         let mut dead = dead.unwrap_or_default().by_segment();
         let limits = |number: usize| Limits {
@@ -363,9 +393,11 @@ impl StoreFiles {
         let mut replay = Replay::new(state, compacted, index, indexed).map_err(damaged)?;
         replay.segments = kept.segments;
         replay.run(segments.into_iter().zip(limits).collect())?;
+
         // The length of all other files is known, so only the open segment can end too early.
         let too_short = |what| Damage::new(&file.path, end.offset, format_args!("{}, so {what}", end.why));
         replay.finish(manifest.rewritten_at).map_err(too_short)?;
+
         let Replay { segments: mut sealed, index, tables, commit, unread, .. } = replay;
         let end = Damage::new(&file.path, end.offset, end.why);
         let open = sealed.pop().ok_or_else(|| damaged("it lists no segments"))?;
@@ -395,12 +427,17 @@ impl StoreFiles {
         mut manifest: Manifest,
         lock: Option<Arc<dyn File>>,
     ) -> UnopenedStore {
+        // Older releases do not write this field. Their rewrites may have dropped any compacted change.
         manifest.complete_after.get_or_insert(self.commit.compact_revision);
-        let (end, file_len, synced_len) = (self.end.clone(), self.file_len, self.synced_len);
+
+        let end = self.end.clone();
+        let StoreFiles { file_len, synced_len, .. } = self;
         let unusable_checkpoint = self.unusable_checkpoint.take();
         let StoreParts { state, writer, index, size, live } = self.into_parts(manifest);
-        let (commit, tables) = (state.synced.clone(), Tables::clone(&writer.tables));
+        let commit = state.synced.clone();
+        let tables = Tables::clone(&writer.tables);
         let verification = Verification::new(&state, &writer.index_coverage);
+
         let store = Arc::new(Store {
             disk,
             dir,
@@ -417,6 +454,7 @@ impl StoreFiles {
             removed: RemovedFiles::default(),
             lock: lock.map_or_else(OnceLock::new, OnceLock::from),
         });
+
         let values: Arc<dyn Values> = store.clone();
         let mvcc = Mvcc::new(index, values, commit.revision, commit.compact_revision);
         mvcc.set_bump_row(mvcc::bump_row(&tables));
@@ -430,6 +468,7 @@ impl StoreFiles {
         let all = || sealed.iter().chain([&open]);
         let size = all().map(|segment| segment.len).sum();
         let live = all().map(Segment::live_bytes).sum();
+
         let writer = Writer {
             manifest,
             tables: Arc::new(tables),
@@ -446,6 +485,7 @@ impl StoreFiles {
             keeps_segments: false,
             poisoned: false,
         };
+
         let state = StoreState {
             sealed: Arc::new(sealed.into_iter().map(Arc::new).collect()),
             open,

@@ -48,12 +48,17 @@ pub(crate) struct LastBatchEnd {
 /// Finds the last complete batch in `range` of the open segment. The range must begin at a batch boundary.
 pub(crate) fn find_last_batch(open: &Arc<SegmentFile>, range: Range<u64>) -> Result<LastBatchEnd, OpenError> {
     let mut scanner = Scanner::new(Arc::clone(open), range.start, range.end);
-    let (mut offset, mut commit, mut starts) = (range.start, None, VecDeque::new());
+    let mut offset = range.start;
+    let mut commit = None;
+    // The offsets of the batches that are close enough to the last one to have shared its sync.
+    let mut starts = VecDeque::new();
+
     let why = loop {
         match scanner.next()? {
             Scanned::Record { at, frame, .. } if frame.kind == RecordKind::Commit => {
                 let unknown = |_| Damage::new(&open.path, at, UNKNOWN_COMMIT);
                 commit = Some(Commit::decode(frame.body).map_err(unknown)?);
+
                 starts.push_back(offset);
                 while starts[0] + SYNC_BYTES <= offset {
                     starts.pop_front();
@@ -69,6 +74,7 @@ pub(crate) fn find_last_batch(open: &Arc<SegmentFile>, range: Range<u64>) -> Res
             Scanned::Broken(at, why) => break format!("at byte {at}: {why}"),
         }
     };
+
     let synced = starts.front().copied().unwrap_or(offset);
     Ok(LastBatchEnd { offset, synced, commit, why })
 }
@@ -123,6 +129,7 @@ impl Replay {
         let state = state.unwrap_or_default();
         let tables = to_tables(state.entries)?;
         let commit = state.commit.unwrap_or_else(empty_commit);
+
         let compacted = compacted.max(commit.compact_revision);
         let mut dropped = vec![];
         index.compact(compacted, &mut Cursor::default(), usize::MAX, &mut dropped);
@@ -160,6 +167,9 @@ impl Replay {
         if is_unread {
             self.unread.insert(segment.id);
         }
+
+        // A change that the index checkpoint covers is not added again. If the index lacks it, it is
+        // compacted.
         for KeyChange { key, change, .. } in changes {
             let key = &keys[key];
             if change.rev.main > self.indexed {
@@ -168,6 +178,7 @@ impl Replay {
                 self.dropped.push(change.rev);
             }
         }
+
         tables.iter().for_each(|change| apply_table_change(&mut self.tables, change));
         if let Some(commit) = commit {
             if !follows(&commit, &self.commit) {
@@ -175,6 +186,7 @@ impl Replay {
             }
             self.commit = commit;
         }
+
         self.segments.push(segment);
         Ok(())
     }
@@ -190,10 +202,13 @@ impl Replay {
         if compact_revision.max(0) < rewritten_at {
             return Err("a compaction is missing for which segments were rewritten");
         }
+
+        // The last commit may have a later compact revision than the one with which the index was filled.
         let mut cursor = Cursor::default();
         while compact_revision > self.compacted && !cursor.is_done() {
             self.index.compact(compact_revision, &mut cursor, usize::MAX, &mut self.dropped);
         }
+
         for rev in self.dropped.drain(..) {
             // The segment of a change that was in the index checkpoint may no longer exist.
             let after = self.segments.partition_point(|segment| segment.first <= rev.main);
@@ -256,9 +271,12 @@ impl SegmentContents {
     /// Restores the segment from the index checkpoint if possible, and otherwise reads its file.
     fn get(mut segment: Segment, mut limits: Limits) -> Result<SegmentContents, OpenError> {
         let changes = limits.changes.take();
-        if !changes.is_some_and(|changes| segment.restore(changes, limits.end)) {
+        let is_restored = changes.is_some_and(|changes| segment.restore(changes, limits.end));
+        if !is_restored {
             return SegmentContents::read(segment, &limits);
         }
+
+        // The records are verified later, in the background. A truncated file can be detected now.
         let SegmentFile { path, file, .. } = &*segment.file;
         let len = file.len().map_err(DiskError::at("measuring", path))?;
         if len < limits.end {
@@ -271,6 +289,7 @@ impl SegmentContents {
         let mut scanner = Scanner::new(Arc::clone(&segment.file), u64::from(SEGMENT_HEADER), limits.end);
         let mut contents = SegmentContents::new(segment);
         let damaged = |segment: &Segment, at, what| Damage::new(&segment.file.path, at, what);
+
         loop {
             match scanner.next()? {
                 Scanned::End => break,
@@ -283,6 +302,7 @@ impl SegmentContents {
                 }
             }
         }
+
         contents.segment.len = limits.end;
         contents.segment.revisions.shrink();
         contents.sort();
@@ -299,6 +319,7 @@ impl SegmentContents {
             head[..len].copy_from_slice(&rest[..len]);
             change.head = u64::from_be_bytes(head);
         }
+
         changes.sort_unstable_by(|a, b| {
             let by_key = || key(&a.key).cmp(key(&b.key));
             a.head.cmp(&b.head).then_with(by_key).then(a.change.rev.cmp(&b.change.rev))
@@ -306,51 +327,12 @@ impl SegmentContents {
     }
 
     fn add(&mut self, limits: &Limits, at: u64, frame: Frame<'_>, bytes: &[u8]) -> Result<(), &'static str> {
-        let Frame { kind, rev, body, is_compressed } = frame;
-        match kind {
+        match frame.kind {
             RecordKind::Put | RecordKind::Tombstone => {
-                let decompressed;
-                let body = if is_compressed {
-                    decompressed = decompress(body, &self.segment.file.dictionary, &mut BytesMut::new())?;
-                    &decompressed
-                } else {
-                    body
-                };
-                let kv = KvFields::parse(body).map_err(|_| "the record does not contain a KeyValue")?;
-                let revisions = &self.segment.revisions;
-                let in_order = revisions.last().is_none_or(|last| last < rev);
-                if !in_order || !(self.segment.first..limits.next_first).contains(&rev.main) {
-                    return Err("the record's revision is out of order");
-                }
-                let (number, tombstone) = (revisions.len(), kind == RecordKind::Tombstone);
-                self.segment.push(NewChange {
-                    rev,
-                    tombstone,
-                    has_lease: kv.lease != 0,
-                    start: at,
-                    len: bytes.len() as u32,
-                    kv_len: body.len() as u32,
-                });
-                if limits.dead.contains(number) {
-                    self.segment.mark_dead_at(number);
-                    // Skip compacted puts, but replay compacted tombstones: the index checkpoint may still
-                    // contain the deleted key.
-                    if !tombstone {
-                        return Ok(());
-                    }
-                }
-                let start = self.keys.len();
-                self.shared = match self.changes.first() {
-                    None => kv.key.len(),
-                    Some(first) => shared_len(&self.keys[first.key.start..][..self.shared], kv.key),
-                };
-                self.keys.extend_from_slice(kv.key);
-                let change =
-                    RestoredChange { rev, create_rev: kv.create_rev, version: kv.version, tombstone };
-                let key = start..self.keys.len();
-                self.changes.push(KeyChange { head: 0, key, change });
+                self.add_change(limits, at, frame, bytes.len() as u32)?
             }
             RecordKind::Dictionary => {}
+            // The state checkpoint already has the effect of this table record or commit.
             _ if at < limits.checkpoint_end => {}
             RecordKind::TablePut | RecordKind::TableDelete => {
                 match Content::read(&Bytes::copy_from_slice(bytes), 0) {
@@ -359,13 +341,70 @@ impl SegmentContents {
                 }
             }
             RecordKind::Commit => {
-                let commit = Commit::decode(body).map_err(|_| UNKNOWN_COMMIT)?;
+                let commit = Commit::decode(frame.body).map_err(|_| UNKNOWN_COMMIT)?;
                 if self.commit.as_ref().is_some_and(|before| !follows(&commit, before)) {
                     return Err(OUT_OF_ORDER_COMMIT);
                 }
                 self.commit = Some(commit);
             }
         }
+        Ok(())
+    }
+
+    /// Adds a put or tombstone, whose record has `len` bytes and begins at offset `at`.
+    fn add_change(
+        &mut self,
+        limits: &Limits,
+        at: u64,
+        frame: Frame<'_>,
+        len: u32,
+    ) -> Result<(), &'static str> {
+        let Frame { kind, rev, body, is_compressed } = frame;
+        let decompressed;
+        let body = if is_compressed {
+            decompressed = decompress(body, &self.segment.file.dictionary, &mut BytesMut::new())?;
+            &decompressed
+        } else {
+            body
+        };
+        let kv = KvFields::parse(body).map_err(|_| "the record does not contain a KeyValue")?;
+
+        let revisions = &self.segment.revisions;
+        let in_order = revisions.last().is_none_or(|last| last < rev);
+        if !in_order || !(self.segment.first..limits.next_first).contains(&rev.main) {
+            return Err("the record's revision is out of order");
+        }
+
+        // The segment lists dead changes too, because the dead bits refer to changes by their number.
+        let number = revisions.len();
+        let tombstone = kind == RecordKind::Tombstone;
+        self.segment.push(NewChange {
+            rev,
+            tombstone,
+            has_lease: kv.lease != 0,
+            start: at,
+            len,
+            kv_len: body.len() as u32,
+        });
+        if limits.dead.contains(number) {
+            self.segment.mark_dead_at(number);
+            // Skip compacted puts, but replay compacted tombstones: the index checkpoint may still
+            // contain the deleted key.
+            if !tombstone {
+                return Ok(());
+            }
+        }
+
+        // Keep the key for the thread that fills the key index.
+        let start = self.keys.len();
+        self.shared = match self.changes.first() {
+            None => kv.key.len(),
+            Some(first) => shared_len(&self.keys[first.key.start..][..self.shared], kv.key),
+        };
+        self.keys.extend_from_slice(kv.key);
+        let change = RestoredChange { rev, create_rev: kv.create_rev, version: kv.version, tombstone };
+        let key = start..self.keys.len();
+        self.changes.push(KeyChange { head: 0, key, change });
         Ok(())
     }
 }

@@ -135,6 +135,9 @@ impl Store {
         let (policy, total) = self.write(|writer| {
             writer.sync(self)?;
             writer.damaged.clear();
+
+            // Two kinds of dead records are out of a job's reach: tombstones that are kept for the index
+            // checkpoint, and those in the open segment. Release them if they take much space.
             if writer.kept_tombstone_bytes(self)? * THOROUGH_DEAD_PART > self.size() {
                 writer.discard_index_checkpoint(self)?;
             }
@@ -142,9 +145,11 @@ impl Store {
             if open.has_more_dead_than(THOROUGH_DEAD_PART) {
                 writer.seal(self)?;
             }
+
             let policy = RewritePolicy::Thorough { created_before: writer.manifest.next_id };
             Ok((policy, writer.remaining_bytes(self, policy)))
         })?;
+
         let mut done = 0;
         report(done, total);
         let mut outcome = Ok(());
@@ -159,6 +164,7 @@ impl Store {
             done = done.max(total.saturating_sub(remaining_bytes));
             report(done, total);
         }
+
         report(total, total);
         outcome
     }
@@ -171,9 +177,12 @@ impl Store {
     ) -> Result<Rewriting, RewriteError> {
         let slice = budget.saturating_mul(FREED_PER_COPIED).max(FREED_BYTES_MIN);
         let has_freed = self.removed.free_slice(slice);
+
+        // After a disk error the content of the files is unknown, so the writer refuses all further work.
         let mut writer = self.writer()?;
         let result = writer.rewrite(self, budget, policy, pause);
         writer.poisoned = matches!(result, Err(RewriteError::Sync(SyncError::Disk(_))));
+
         match result {
             Ok(Rewriting::Idle | Rewriting::Compressing) if has_freed => Ok(Rewriting::Working),
             result => result,
@@ -192,11 +201,13 @@ impl Writer {
         if self.keeps_segments {
             return Ok(Rewriting::Idle);
         }
+
         // Abandon the job if the disk has filled up since it began. A job with fewer segments may still fit.
         if let Some(job) = self.job.take_if(|job| job.inputs.len() > 1 && job.rest > store.free_bytes()) {
             store.state.write().rewriting = None;
             remove_leftover(store, &job.output_name());
         }
+
         let mut job = match self.job.take() {
             Some(job) => job,
             None => match self.begin(store, policy)? {
@@ -205,6 +216,7 @@ impl Writer {
                 Begun::Nothing => return Ok(Rewriting::Idle),
             },
         };
+
         let name = job.output.file_name();
         let only_compresses = job.only_compresses;
         let report = |state| {
@@ -223,6 +235,7 @@ impl Writer {
             }
             Err(error) => Err(error),
         };
+
         if result.is_err() {
             store.state.write().rewriting = None;
         }
@@ -235,6 +248,7 @@ impl Writer {
         result
     }
 
+    /// Chooses the segments to rewrite next, and creates the output file for them.
     fn begin(&mut self, store: &Store, policy: RewritePolicy) -> Result<Begun, RewriteError> {
         let (sealed, open_first, open_len, open_live) = {
             let state = store.state.read();
@@ -244,6 +258,9 @@ impl Writer {
         let extents = self.extents(&sealed, store);
         let target = store.segment_target();
         let free_bytes = store.free_bytes();
+
+        // A repaired segment comes first, then those that free space or can be merged. Compression is left
+        // for when there are none.
         let repaired = sealed.iter().position(|it| it.file.damage.take_rewrite_request());
         let planned = match repaired {
             Some(number) => Some(number..number + 1),
@@ -261,6 +278,7 @@ impl Writer {
             }
             _ => None,
         };
+
         let is_planned = planned.is_some();
         // Seal an open segment that is mostly compacted and is full only because the store, and with it the
         // target size, has shrunk. A sync would seal the segment only after a further write.
@@ -268,9 +286,12 @@ impl Writer {
             self.seal(store)?;
             return Ok(Begun::Sealed);
         }
+
         let Some(range) = planned.or_else(compressible) else {
             return Ok(Begun::Nothing);
         };
+
+        // Samples show whether compression pays. If it does not, the dictionary is empty.
         let is_thorough = matches!(policy, RewritePolicy::Thorough { .. });
         let was_compressed = extents[range.clone()].iter().any(|extent| extent.is_compressed);
         let compresses = store.options.compression && (!is_planned || is_thorough || was_compressed);
@@ -282,6 +303,7 @@ impl Writer {
             self.incompressible.extend(segments);
             return Ok(Begun::Incompressible);
         }
+
         let first = sealed[range.start].first;
         let next_first = sealed.get(range.end).map_or(open_first, |segment| segment.first);
         let id = self.manifest.new_id();
@@ -290,6 +312,7 @@ impl Writer {
         }
         let compressor = (!dictionary.is_empty()).then(|| Compressor::new(&dictionary));
         let output = Segment::create_with(&*store.disk, &store.dir, first, id, dictionary)?;
+
         // Start recording newly compacted changes before copying the dead bits, so that no change is missed.
         store.state.write().rewriting = Some(DroppedDuringRewrite { mains: first..next_first, dead: vec![] });
         let tombstones_kept_after = self.tombstones_kept_after();
@@ -298,6 +321,7 @@ impl Writer {
             dead: segment.liveness.lock().dead.clone(),
         };
         let inputs = sealed[range].iter().map(input).collect();
+
         Ok(Begun::Job(Box::new(Job {
             inputs,
             input: 0,
@@ -353,6 +377,8 @@ impl Writer {
         let start =
             number(inputs[0].segment.id).expect("only a job removes segments, and there is one at a time");
         let range = start..start + inputs.len();
+
+        // Without its tombstone, only the dead checkpoint keeps a deleted key from returning at a restart.
         let dead = job.drops_tombstones.then(|| {
             // Hold the state lock so that no change is marked dead meanwhile. The checkpoint must not mark a
             // tombstone without the earlier puts of its key, which may be in any segment.
@@ -367,6 +393,7 @@ impl Writer {
         });
         let dead =
             dead.filter(|segments: &Vec<_>| !segments.is_empty()).map(|segments| DeadFile { segments });
+
         // Sync the compactions that dropped these records before the records disappear. Otherwise a crash
         // could leave an uncompacted store that lacks records.
         self.sync(store)?;
@@ -374,13 +401,18 @@ impl Writer {
             let state = store.state.read();
             (state.end(), state.synced.compact_revision)
         };
+
         // Table records are not copied, so the state checkpoint must include their effect.
         let number = |id: u64| self.manifest.segments.iter().position(|entry| entry.id == id);
         let checkpoint = self.checkpoint.and_then(|position| number(position.segment_id));
-        let state = checkpoint.is_none_or(|number| number < range.end).then_some(end);
+        let needs_checkpoint = checkpoint.is_none_or(|number| number < range.end);
+        let state = needs_checkpoint.then_some(end);
+
         output.revisions.shrink();
         // If nothing was live, no segment replaces the inputs.
         let output = (output.revisions.len() > 0).then_some(output);
+
+        // The new manifest puts the output and the checkpoints into effect in one step.
         let mut manifest = self.manifest.clone();
         manifest.rewritten_at = compacted.max(0);
         manifest.complete_after = manifest.complete_after.max(job.last_dropped);
@@ -394,12 +426,15 @@ impl Writer {
         if output.is_none() {
             remove_leftover(store, &name);
         }
+
         let mut state = store.state.write();
         // Update the live bytes, which differ if the job compressed the records.
         let [before, after] = state.replace(range, output);
         store.live.fetch_add(after, Ordering::Relaxed);
         store.live.fetch_sub(before, Ordering::Relaxed);
         drop(state);
+
+        // Readers that still use an old segment can finish with it.
         inputs.iter().for_each(|input| store.retire(&input.segment));
         Ok(())
     }
@@ -425,8 +460,12 @@ impl Job {
     /// Copies the next live records of one input. Returns their size in the input.
     fn copy_some(&mut self, bytes_max: u64) -> Result<u64, RewriteError> {
         let Input { segment, dead } = &self.inputs[self.input];
-        let (mut locations, mut are_dead) = (Vec::<RecordLocation>::new(), vec![]);
-        let (mut bytes, mut plain_bytes) = (0, 0);
+
+        // Select the records. A dead one is copied only if it is a tombstone that the index checkpoint needs.
+        let mut locations: Vec<RecordLocation> = Vec::new();
+        let mut are_dead = Vec::new();
+        let mut bytes = 0;
+        let mut plain_bytes = 0;
         let end = segment.revisions.len().min(self.change + COPY_CHANGES);
         while self.change < end && bytes < bytes_max && plain_bytes < PLAIN_COPY_BYTES {
             let is_dead = dead.contains(self.change);
@@ -442,6 +481,8 @@ impl Job {
             self.change += 1;
         }
         self.rest = self.rest.saturating_sub(bytes);
+
+        // They are encoded anew, because the output has its own dictionary, or none.
         let mut records = BytesMut::with_capacity(bytes as usize);
         let mut lengths = Vec::with_capacity(locations.len());
         read_records(&locations, Wait::Yes, |i, record| {
@@ -450,6 +491,7 @@ impl Job {
             record.encode(&mut records, rev, tombstone, self.compressor.as_mut());
             lengths.push((records.len() - start) as u32);
         })?;
+
         let SegmentFile { path, file, .. } = &*self.output.file;
         file.write_at(&[IoSlice::new(&records)], self.output.len).map_err(DiskError::at("writing", path))?;
         for ((location, len), is_dead) in locations.iter().zip(lengths).zip(are_dead) {
@@ -466,8 +508,10 @@ impl Job {
             }
             self.output.len += u64::from(len);
         }
+
         if self.change == segment.revisions.len() {
-            (self.input, self.change) = (self.input + 1, 0);
+            self.input += 1;
+            self.change = 0;
         }
         Ok(bytes)
     }

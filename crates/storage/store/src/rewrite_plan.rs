@@ -133,7 +133,8 @@ fn longest_run(
     target: u64,
     belongs: impl Fn(&Extent) -> bool,
 ) -> Range<usize> {
-    let (mut live, mut plain) = (0, 0);
+    let mut live = 0;
+    let mut plain = 0;
     let fits = |segment: &&Extent| {
         live += segment.live;
         plain += segment.plain;
@@ -168,7 +169,8 @@ pub(crate) fn bytes_to_copy(segments: &[Extent], target: u64, policy: RewritePol
 /// Simulates all jobs that `next` selects. Returns the bytes that they copy and the resulting list of
 /// segments.
 fn copy_each(mut rest: &[Extent], next: impl Fn(&[Extent]) -> Option<Range<usize>>) -> (u64, Vec<Extent>) {
-    let (mut bytes, mut left) = (0, vec![]);
+    let mut bytes = 0;
+    let mut left = Vec::new();
     while let Some(Range { start, end }) = next(rest) {
         let live = live_bytes(&rest[start..end]);
         bytes += live;

@@ -87,6 +87,7 @@ impl Writer {
             ..BUSY_SYNC_BYTES => 0,
             _ => BUSY_SEGMENT_BYTES.min(store.options.segment_bytes_max),
         };
+
         loop {
             let target = store.segment_target().max(target_min);
             let Some(work) = store.state.read().next_write(target) else {
@@ -107,6 +108,7 @@ impl Writer {
         let written = file.write_at(&parts, work.at).map_err(DiskError::at("writing", path));
         written.map_err(SyncError::retryable)?;
         file.sync_data().map_err(DiskError::at("syncing", path)).map_err(SyncError::Disk)?;
+
         for batch in &work.batches {
             self.bytes_since_checkpoint += batch.bytes.len() as u64;
             if !batch.tables.is_empty() {
@@ -125,16 +127,19 @@ impl Writer {
             let state = store.state.read();
             (state.open.entry(), state.synced.revision + 1)
         };
+
         let mut manifest = self.manifest.clone();
         let next = Segment::create(&*store.disk, &store.dir, first, manifest.new_id());
         let next = next.map_err(SyncError::retryable)?;
         manifest.segments.pop();
         manifest.segments.extend([full, next.open_entry()]);
+
         let start = StorePosition { segment_id: next.id, offset: next.len };
         // Write a new state checkpoint only after segments have grown by at least the size of the last one,
         // so that checkpoints at most double the bytes written.
         let state = (self.bytes_since_checkpoint >= self.checkpoint_bytes).then_some(start);
         self.edit(store, Edit { manifest, state, dead: None })?;
+
         store.size.fetch_add(next.len, Ordering::Relaxed);
         store.state.write().seal(next);
         Ok(())
@@ -171,10 +176,14 @@ impl Writer {
         let (disk, dir) = (&*store.disk, &store.dir);
         let Edit { mut manifest, state, dead } = edit;
         let commit = store.state.read().synced.clone();
-        let (mut new_state, mut old) = (None, vec![]);
+
+        let mut new_state = None;
+        let mut old = Vec::new();
         if manifest.index_checkpoint != self.manifest.index_checkpoint {
             old.push(self.manifest.index_checkpoint.clone());
         }
+
+        // Each name is noted before its file is written, so that a failure removes partial files too.
         let mut made = vec![MANIFEST_NEXT.to_owned()];
         let mut write = || {
             if let Some(position) = state {
@@ -194,6 +203,7 @@ impl Writer {
             manifest.set_version();
             manifest.stage(disk, dir)
         };
+
         let file = write().inspect_err(|_| made.iter().for_each(|name| remove_leftover(store, name)))?;
         Ok(Staged { manifest, file, state: new_state, old })
     }
@@ -203,9 +213,12 @@ impl Writer {
         Manifest::publish(&*store.disk, &store.dir, &*staged.file).map_err(SyncError::Disk)?;
         self.manifest = staged.manifest;
         if let Some((position, bytes)) = staged.state {
-            (self.checkpoint, self.checkpoint_bytes, self.bytes_since_checkpoint) =
-                (Some(position), bytes, 0);
+            self.checkpoint = Some(position);
+            self.checkpoint_bytes = bytes;
+            self.bytes_since_checkpoint = 0;
         }
+
+        // The old checkpoints can go only now that no crash brings back the manifest that names them.
         staged.old.iter().filter(|name| !name.is_empty()).for_each(|name| store.remove_gradually(name, None));
         Ok(())
     }

@@ -80,10 +80,12 @@ pub(crate) fn read(rest: &[u8]) -> Frame<'_> {
     if length == 0 {
         return Frame::End;
     }
+
     let size = record_size(length);
     if length != length_field(size) {
         return Frame::Bad(Damage::Length);
     }
+
     match usize::try_from(size).ok().and_then(|size| rest.get(..size)) {
         Some(body) => match parse(body) {
             Some(record) => Frame::Record(record, LENGTH_BYTES as u64 + size.next_multiple_of(8)),
@@ -108,6 +110,7 @@ pub(crate) fn starts_with_valid_record(bytes: &[u8], before: u32, is_first: bool
     else {
         return false;
     };
+
     let data = match (WalRecordType::from_wire(kind), fields.next()) {
         (Some(WalRecordType::Checksum), Some((3, Value::Bytes(offset))))
             if is_first || !offset.is_empty() =>
@@ -162,6 +165,7 @@ fn parse(record: &[u8]) -> Option<Record<'_>> {
             _ => return None,
         }
     }
+
     let whole = fields.0.is_empty();
     let record = Record { kind: kind?, crc: crc?, data: data.unwrap_or_default() };
     whole.then_some(record)
@@ -217,12 +221,17 @@ impl Encoder {
         if kind != WalRecordType::Checksum {
             self.crc = parts.iter().fold(self.crc, |crc, part| crc32c::crc32c_append(crc, part));
         }
+
+        // The record is a `walpb.Record`. Its type takes a tag and one byte, its checksum a tag and a varint,
+        // and its data a tag, a length and the bytes.
         let data_len: usize = parts.iter().map(|part| part.len()).sum();
         let data_field = match parts {
             [] => 0,
             _ => 1 + encoded_len_varint(data_len as u64) + data_len,
         };
         let size = 2 + 1 + encoded_len_varint(self.crc.into()) + data_field;
+
+        // 0x08, 0x10 and 0x1a are the protobuf tags of these three fields.
         self.bytes.reserve(LENGTH_BYTES + size.next_multiple_of(8));
         self.bytes.extend_from_slice(&length_field(size as u64).to_le_bytes());
         self.bytes.extend_from_slice(&[0x08, kind as u8, 0x10]);
@@ -232,6 +241,8 @@ impl Encoder {
             encode_varint(data_len as u64, &mut self.bytes);
             parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
         }
+
+        // Frames are padded to a multiple of 8 bytes.
         self.bytes.resize(self.bytes.len() + size.next_multiple_of(8) - size, 0);
     }
 

@@ -123,6 +123,7 @@ impl Wal {
         if !list_segments_if_any(&*disk, dir)?.is_empty() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
+
         disk::create_dir(&*disk, dir)?;
         let mut wal = Wal::new(disk, dir, options, Bytes::copy_from_slice(metadata));
         wal.begin_segment(Name { sequence: 0, first: 0 });
@@ -173,6 +174,8 @@ impl Wal {
         start: &walpb::Snapshot,
         limit: DataLimit<'_>,
     ) -> Result<UnopenedWal, OpenError> {
+        // Reading begins in the last segment that starts at or before the snapshot. Earlier ones are only
+        // listed, so that they can be removed later.
         let names = list_segments(&*disk, dir)?;
         let from = names.iter().rposition(|name| name.first <= start.index).unwrap_or(names.len());
         let mut segments: VecDeque<_> =
@@ -188,17 +191,22 @@ impl Wal {
             Ok(file)
         };
         let tail = read_segments(dir, &names[from..], lock, |record, at| replayer.apply(record, at))?;
+
         let Some(mut tail) = tail else {
             return Err(OpenError::Missing { dir: dir.display().to_string(), index: start.index });
         };
         if !replayer.found_start {
             return Err(OpenError::NoSnapshot { index: start.index, term: start.term });
         }
+
+        // Orphaned entries were never acknowledged, so they are cut off like a torn write.
         if let Some(orphans) = replayer.orphans {
-            (tail.end.position, tail.end.torn) = (orphans.position, true);
+            tail.end.position = orphans.position;
+            tail.end.torn = true;
         }
         let at = tail.end.position.at;
         replayer.check().map_err(|what| read_error(&tail.path)(ReadError::Damaged(at, what)))?;
+
         let last = replayer.last;
         let (replay, dropped) = replayer.finish();
         Ok(UnopenedWal {
@@ -247,10 +255,12 @@ impl Wal {
             self.must_sync = true;
             self.last = entry.index;
         }
+
         if let Some(&state) = hard_state.filter(|state| **state != self.hard_state) {
-            let voted = (state.term, state.vote) != (self.hard_state.term, self.hard_state.vote);
+            let changes_term_or_vote =
+                state.term != self.hard_state.term || state.vote != self.hard_state.vote;
             self.push(WalRecordType::HardState, &[&state.encode_to_vec()]);
-            self.must_sync |= voted;
+            self.must_sync |= changes_term_or_vote;
             self.hard_state = state;
         }
     }
@@ -264,6 +274,7 @@ impl Wal {
         self.push(WalRecordType::Snapshot, &[&snapshot.encode_to_vec()]);
         self.must_sync = true;
         self.last = self.last.max(snapshot.index);
+
         let HardState { term, vote, commit } = self.hard_state;
         if snapshot.index > commit {
             let hard_state = HardState {
@@ -311,16 +322,19 @@ impl Wal {
     /// # Errors
     /// Not fatal: the next call tries again.
     pub fn release_to(&mut self, index: Index) -> io::Result<usize> {
+        // A segment's name has only its first index, so the next segment's name shows where it ends.
         for i in 1..self.segments.len() {
             if self.segments[i].name.first <= index {
                 self.segments[i - 1].file = None;
             }
         }
+
         let files_max = match self.options.files_max {
             0 => usize::MAX,
-            _ if self.preparer.appendable_bytes() <= self.rest_of_segment() => 1,
+            _ if self.lacks_room_for_next_segment() => 1,
             files_max => files_max,
         };
+
         let mut removed = 0;
         while self.segments.len() > files_max && self.segments[0].file.is_none() {
             let path = self.dir.join(self.segments[0].name.file_name());
@@ -352,18 +366,25 @@ impl Wal {
         self.dirty = true;
     }
 
+    /// Writes the encoded records, syncs them if necessary, and ends the segment if it is full.
     fn write_buffer(&mut self) -> io::Result<Synced> {
         let buffer = [IoSlice::new(&self.encoder.bytes)];
         let bytes = buffer[0].len() as u64;
         let durable = self.must_sync || self.next.is_some();
+
         if let Some(name) = self.next.take() {
+            // A new segment gets its name only when its first records are durable.
             let (file, filled) = self.preparer.finish(&self.dir.join(name.file_name()), &buffer)?;
             self.filled = filled;
             self.segments.push_back(Segment { name, file: Some(file) });
         } else {
             let zeros = self.zeros_after(self.end + bytes);
             self.filled = self.filled.max(self.end + bytes + zeros.len() as u64);
-            let (file, buffer) = (self.active(), [buffer[0], IoSlice::new(zeros)]);
+
+            // A synced write takes one system call, but covers only its own bytes. After an unsynced write,
+            // the whole file needs a sync.
+            let file = self.active();
+            let buffer = [buffer[0], IoSlice::new(zeros)];
             if durable && !self.unsynced {
                 file.write_synced_at(&buffer, self.end)?;
             } else {
@@ -373,12 +394,15 @@ impl Wal {
                 }
             }
         }
+
         self.unsynced = !durable;
         self.preparer.use_reserved(bytes.min(self.rest_of_segment()));
         self.end += bytes;
         self.encoder.bytes.clear();
         self.encoder.bytes.shrink_to(BUFFER_KEPT_BYTES);
         self.dirty = false;
+
+        // A segment ends only after a sync, because recovery accepts a torn write in the last segment alone.
         if durable {
             self.preparer.count_write(bytes);
             self.must_sync = false;
@@ -393,8 +417,18 @@ impl Wal {
     /// Whether to move on to the next segment. On a full disk the log switches to the prepared segment early,
     /// because a segment's last write usually exceeds the reserved space and would fail.
     fn is_segment_complete(&self) -> bool {
-        let (rest, margin) = (self.rest_of_segment(), self.options.segment_bytes / FULL_DISK_MARGIN_PART);
-        rest == 0 || rest < margin && self.preparer.is_ready() && self.disk.free_bytes(&self.dir) < margin
+        let rest = self.rest_of_segment();
+        if rest == 0 {
+            return true;
+        }
+
+        let margin = self.options.segment_bytes / FULL_DISK_MARGIN_PART;
+        rest < margin && self.preparer.is_ready() && self.disk.free_bytes(&self.dir) < margin
+    }
+
+    /// Whether the log can't grow beyond its last segment: no further one is prepared, or fits on the disk.
+    fn lacks_room_for_next_segment(&self) -> bool {
+        self.preparer.appendable_bytes() <= self.rest_of_segment()
     }
 
     /// Bytes of reserved space left in the last segment.
@@ -424,6 +458,7 @@ impl Wal {
         self.next = Some(name);
         self.end = 0;
         self.sync_mark_due = false;
+
         self.encoder.push(WalRecordType::Checksum, &[]);
         self.encoder.push(WalRecordType::Metadata, &[&self.metadata]);
         if self.hard_state != HardState::default() {
@@ -467,17 +502,21 @@ impl UnopenedWal {
     /// Cuts off a torn write at the end, and makes the rest durable.
     pub fn open(self, options: Options) -> Result<(Wal, Replay), OpenError> {
         let UnopenedWal { mut replay, last, disk, dir, segments, tail, .. } = self;
+
         // Remove leftover temporary files first, because the repair and the allocation may need their space.
         remove_leftovers(&*disk, &dir).map_err(io_error(&dir))?;
         replay.repaired = tail.repair(&*disk).map_err(io_error(&tail.path))?;
-        let reserved = tail.file.allocate(options.segment_bytes);
-        let written = reserved.and_then(|()| segment::write_again(&*tail.file, tail.end));
-        written.map_err(io_error(&tail.path))?;
+
+        // A cut gives up the segment's reserved space, so reserve it again. The last records may have been
+        // read from the page cache only, and must be durable before the member acts on them.
+        tail.file.allocate(options.segment_bytes).map_err(io_error(&tail.path))?;
+        segment::write_again(&*tail.file, tail.end).map_err(io_error(&tail.path))?;
 
         let RecordBoundary { at, crc } = tail.end.position;
         // Assume that the segment is already zero-filled, unless it is the log's first segment, which is
         // never prepared in advance. A wrong guess only costs time.
         let is_first = segments.back().is_some_and(|last| last.name.sequence == 0);
+
         let mut wal = Wal::new(disk, &dir, options, replay.metadata.clone());
         wal.segments = segments;
         wal.end = at;
@@ -506,6 +545,7 @@ impl Tail {
         if !self.end.torn {
             return Ok(None);
         }
+
         let copy = disk::with_suffix(&self.path, ".broken");
         self.copy_to(disk, &copy).map_err(disk::error_at(&copy))?;
         let offset = self.end.position.at;
@@ -518,6 +558,7 @@ impl Tail {
     fn copy_to(&self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
         let tmp = disk::with_suffix(path, ".tmp");
         let copy = disk.create(&tmp)?;
+
         let mut source = BufferedFile::new(&*self.file)?;
         let mut at = self.end.position.at;
         while at < source.len() {
@@ -528,6 +569,7 @@ impl Tail {
             }
             at += chunk.len().max(1) as u64;
         }
+
         disk::publish(disk, &*copy, &tmp, path, IfTaken::Replace)
     }
 }

@@ -117,24 +117,31 @@ impl Preparer {
         if self.is_ready() {
             return Ok(());
         }
+
         // Offer the file to the log before zero-filling it: on a full disk, the log could not create a second
         // file.
         let prepared = self.make()?;
-        let (path, file, mut filled) = (prepared.path.clone(), prepared.file.clone(), 0);
+        let path = prepared.path.clone();
+        let file = prepared.file.clone();
         *self.0.ready.lock() = Some(prepared);
         drop(turn);
+
+        let mut filled = 0;
         while filled < self.0.segment_bytes && self.needs_zeros() {
             let zeros = zeros(next_step().clamp(1, self.0.segment_bytes - filled));
             let _turn = self.0.turn.lock();
             if !self.is_ready() {
+                // The log has taken the file. More zeros could overwrite its records.
                 break;
             }
+
             let written = file.write_at(&[IoSlice::new(zeros)], filled);
             if let Err(error) = written.and_then(|()| file.sync_data()) {
                 *self.0.ready.lock() = None;
                 self.discard(&path);
                 return Err(error);
             }
+
             filled += zeros.len() as u64;
             if let Some(ready) = &mut *self.0.ready.lock() {
                 ready.filled = filled;
@@ -171,6 +178,7 @@ impl Preparer {
         if !file.try_lock()? {
             return Err(io::ErrorKind::ResourceBusy.into());
         }
+
         file.write_at(content, 0)?;
         disk::publish(&*self.0.disk, &*file, &tmp, path, IfTaken::Fail)?;
         Ok((file, filled))

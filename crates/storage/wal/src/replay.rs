@@ -95,6 +95,7 @@ impl<'a> Replayer<'a> {
                 _ => Err(Damage::Gap { index }),
             };
         }
+
         match record.kind {
             WalRecordType::Metadata if !self.has_metadata => {
                 self.replay.metadata = Bytes::copy_from_slice(record.data);
@@ -111,11 +112,14 @@ impl<'a> Replayer<'a> {
 
     /// Adds an entry, replacing any entries at its index or later.
     fn entry(&mut self, entry: Entry, position: RecordBoundary) -> Result<(), Damage> {
-        let last = std::mem::replace(&mut self.last, entry.index);
-        let Some(behind) = entry.index.checked_sub(self.start.index).filter(|behind| *behind > 0) else {
+        let last_before = self.last;
+        self.last = entry.index;
+        if entry.index <= self.start.index {
+            // The snapshot already has the effect of this entry.
             return Ok(());
-        };
-        let at = usize::try_from(behind - 1).unwrap_or(usize::MAX);
+        }
+
+        let at = usize::try_from(entry.index - self.start.index - 1).unwrap_or(usize::MAX);
         let follows = if at > self.entries.len() {
             Err(Damage::Gap { index: entry.index })
         } else {
@@ -123,6 +127,7 @@ impl<'a> Replayer<'a> {
             let before = self.entries.last();
             check_term(before.map_or(self.start.term, |last| last.term), entry.term)
         };
+
         match follows {
             Ok(()) => self.entries.push(entry),
             // A mismatch before the record of snapshot `start` is not damage: that snapshot came from the
@@ -130,7 +135,7 @@ impl<'a> Replayer<'a> {
             Err(_) if !self.found_start => self.entries.truncate(0),
             Err(Damage::Gap { index }) if self.uncommitted.is_some() => {
                 self.orphans = Some(Orphans { position, index });
-                self.last = last;
+                self.last = last_before;
             }
             Err(damage) => return Err(damage),
         }
@@ -145,7 +150,8 @@ impl<'a> Replayer<'a> {
     }
 
     fn snapshot(&mut self, snapshot: walpb::Snapshot) -> Result<(), Damage> {
-        self.uncommitted = Some(snapshot.index).filter(|index| *index > self.replay.hard_state.commit);
+        let is_uncommitted = snapshot.index > self.replay.hard_state.commit;
+        self.uncommitted = is_uncommitted.then_some(snapshot.index);
         self.last = self.last.max(snapshot.index);
         self.found_start |= (snapshot.index, snapshot.term) == (self.start.index, self.start.term);
         Ok(())
@@ -225,12 +231,13 @@ fn entry(data: &[u8]) -> Result<Entry, Damage> {
             _ => return Err(Damage::Malformed),
         }
     }
-    let content = match EntryType::try_from(entry.r#type) {
+
+    let has_valid_content = match EntryType::try_from(entry.r#type) {
         Ok(EntryType::EntryNormal) => true,
         Ok(_) => entry.data.is_some(),
         Err(_) => false,
     };
-    let plausible = content && entry.term > 0 && entry.index > 0;
+    let plausible = has_valid_content && entry.term > 0 && entry.index > 0;
     if fields.0.is_empty() && plausible { Ok(entry) } else { Err(Damage::Malformed) }
 }
 
@@ -245,6 +252,7 @@ fn hard_state(data: &[u8]) -> Result<HardState, Damage> {
             _ => return Err(Damage::Malformed),
         }
     }
+
     let plausible = state.term > 0 || state == HardState::default();
     if fields.0.is_empty() && plausible { Ok(state) } else { Err(Damage::Malformed) }
 }

@@ -112,12 +112,14 @@ pub(crate) fn read(
     let mut segment = BufferedFile::new(file)?;
     let mut position = read_header(&mut segment, context.previous_crc, &mut visit)?;
     let mut synced = position;
+
     loop {
         let RecordBoundary { at, crc } = position;
         let wrong = match read_frame(&mut segment, at)? {
             Frame::Record(record, size) => match record.verify(crc) {
                 Ok(after) => {
                     visit(&record, position).map_err(|what| ReadError::Damaged(at, what))?;
+                    // After the header, every checksum record is a sync mark.
                     if record.kind == WalRecordType::Checksum {
                         synced = position;
                     }
@@ -129,6 +131,8 @@ pub(crate) fn read(
             Frame::End => None,
             Frame::Bad(what) => Some(what),
         };
+
+        // The intact records end here. What follows them decides whether the log can be used.
         let torn = match classify_tail(&mut segment, position, wrong)? {
             Tail::Clean => false,
             Tail::Torn(_) if context.is_last => true,
@@ -143,14 +147,18 @@ pub(crate) fn read(
 pub(crate) fn write_again(file: &dyn File, end: SegmentEnd) -> io::Result<()> {
     let RecordBoundary { mut at, mut crc } = end.synced;
     disk::write_again(file, at..end.position.at)?;
+
+    // Check the records once more. If the kernel has dropped their pages since they were first read, other
+    // bytes were just written.
     let mut segment = BufferedFile::new(file)?;
     while at < end.position.at
         && let Frame::Record(record, size) = read_frame(&mut segment, at)?
         && let Ok(after) = record.verify(crc)
     {
-        (at, crc) = (at + size, after);
+        at += size;
+        crc = after;
     }
-    (at == end.position.at).then_some(()).ok_or_else(disk::dropped_from_cache)
+    if at == end.position.at { Ok(()) } else { Err(disk::dropped_from_cache()) }
 }
 
 /// Reads the frame at offset `at`, which may be past the end of the file.
@@ -169,6 +177,7 @@ fn read_header(
     let damaged = |at| move |what| ReadError::Damaged(at, what);
     let (checksum, at) = expect_kind(read_frame(segment, 0)?, WalRecordType::Checksum).map_err(damaged(0))?;
     let crc = checksum.verify(previous_crc.unwrap_or(checksum.crc)).map_err(damaged(0))?;
+
     let (metadata, size) =
         expect_kind(read_frame(segment, at)?, WalRecordType::Metadata).map_err(damaged(at))?;
     let after = metadata.verify(crc).map_err(damaged(at))?;
@@ -206,6 +215,9 @@ fn classify_tail(
     wrong: Option<Damage>,
 ) -> io::Result<Tail> {
     let RecordBoundary { at, crc } = position;
+
+    // A length of zero is the regular end, if only zeros follow. Otherwise a torn write may have lost this
+    // sector and kept a later one.
     let Some(what) = wrong else {
         let rest_of_sector = at..(at + 1).next_multiple_of(SECTOR);
         return Ok(if segment.is_zero(at..u64::MAX)? {
@@ -216,22 +228,21 @@ fn classify_tail(
             Tail::Torn(Damage::Hole)
         });
     };
-    let torn = match what {
+
+    let looks_torn = match what {
         Damage::PastEnd => true,
         Damage::Malformed | Damage::Checksum { .. } => has_lost_sector(segment, at)?,
         _ => false,
     };
+
     // A flipped bit in the length field can make a complete record look torn, by extending it into the zeros
     // after the log or past the end of the file. So check the record without using its length.
     let mut is_whole = || -> io::Result<bool> {
         let record = segment.get(at, u64::MAX)?.get(LENGTH_BYTES..);
         Ok(record.is_some_and(|record| frame::starts_with_valid_record(record, crc, at == 0)))
     };
-    Ok(if torn && !is_whole()? && !followed_by_sync_mark(segment, at)? {
-        Tail::Torn(what)
-    } else {
-        Tail::Damaged(what)
-    })
+    let is_torn = looks_torn && !is_whole()? && !followed_by_sync_mark(segment, at)?;
+    Ok(if is_torn { Tail::Torn(what) } else { Tail::Damaged(what) })
 }
 
 /// Whether the record at `at` has lost a sector, that is, whether the record's bytes are all zeros in any

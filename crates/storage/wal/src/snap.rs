@@ -90,13 +90,15 @@ impl SnapDir {
         if !disk.exists(dir).map_err(error_at(dir))? {
             return Ok(loaded);
         }
+
+        let is_recorded = |snapshot: &raftpb::Snapshot| {
+            valid.iter().any(|record| (record.index, record.term) == index_and_term(snapshot))
+        };
         for file in files(disk, dir)?.iter().rev() {
             let path = dir.join(file);
             let read = || disk::read_file(&*disk.open(&path)?);
             match decode(&read().map_err(error_at(&path))?) {
-                Some(snapshot)
-                    if valid.iter().any(|valid| (valid.index, valid.term) == index_and_term(&snapshot)) =>
-                {
+                Some(snapshot) if is_recorded(&snapshot) => {
                     loaded.snapshot = Some(snapshot);
                     break;
                 }
@@ -116,6 +118,7 @@ impl SnapDir {
         let recorded = file_name(recorded.index, recorded.term);
         files.retain(|file| *file <= recorded);
         let old = &files[..files.len().saturating_sub(keep.max(1))];
+
         for file in old {
             let path = self.dir.join(file);
             self.disk.remove(&path).map_err(error_at(&path))?;
