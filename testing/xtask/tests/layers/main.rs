@@ -24,6 +24,7 @@ const INDEPENDENT: &[(&str, &[&str])] = &[
 ];
 
 const ARCHITECTURE: &str = include_str!("../../../../ARCHITECTURE.md");
+const CODE_INDEX: &str = include_str!("../../../../docs/internals/code-index.md");
 
 /// Crates that would bring I/O or an async runtime into the core.
 const NOT_IN_CORE: &[&str] = &["tokio", "hyper", "tonic", "axum", "mio", "socket2", "rustix", "futures-util"];
@@ -109,14 +110,12 @@ fn code_map_lists_every_crate_and_its_users() {
     }
 }
 
-/// Checks the table "Where is it handled?", whose cells are lists such as `` `file`: `name`, `Type::name`;
+/// Checks the table of the code index, whose cells are lists such as `` `file`: `name`, `Type::name`;
 /// `file`: … ``.
 #[test]
-fn map_names_only_items_that_exist() {
-    let (_, table) = ARCHITECTURE.split_once("## Where is it handled?").expect("the map");
-    let (table, _) = table.split_once("\n## ").expect("a further section");
+fn code_index_names_only_items_that_exist() {
     let (mut file, mut source, mut checked) = ("", String::new(), 0);
-    for quoted in table
+    for quoted in CODE_INDEX
         .lines()
         .filter_map(|row| row.split_once(" | "))
         .flat_map(|(_, cell)| cell.split('`').skip(1).step_by(2))
