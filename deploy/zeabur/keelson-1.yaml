@@ -56,7 +56,7 @@ spec:
       template: PREBUILT_V2
       spec:
         source:
-          image: keelson:0.5.0
+          image: keelson:0.6.0
         ports:
           - id: client
             port: 2379
@@ -94,7 +94,6 @@ spec:
             readonly: true
           ETCD_DATA_DIR:
             default: /etcd-data
-            readonly: true
           ETCD_LISTEN_CLIENT_URLS:
             default: http://0.0.0.0:2379
             readonly: true

@@ -35,6 +35,7 @@ spec:
     # Keelson
 
     Three members: the cluster keeps serving if one fails. It has etcd 3.7's API, so etcd's clients work unchanged.
+    If the project has only one server, all members fail with it, so turn on the archive (`docs/operating/zeabur.md`).
 
     | port | id | for |
     |---|---|---|
@@ -57,7 +58,7 @@ spec:
       template: PREBUILT_V2
       spec:
         source:
-          image: keelson:0.5.0
+          image: keelson:0.6.0
         ports:
           - id: client
             port: 2379
@@ -98,7 +99,6 @@ spec:
             readonly: true
           ETCD_DATA_DIR:
             default: /etcd-data
-            readonly: true
           ETCD_LISTEN_CLIENT_URLS:
             default: http://0.0.0.0:2379
             readonly: true
@@ -148,7 +148,7 @@ spec:
       template: PREBUILT_V2
       spec:
         source:
-          image: keelson:0.5.0
+          image: keelson:0.6.0
         ports:
           - id: client
             port: 2379
@@ -179,7 +179,6 @@ spec:
             readonly: true
           ETCD_DATA_DIR:
             default: /etcd-data
-            readonly: true
           ETCD_LISTEN_CLIENT_URLS:
             default: http://0.0.0.0:2379
             readonly: true
@@ -221,7 +220,7 @@ spec:
       template: PREBUILT_V2
       spec:
         source:
-          image: keelson:0.5.0
+          image: keelson:0.6.0
         ports:
           - id: client
             port: 2379
@@ -252,7 +251,6 @@ spec:
             readonly: true
           ETCD_DATA_DIR:
             default: /etcd-data
-            readonly: true
           ETCD_LISTEN_CLIENT_URLS:
             default: http://0.0.0.0:2379
             readonly: true
@@ -302,6 +300,7 @@ localization:
       # Keelson
 
       三個成員：任何一個故障，叢集仍可提供服務。使用 etcd 3.7 的 API，etcd 的用戶端皆可直接使用。
+      若專案只有一台伺服器，它故障時所有成員都會停止，所以請開啟封存（`docs/operating/zeabur.md`）。
 
       | 連接埠 | id | 用途 |
       |---|---|---|

@@ -35,6 +35,7 @@ spec:
     # Keelson
 
     Five members: the cluster keeps serving if two fail. It has etcd 3.7's API, so etcd's clients work unchanged.
+    If the project has only one server, all members fail with it, so turn on the archive (`docs/operating/zeabur.md`).
 
     | port | id | for |
     |---|---|---|
@@ -57,7 +58,7 @@ spec:
       template: PREBUILT_V2
       spec:
         source:
-          image: keelson:0.5.0
+          image: keelson:0.6.0
         ports:
           - id: client
             port: 2379
@@ -98,7 +99,6 @@ spec:
             readonly: true
           ETCD_DATA_DIR:
             default: /etcd-data
-            readonly: true
           ETCD_LISTEN_CLIENT_URLS:
             default: http://0.0.0.0:2379
             readonly: true
@@ -148,7 +148,7 @@ spec:
       template: PREBUILT_V2
       spec:
         source:
-          image: keelson:0.5.0
+          image: keelson:0.6.0
         ports:
           - id: client
             port: 2379
@@ -179,7 +179,6 @@ spec:
             readonly: true
           ETCD_DATA_DIR:
             default: /etcd-data
-            readonly: true
           ETCD_LISTEN_CLIENT_URLS:
             default: http://0.0.0.0:2379
             readonly: true
@@ -221,7 +220,7 @@ spec:
       template: PREBUILT_V2
       spec:
         source:
-          image: keelson:0.5.0
+          image: keelson:0.6.0
         ports:
           - id: client
             port: 2379
@@ -252,7 +251,6 @@ spec:
             readonly: true
           ETCD_DATA_DIR:
             default: /etcd-data
-            readonly: true
           ETCD_LISTEN_CLIENT_URLS:
             default: http://0.0.0.0:2379
             readonly: true
@@ -294,7 +292,7 @@ spec:
       template: PREBUILT_V2
       spec:
         source:
-          image: keelson:0.5.0
+          image: keelson:0.6.0
         ports:
           - id: client
             port: 2379
@@ -325,7 +323,6 @@ spec:
             readonly: true
           ETCD_DATA_DIR:
             default: /etcd-data
-            readonly: true
           ETCD_LISTEN_CLIENT_URLS:
             default: http://0.0.0.0:2379
             readonly: true
@@ -367,7 +364,7 @@ spec:
       template: PREBUILT_V2
       spec:
         source:
-          image: keelson:0.5.0
+          image: keelson:0.6.0
         ports:
           - id: client
             port: 2379
@@ -398,7 +395,6 @@ spec:
             readonly: true
           ETCD_DATA_DIR:
             default: /etcd-data
-            readonly: true
           ETCD_LISTEN_CLIENT_URLS:
             default: http://0.0.0.0:2379
             readonly: true
@@ -448,6 +444,7 @@ localization:
       # Keelson
 
       五個成員：任何兩個故障，叢集仍可提供服務。使用 etcd 3.7 的 API，etcd 的用戶端皆可直接使用。
+      若專案只有一台伺服器，它故障時所有成員都會停止，所以請開啟封存（`docs/operating/zeabur.md`）。
 
       | 連接埠 | id | 用途 |
       |---|---|---|
