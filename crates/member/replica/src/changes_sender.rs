@@ -123,10 +123,10 @@ struct PartRead {
 
 /// Reads the next part on another thread, while the previous one is sent.
 fn start_reading(mut source: TransferSource, from: Revision) -> JoinHandle<Result<PartRead, ReadError>> {
-    spawn_blocking(move || {
+    spawn_blocking(tasks::supervised(move || {
         let part = source.part(from)?;
         Ok(PartRead { source, from, part })
-    })
+    }))
 }
 
 async fn exchange(sender: &ChangesSender, request: Bytes) -> Result<Recipient, ChangesError> {

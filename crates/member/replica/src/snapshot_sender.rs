@@ -106,7 +106,7 @@ impl SnapshotSender {
         let (message, export) = frozen.map_err(|_| SendError::Stopping)??;
         let (chunk_sender, chunks) = mpsc::channel(CHUNKS_MAX);
         let (store, len, mut done) = (self.sources.store.clone(), export.len(), 0);
-        tokio::task::spawn_blocking(move || {
+        tokio::task::spawn_blocking(tasks::supervised(move || {
             let written = export.write(|chunk| {
                 done += chunk.len() as u64;
                 let sent = send_piece(&store, &chunk_sender, chunk);
@@ -120,7 +120,7 @@ impl SnapshotSender {
                 tracing::error!(%error, "cannot read the store to send it to another member");
             }
             drop((permit, transfer));
-        });
+        }));
         Ok(OutgoingSnapshot { message, len, chunks })
     }
 }

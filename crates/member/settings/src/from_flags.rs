@@ -67,6 +67,7 @@ impl Config {
             full_disk_alarm: flags.full_disk_alarm,
             nospace_clear_delay: positive(flags.nospace_clear_delay),
             confine_files: flags.confine_files,
+            is_embedded: false,
             console: flags.console,
             console_writes: flags.console_writes,
             public_prefix_metrics: flags.public_prefix_metrics,

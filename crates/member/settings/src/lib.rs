@@ -166,6 +166,9 @@ pub struct Config {
     pub nospace_clear_delay: Option<Duration>,
     /// Whether the process gives up access to all files that it does not need (`--confine-files`).
     pub confine_files: bool,
+    /// Whether the member runs inside another program, without a peer port. It then leaves the process's
+    /// limits and environment alone, and takes few threads and little disk space. It is not a flag.
+    pub is_embedded: bool,
     /// Whether the metrics port serves the web console.
     pub console: bool,
     /// Whether users can change keys in the console (`--console-writes`).

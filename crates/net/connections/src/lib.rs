@@ -45,7 +45,7 @@ pub use client_load::{ClientLoad, ClientLoads};
 pub use drain_on_drop::DrainOnDrop;
 pub use guard::{ConnectionGuard, StopSignal};
 pub use half_close::{HalfClose, half_closed};
-pub use limits::{Keepalive, Limits, raise_file_limit};
+pub use limits::{Keepalive, Limits, file_limit, raise_file_limit};
 pub use network_body::{BodySender, NetworkBody};
 pub use request_body::RequestBody;
 pub use request_memory::RequestMemory;

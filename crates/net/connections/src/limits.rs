@@ -159,6 +159,11 @@ impl Limits {
     }
 }
 
+/// The process's limit of open files.
+pub fn file_limit() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
 /// Raises the limit of open files as far as the system allows, and returns the resulting limit.
 pub fn raise_file_limit() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);

@@ -119,7 +119,7 @@ impl Task {
         other_runtime: &Handle,
     ) -> Self {
         Task {
-            future: Box::pin(future),
+            future: tasks::supervised_task(Box::pin(future)),
             runtime: runtime.clone(),
             other_runtime: other_runtime.clone(),
             has_large_output: false,
@@ -162,9 +162,10 @@ impl ConnectionRuntime {
             .build()?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel();
-        let thread = std::thread::Builder::new().name(format!("connections-{number}")).spawn(move || {
+        let run = tasks::supervised(move || {
             let _ = runtime.block_on(stopped);
-        })?;
+        });
+        let thread = std::thread::Builder::new().name(format!("connections-{number}")).spawn(run)?;
         Ok(ConnectionRuntime { handle, stop: Some(stop), thread: Some(thread) })
     }
 }

@@ -75,7 +75,8 @@ impl Messages {
                     ready!(reserve(context, bytes_max, bytes_max))?;
                 }
                 self.large = None;
-                self.job = Some(tokio::task::spawn_blocking(move || convert(direction, &message)));
+                let work = tasks::supervised(move || convert(direction, &message));
+                self.job = Some(tokio::task::spawn_blocking(work));
             }
             if let Some(job) = &mut self.job {
                 let done = ready!(Pin::new(job).poll(context));

@@ -6,6 +6,7 @@
 
 mod eager;
 mod periodic;
+mod supervision;
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -19,6 +20,9 @@ use tokio::task::JoinHandle;
 
 pub use eager::{eager, wake_eagerly};
 pub use periodic::{next_period, unix_time};
+pub use supervision::{
+    Panicked, guarded, has_panicked, supervise, supervised, supervised_task, wait_for_panic,
+};
 
 /// Runs a task on the current runtime.
 ///
@@ -35,7 +39,7 @@ pub fn spawn_on(runtime: &Handle, task: impl Future<Output = ()> + Send + 'stati
 }
 
 fn spawn_boxed(runtime: &Handle, task: Pin<Box<dyn Future<Output = ()> + Send>>) -> JoinHandle<()> {
-    runtime.spawn(task)
+    runtime.spawn(supervised_task(task))
 }
 
 /// Runs a future to completion, and drives the runtime's other tasks in the meantime.
@@ -91,7 +95,7 @@ pub fn run_blocking_on<T: Send + 'static, W: FnOnce() -> T + Send + 'static>(
 }
 
 fn spawn_blocking_boxed(runtime: &Handle, work: Box<dyn FnOnce() + Send>) -> JoinHandle<()> {
-    runtime.spawn_blocking(work)
+    runtime.spawn_blocking(supervised(work))
 }
 
 /// Runs `futures` concurrently and returns their outputs in order. Meant for only a few futures, because
