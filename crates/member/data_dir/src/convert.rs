@@ -108,21 +108,26 @@ pub fn to_bolt(
     if !exists(&*disk, &dir.store())? {
         return nothing_to_do(&*disk, dir, db);
     }
+
     // Open the directory as a start would. That also handles an existing database of etcd, which must never
     // be overwritten.
     let (mut storage, _) = Storage::open_existing(disk.clone(), dir, &Options::default(), now)?;
     let export = Export::new(storage.store.snapshot()?, storage.recovered.commit.compact_revision);
+
     let cluster_version = cluster_version(&export);
     if let (Some(cluster), Some(target)) = (cluster_version, target)
         && cluster.minor_version() > target.minor_version()
     {
         return Err(ConvertError::ClusterVersionTooHigh { data_dir: dir.path.clone(), cluster, target });
     }
+
+    // Older releases of etcd read the members from this snapshot, and must not apply the entries before it.
     if storage.restored.applied > 0 {
         storage.begin_log_after_store()?;
     }
     let etcd_bytes = Some(export.len());
     write_db(&*disk, export, &db)?;
+
     // Only the store is closed. The log stays locked until the conversion is complete.
     drop((storage.store, storage.recovered));
     let old = removal::keep_original(&*disk, &dir.store(), CONVERTED, now)?;
@@ -190,14 +195,19 @@ pub(crate) fn lock_log(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<ReadLog, S
 fn write_db(disk: &dyn Disk, export: Export, db: &Path) -> Result<(), ConvertError> {
     let tmp = disk::with_suffix(db, ".tmp");
     let file = disk.create(&tmp).map_err(error_at(&tmp))?;
-    let (mut offset, mut failed) = (0, None);
+
+    let mut offset = 0;
+    let mut failed = None;
     export.write(|piece| {
         failed = file.write_at(&[IoSlice::new(&piece)], offset).err();
         offset += piece.len() as u64;
         failed.is_none()
     })?;
-    let publish = || disk::publish(disk, &*file, &tmp, db, disk::IfTaken::Fail);
-    failed.map_or_else(publish, Err).map_err(error_at(db))
+    if let Some(error) = failed {
+        return Err(error_at(db)(error));
+    }
+
+    disk::publish(disk, &*file, &tmp, db, disk::IfTaken::Fail).map_err(error_at(db))
 }
 
 fn error_at(path: &Path) -> impl FnOnce(io::Error) -> ConvertError {

@@ -27,12 +27,15 @@ pub(crate) fn remove_other_members(
     let term = restored.entries.last().map_or(restored.snapshot.term, |entry| entry.term);
     restored.hard_state.term = restored.hard_state.term.max(term);
 
+    // The members to remove are those that the group will have once all remaining entries are applied.
     let mut conf = restored.conf_state.clone();
     for entry in restored.entries.iter().filter(|entry| entry.index > restored.applied) {
         if let Some(Ok(change)) = change_of(entry) {
             conf = apply_conf_change(&conf, &change)?;
         }
     }
+
+    // A learner is promoted before the removals, because the group must always have a voter.
     let promotion = conf.learners.contains(&id.0).then_some(MemberChange::Promote(id));
     let counted = conf.voters.iter().chain(&conf.learners);
     let mut others: BTreeSet<MemberId> = counted.map(|other| MemberId(*other)).collect();
@@ -47,6 +50,7 @@ pub(crate) fn remove_other_members(
             data: Some(change.to_conf_change(0).encode_to_vec().into()),
         })
         .collect();
+
     restored.hard_state.commit = committed + entries.len() as u64;
     restored.entries.extend(entries.iter().cloned());
     Ok(entries)

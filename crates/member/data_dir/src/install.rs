@@ -95,9 +95,13 @@ impl Installer {
         let loaded = load(&*self.disk, &database, &self.received, snapshot, store, mvcc)?;
         let commit = loaded.commit().clone();
         let known = loaded.kept_revision().map(|revision| KnownLeases { lessor, revision });
+
+        // The store switches to the new content here.
         let tables = loaded.adopt(mvcc).map_err(ImportError::from)?;
         raft_group::check(&commit.conf_state.clone().unwrap_or_default(), &tables, &[].into())?;
         let state = load_state_after(known, self.options, store, mvcc, tables, commit)?;
+
+        // Until now, a start after a crash could have needed the received files.
         let removed = snapshot_db::remove_received(&*self.disk, &self.snap_dir, index);
         if let Err(error) = removed.and_then(|()| self.received.remove_installed(store)) {
             tracing::warn!(error = %error, "failed to remove an installed snapshot file");

@@ -112,12 +112,14 @@ pub(crate) fn judge(facts: &DirectoryFacts) -> Result<StartPlan, StartRefusal> {
             (None, None) => Ok(StartPlan::Create),
         };
     };
+
     let store = facts.store.as_ref().filter(|state| !state.is_blank);
     // A database that ends before the log begins is not imported. The state that has arrived from the leader
     // is installed instead.
     let plan_for = |database: &StoredState| {
         if database.index >= log.start { StartPlan::ImportDatabase } else { StartPlan::UseStore }
     };
+
     match (store, database) {
         (None, None) if log.has_received_start || (log.start == 0 && !log.is_restored) => {
             Ok(StartPlan::UseStore)
@@ -125,22 +127,18 @@ pub(crate) fn judge(facts: &DirectoryFacts) -> Result<StartPlan, StartRefusal> {
         (None, None) => Err(StartRefusal::LogWithoutState),
         (Some(store), None) => match log.continues(store) {
             Ok(()) => Ok(StartPlan::UseStore),
-            Err(Misfit::Ahead)
-                if log.lineage.is_some()
-                    && store.lineage == log.lineage
-                    && store.sole_voter == Some(log.id) =>
-            {
-                Ok(StartPlan::UseStoreAfterLog)
-            }
+            Err(Misfit::Ahead) if log.may_restart_after(store) => Ok(StartPlan::UseStoreAfterLog),
             Err(misfit) => Err(StartRefusal::Store(misfit)),
         },
-        (None, Some(database)) => {
-            let fit = log.continues(database);
-            fit.map(|()| plan_for(database)).map_err(StartRefusal::Database)
-        }
+        (None, Some(database)) => match log.continues(database) {
+            Ok(()) => Ok(plan_for(database)),
+            Err(misfit) => Err(StartRefusal::Database(misfit)),
+        },
         (Some(store), Some(database)) => match (log.continues(store), log.continues(database)) {
+            // Only the database fits the log, so it does not matter what the store contains.
             (Err(_), Ok(())) if database.index >= log.start => Ok(StartPlan::ImportDatabase),
             _ if facts.overlap == Overlap::Contradiction => Err(StartRefusal::TwoStates),
+            // The keys do not contradict each other, so the newer state is used.
             (Ok(()), Ok(())) if database.index > store.index => Ok(plan_for(database)),
             (Ok(()), Ok(()) | Err(Misfit::Behind)) => Ok(StartPlan::UseStore),
             _ => Err(StartRefusal::TwoStates),
@@ -153,15 +151,25 @@ impl Log {
         self.start.saturating_add(self.terms.len().saturating_sub(1) as u64)
     }
 
+    /// Whether the log may skip to a store that is ahead of it: see [`StartPlan::UseStoreAfterLog`].
+    fn may_restart_after(&self, store: &StoredState) -> bool {
+        let is_same_lineage = self.lineage.is_some() && store.lineage == self.lineage;
+        is_same_lineage && store.sole_voter == Some(self.id)
+    }
+
+    /// Checks that applying this log can go on where `state` ends.
     pub(crate) fn continues(&self, state: &StoredState) -> Result<(), Misfit> {
         if state.lineage.zip(self.lineage).is_some_and(|(own, logs)| own != logs) {
             return Err(Misfit::Foreign);
         }
+
         let Some(offset) = state.index.checked_sub(self.start) else {
-            return self.has_received_start.then_some(()).ok_or(Misfit::Behind);
+            // The state from the leader closes the gap, if it has arrived.
+            return if self.has_received_start { Ok(()) } else { Err(Misfit::Behind) };
         };
         let term = usize::try_from(offset).ok().and_then(|at| self.terms.get(at));
         let term = *term.ok_or(Misfit::Ahead)?;
+
         let has_other_term = state.term.is_some_and(|own| own != term);
         let has_other_members = !state.members.is_empty() && state.members.is_disjoint(&self.members);
         if has_other_term || has_other_members { Err(Misfit::Foreign) } else { Ok(()) }

@@ -67,10 +67,12 @@ pub fn defrag(data_dir: &Path, mut report: impl FnMut(u64, u64)) -> Result<Outco
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let dir = DataDir::new(data_dir, None);
     let database = go_database(&*disk, &dir)?;
+
     // A log in `--wal-dir` is not found here, so it can't be locked. A running member is still detected,
     // because the member also locks its database or store.
     let has_log = exists(&*disk, &dir.wal())?;
     let _locked = has_log.then(|| lock_log(&disk, &dir)).transpose()?;
+
     match database {
         Some(db) => {
             let _database = lock_database(&db)?;
@@ -98,6 +100,7 @@ pub fn migrate(data_dir: &Path, target: Version, force: bool) -> Result<Outcome,
     if !force && minor > (state_machine::NEWEST.major, state_machine::NEWEST.minor) {
         return Err(MaintainError::TooNew(name()));
     }
+
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let dir = DataDir::new(data_dir, None);
     let Some(db) = go_database(&*disk, &dir)? else {
@@ -108,11 +111,13 @@ pub fn migrate(data_dir: &Path, target: Version, force: bool) -> Result<Outcome,
     if snapshot_db::storage_version(&*disk, &db)? == version {
         return Ok(Outcome::Unchanged);
     }
+
     log.load_data(|entry| !can_apply(entry, target))?;
     let newer = log.wal.replay.entries.iter().find(|entry| !can_apply(entry, target));
-    if let (Some(entry), false) = (newer, force) {
+    if !force && let Some(entry) = newer {
         return Err(MaintainError::NewerEntries { target, index: entry.index });
     }
+
     rewrite(&*disk, &db, &Change::StorageVersion(version), &mut |_, _| {})
 }
 
@@ -161,11 +166,13 @@ fn can_apply(entry: &Entry, target: Version) -> bool {
     if entry.r#type() != EntryType::EntryNormal || data.is_empty() {
         return true;
     }
+
     // An entry that can't be decoded comes from a release before 3.0, not from a newer one, so it is no
     // obstacle.
     let Ok(request) = InternalRaftRequest::decode(data) else {
         return true;
     };
+
     let minor = (target.major, target.minor);
     let sets = request.cluster_version_set.and_then(|set| Version::parse(&set.ver));
     let is_version_known = sets.is_none_or(|version| (version.major, version.minor) <= minor);

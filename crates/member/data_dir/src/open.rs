@@ -147,11 +147,13 @@ impl Storage {
     ) -> Result<(), StorageError> {
         let disk: Arc<dyn Disk> = pinned.clone();
         Self::check_no_data(&disk, dir)?;
+
         create_pinned(pinned, &dir.member())?;
         // The store's directory is created before the log's. `cp` copies them in the order of creation, and
         // in a copy of a running member the log must not be older than the store.
         create_pinned(pinned, &dir.store())?;
         create_pinned(pinned, &dir.wal())?;
+
         // Check again, because a volume with data may have been mounted before the directories were pinned.
         Self::check_no_data(&disk, dir)?;
         removal::clear_for_new_log(&*disk, dir, now)?;
@@ -181,15 +183,21 @@ impl Storage {
             pinned.pin(&path).map_err(StorageError::at(&path))?;
         }
         let disk: Arc<dyn Disk> = pinned.clone();
+
+        // Read and judge everything first, so that a start that is refused here has changed nothing.
         let survey = Survey::of(&disk, dir, options)?;
         let plan = survey.plan(dir)?;
         let Survey { facts, log, mut store } = survey;
         let mut log = log.ok_or_else(|| StorageError::LogVanished(dir.wal()))?;
+
+        // To save memory, the survey has dropped the data of older entries. Those that are still to be
+        // applied need it back.
         let state = if plan == StartPlan::ImportDatabase { &facts.database } else { &facts.store };
         let applied = state.as_ref().map_or(0, |state| state.index);
         if log.wal.dropped > applied {
             log.load_data(|entry| entry.index > applied)?;
         }
+
         for kept in removal::list_set_aside(&*disk, dir) {
             warn!(
                 path = %kept.path.display(),
@@ -198,8 +206,10 @@ impl Storage {
             );
         }
 
+        // The directory is changed from here on.
         removal::discard_fetched(&*disk, dir)?;
         if plan == StartPlan::ImportDatabase {
+            // The import creates a new store at this path, so release the old one's lock and pin.
             drop(store.take());
             pinned.unpin(&dir.store());
             if exists(&*disk, &dir.store())? {
@@ -207,6 +217,7 @@ impl Storage {
             }
             go_data::import(&disk, dir, &log.snapshot, &log.wal.replay.entries)?;
         }
+
         // Move aside the segments that the manifest does not list. Skip that if the store ends before the log
         // begins: such segments are only leftovers of an interrupted snapshot installation, which is repeated
         // below.
@@ -214,9 +225,13 @@ impl Storage {
         if let Some(store) = store.as_ref().filter(|it| it.commit().applied_index >= start) {
             removal::set_segments_aside(&*disk, dir, &store.unlisted_segments()?, now)?;
         }
+
         create_pinned(pinned, &dir.member())?;
         create_pinned(pinned, &dir.store())?;
         let snaps = open_snapshots(&disk, dir, &log)?;
+
+        // Open the log before the store. That makes the log's records durable, including that of a snapshot
+        // which the store is about to install.
         let named = log.named_members();
         let dropped = log.wal.dropped;
         let (wal, replay) = log.wal.open(options.of_log())?;
@@ -230,18 +245,24 @@ impl Storage {
         }
         let received = Arc::new(Received::new(disk.clone(), &dir.store()));
         let (store, recovered) = open_store(&disk, dir, options, store, &log.snapshot, &received)?;
+
         let conf_state = recovered.commit.conf_state.clone().unwrap_or_default();
         if options.is_for_member {
             // Check before etcd's database is moved, so that etcd can still start if the check fails.
             raft_group::check(&conf_state, &recovered.tables, &named)?;
         }
+
         if facts.store.iter().chain(&facts.database).all(|state| state.is_blank) {
             // The store will be built from this log alone, so it inherits the log's lineage.
             let files = LineageFiles::new(disk.clone(), dir);
-            let saved = files.of_log().map(|lineage| files.save(&lineage));
-            saved.transpose().map_err(StorageError::Lineage)?;
+            if let Some(lineage) = files.of_log() {
+                files.save(&lineage).map_err(StorageError::Lineage)?;
+            }
         }
+
+        // etcd's database goes last, when the store that replaces it is durable and checked.
         let database = move_database(&*disk, dir, &facts, plan, now)?;
+
         let restored = Restored {
             hard_state: replay.hard_state,
             snapshot: log.snapshot.metadata.unwrap_or_default(),
@@ -261,6 +282,7 @@ impl Storage {
             recovered,
             restored,
         };
+
         if plan == StartPlan::UseStoreAfterLog {
             warn!(
                 "applied-index" = storage.restored.applied,
@@ -277,17 +299,21 @@ impl Storage {
         let snapshot = v2store::raft_snapshot(&self.store.snapshot()?);
         let snapshot = snapshot.map_err(|error| StorageError::Snapshots(error.into()))?;
         self.snaps.save(&snapshot).map_err(StorageError::Snapshots)?;
+
         let start = metadata_of(&snapshot);
         // Raise the commit index, because a snapshot above it would be ignored. Applied entries are
         // committed, even if the log has no record of that.
         let state = &mut self.restored.hard_state;
         state.commit = state.commit.max(start.index);
         if state.term < start.term {
-            (state.term, state.vote) = (start.term, self.id.0);
+            state.term = start.term;
+            state.vote = self.id.0;
         }
+
         self.wal.save_snapshot(&record_of(&snapshot));
         self.wal.append(&[], Some(state));
         self.wal.sync()?;
+
         self.restored.entries.retain(|entry| entry.index > start.index);
         self.restored.snapshot = start;
         Ok(())
@@ -316,7 +342,10 @@ fn with_pins<T>(
     work: impl FnOnce(&Arc<Pinned>) -> Result<T, StorageError>,
 ) -> Result<T, StorageError> {
     let pinned = Arc::new(Pinned::new(disk));
-    work(&pinned).map_err(|error| pinned.check().map_or_else(StorageError::Exchanged, |()| error))
+    work(&pinned).map_err(|error| match pinned.check() {
+        Ok(()) => error,
+        Err(exchange) => StorageError::Exchanged(exchange),
+    })
 }
 
 /// Creates a directory if it is missing, makes its name durable, and pins it.
@@ -354,10 +383,12 @@ fn open_store(
     let index = metadata_of(snapshot).index;
     let snap_dir = dir.snapshots();
     snapshot_db::remove_incomplete(&**disk, &snap_dir).map_err(StorageError::Snapshots)?;
+
     let (store, mut recovered) = match read {
         Some(read) => read.open()?,
         None => Store::open(disk.clone(), dir.store(), options.store.clone())?,
     };
+
     if let Some(error) = &recovered.unusable_checkpoint {
         warn!(error = %error, "cannot use the index checkpoint; all segments of the store were read \
             instead");
@@ -370,6 +401,9 @@ fn open_store(
             "removed an incomplete batch at the end of the store; its entries are replayed from the log"
         );
     }
+
+    // If the store ends before the log begins, the member stopped between recording the leader's snapshot and
+    // installing it.
     if recovered.commit.applied_index < index {
         tracing::info!("snapshot-index" = index, "installing the snapshot from the leader");
         let file = snapshot_db::received(&snap_dir, index);
@@ -378,6 +412,7 @@ fn open_store(
         let adopted = loaded.adopt(&recovered.mvcc);
         recovered.tables = adopted.map_err(|error| InstallError::Import(error.into()))?;
     }
+
     // The received files are no longer needed. Either their snapshot is installed by now, or the log has no
     // record of it and the leader will send it again.
     snapshot_db::remove_received(&**disk, &snap_dir, Index::MAX).map_err(StorageError::Snapshots)?;
@@ -401,6 +436,7 @@ fn move_database(
     // A database counts as outdated only if it is older than the store. A database at the same index was
     // imported just before a crash, and is kept as the original.
     let is_older = |store: &StoredState| database.index < store.index;
+
     let moved = if database.is_blank {
         removal::set_aside(disk, &path, "it is empty: etcd has failed to start here", now)
     } else if plan == StartPlan::UseStore && facts.store.as_ref().is_some_and(is_older) {

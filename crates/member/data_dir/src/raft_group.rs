@@ -62,6 +62,7 @@ pub(crate) fn replay(
             MemberChange::Add(_) | MemberChange::Update { .. } => {}
         }
     }
+
     let ids = |learners| group.iter().filter(move |(_, it)| **it == learners).map(|(id, _)| id.0);
     ConfState { voters: ids(false).collect(), learners: ids(true).collect(), ..ConfState::default() }
 }
@@ -78,13 +79,16 @@ pub(crate) fn check(
         // No change of the membership is applied yet.
         return Ok(());
     }
+
     let counted = roles(group).collect();
     let differing = listed.symmetric_difference(&counted).map(|(id, _)| *id);
+
     let has_row = |table, id: &MemberId| {
         let rows = tables.get(&table);
         rows.is_some_and(|rows| rows.contains_key(id.to_string().as_bytes()))
     };
     let is_forgotten = |id: &MemberId| !has_row(Table::Members, id) && !has_row(Table::MembersRemoved, id);
+
     let ids: BTreeSet<MemberId> = differing.chain(named.iter().copied().filter(is_forgotten)).collect();
     if ids.is_empty() { Ok(()) } else { Err(GroupMismatch(ids)) }
 }

@@ -136,8 +136,13 @@ fn compare_keys(left: &Backup, right: &Backup) -> Result<Overlap, SourceError> {
         };
         Ok::<_, SourceError>((committed, database))
     };
-    let (left, right) = (open(left)?, open(right)?);
-    let compared = overlap::compare((&left.0, left.1.changes()?), (&right.0, right.1.changes()?));
+
+    let (left_commit, left_database) = open(left)?;
+    let (right_commit, right_database) = open(right)?;
+    let compared = overlap::compare(
+        (&left_commit, left_database.changes()?),
+        (&right_commit, right_database.changes()?),
+    );
     Ok(compared?)
 }
 
@@ -149,6 +154,7 @@ fn assess<E>(
     let rank = |copy: &Copy| Reverse((copy.last, copy.revision, copy.owner.is_some()));
     let mut ranked: Vec<usize> = (0..copies.len()).collect();
     ranked.sort_by_key(|position| rank(copies[*position]));
+
     // Each group lists the positions of its copies, each with its relation to the group's first copy.
     let mut groups: Vec<Vec<(usize, Relation)>> = Vec::new();
     'copies: for position in ranked {
@@ -165,6 +171,7 @@ fn assess<E>(
         }
         groups.push(vec![(position, Relation::SameLog)]);
     }
+
     let lineage = |group: &Vec<(usize, Relation)>| RelatedCopies {
         copies: group.iter().map(|(position, _)| *position).collect(),
         completeness: completeness(copies, group),
@@ -188,7 +195,11 @@ fn relation<E>(
     {
         return Ok(Relation::Different);
     }
-    let (mut shares_request, mut shares_position) = (false, false);
+
+    // Compare the entries that both logs have. An equal request proves a common log. An equal index and term
+    // count only together with common keys.
+    let mut shares_request = false;
+    let mut shares_position = false;
     for (index, own) in older.entries.iter().filter(|(_, mark)| mark.term != 0) {
         let Some(theirs) = newer.entries.get(index).filter(|mark| mark.term != 0) else {
             continue;
@@ -206,6 +217,7 @@ fn relation<E>(
     if shares_request {
         return Ok(Relation::SameLog);
     }
+
     Ok(match compare_keys()? {
         Overlap::Contradiction => Relation::Different,
         _ if has_same_identity == Some(true) => Relation::SameLog,
@@ -229,11 +241,14 @@ fn completeness(copies: &[&Copy], group: &[(usize, Relation)]) -> Completeness {
     let members = linked.filter_map(|(position, _)| Some(copies[*position].owner?.1));
     let found = members.collect::<BTreeSet<_>>().intersection(&best.voters).count();
     let voters = best.voters.len();
-    match () {
+
+    if best.owner.is_none() {
         // If a backup is newer than all logs, the cluster kept running after those logs were copied.
-        () if best.owner.is_none() => Completeness::Backup,
-        () if found * 2 > voters => Completeness::Whole,
-        () => Completeness::MembersMissing { found, voters },
+        Completeness::Backup
+    } else if found * 2 > voters {
+        Completeness::Whole
+    } else {
+        Completeness::MembersMissing { found, voters }
     }
 }
 

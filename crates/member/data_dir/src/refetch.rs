@@ -84,6 +84,7 @@ impl Refetch {
         for path in [dir.member(), dir.wal()] {
             pinned.pin(&path).map_err(StorageError::at(&path))?;
         }
+
         let log = ReadLog::of(&disk, dir)?;
         let has_database = exists(&*disk, &dir.database())?;
         let has_store = exists(&*disk, &dir.store())? || exists(&*disk, &dir.fetched_store())?;
@@ -126,7 +127,9 @@ impl Refetch {
     pub fn rebuild(self, options: StateOptions, reason: &str, now: SystemTime) -> Result<bool, StorageError> {
         let end = self.start().index;
         let Refetch { disk, dir, log, lineage, .. } = self;
+        // Release the log's lock, because the log is read again below, from an earlier snapshot.
         drop(log.wal);
+
         let store = Store::read(disk.clone(), &dir.store(), store::Options::default());
         if matches!(store, Ok(None)) {
             // The store is missing if the member crashed between the two renames at the end of this function.
@@ -137,6 +140,9 @@ impl Refetch {
             }
             return removal::move_to_free_name(&*disk, &dir.fetched_store(), &dir.store()).map(|()| true);
         }
+
+        // `short` is a store that is intact, but ends before the log begins. It needs the log from the last
+        // snapshot that it has reached. Any other store needs the whole log.
         let short = store.ok().flatten().filter(|it| it.commit().applied_index < end);
         let from = short.as_ref().map_or(0, |it| it.commit().applied_index);
         let (earlier, later): (Vec<_>, Vec<_>) = log.recorded.iter().partition(|it| it.index <= from);
@@ -149,9 +155,11 @@ impl Refetch {
         let entries = &wal.replay.entries;
         let until = |index| &entries[..entries.partition_point(|entry| entry.index <= index)];
         let last = |index| until(index).last().map_or((start.index, start.term), |it| (it.index, it.term));
+
         // Each later snapshot must be the result of entries in the log. That is not so if a snapshot from the
         // leader has replaced entries, or if the keys came from a restored backup.
         let is_in_log = |it: &&walpb::Snapshot| last(it.index) == (it.index, it.term) && !is_of_restore(it);
+
         let old = Store::read_intact_part(&*disk, &dir.store()).ok().flatten();
         let reached = short.as_ref().map(|it| it.commit());
         let reached = reached.or(old.as_ref().map(|it| &it.commit)).cloned();
@@ -161,6 +169,7 @@ impl Refetch {
         let Some(reached) = reached.filter(|_| later.iter().all(is_in_log)) else {
             return Ok(false);
         };
+
         let apply = |path: &Path, applied: &mut dyn FnMut(&Store, &Commit)| -> Result<(), StorageError> {
             let (store, recovered) = Store::open(disk.clone(), path, store::Options::default())?;
             let files = LineageFiles::with_store(disk.clone(), &dir, path);
@@ -168,12 +177,15 @@ impl Refetch {
             let entries = until(end.max(reached.applied_index));
             Ok(apply_entries(options, &store, recovered, entries, |commit| applied(&store, commit))?)
         };
+
+        // An intact store is continued in place.
         if let Some(short) = short {
             removal::set_segments_aside(&*disk, &dir, &short.unlisted_segments()?, now)?;
             drop(short);
             return apply(&dir.store(), &mut |_, _| {}).map(|()| true);
         }
 
+        // Any other store is rebuilt next to the old one, and compared with what is still readable of that.
         removal::check_room_aside(&*disk, &dir)?;
         removal::discard_fetched(&*disk, &dir)?;
         let mut is_explained = true;
@@ -184,6 +196,7 @@ impl Refetch {
             removal::discard_fetched(&*disk, &dir)?;
             return applied.map(|()| false);
         }
+
         removal::set_aside(&*disk, &dir.store(), reason, now)?;
         removal::move_to_free_name(&*disk, &dir.fetched_store(), &dir.store()).map(|()| true)
     }
@@ -194,7 +207,8 @@ impl Refetch {
 
     /// Returns the term of an entry, if the log has that entry or begins directly after it.
     fn term_at(&self, index: Index) -> Option<u64> {
-        let (start, entries) = (self.start(), &self.log.wal.replay.entries);
+        let start = self.start();
+        let entries = &self.log.wal.replay.entries;
         match index.checked_sub(start.index)?.checked_sub(1) {
             None => Some(start.term),
             Some(number) => Some(entries.get(usize::try_from(number).ok()?)?.term),
@@ -205,10 +219,13 @@ impl Refetch {
     /// only entries that can never be committed. A later replay of the log recognizes such entries by their
     /// lower term.
     fn can_continue(&self, state: &SnapshotMetadata) -> bool {
+        if self.term_at(state.index) == Some(state.term) {
+            return true;
+        }
+
         let committed = self.log.wal.replay.hard_state.commit.max(self.start().index);
-        let next = self.term_at(state.index.saturating_add(1));
-        self.term_at(state.index) == Some(state.term)
-            || state.index > committed && next.is_none_or(|next| next < state.term)
+        let next_term = self.term_at(state.index.saturating_add(1));
+        state.index > committed && next_term.is_none_or(|next| next < state.term)
     }
 }
 
@@ -216,14 +233,21 @@ impl Refetch {
 /// old store came from a database that was copied into the directory, because no log entry has that
 /// database's keys, users or leases.
 fn agrees(old: &IntactPart, new: &Store, commit: &Commit) -> bool {
+    // The old store's revisions are known as of its last commit.
     let revisions = |it: &Commit| (it.revision, it.compact_revision);
+    if commit.applied_index == old.commit.applied_index && revisions(commit) != revisions(&old.commit) {
+        return false;
+    }
+
+    // Its tables are known only as of its state checkpoint.
+    if commit.applied_index != old.tables_index {
+        return true;
+    }
     let rows = |tables: &Tables| {
         let compared = [Table::Auth, Table::AuthUsers, Table::AuthRoles, Table::Lease];
         compared.map(|table| tables.get(&table).cloned().unwrap_or_default())
     };
-    let has_rows = || new.snapshot().is_ok_and(|it| rows(it.tables()) == rows(&old.tables));
-    (commit.applied_index != old.commit.applied_index || revisions(commit) == revisions(&old.commit))
-        && (commit.applied_index != old.tables_index || has_rows())
+    new.snapshot().is_ok_and(|it| rows(it.tables()) == rows(&old.tables))
 }
 
 impl Fetching {
@@ -244,6 +268,7 @@ impl Fetching {
                     let _ = self.received.remove_all();
                 }
             })?;
+
             let Some(snapshot) = handled.message.and_then(|message| message.snapshot) else {
                 fetched = Ok(Fetched::Part);
                 continue;
@@ -261,6 +286,7 @@ impl Fetching {
     /// Replaces the old store by the fetched state at `snapshot`. The old store is moved aside, with `reason`
     /// as the logged cause.
     pub fn finish(self, snapshot: &Snapshot, reason: &str, now: SystemTime) -> Result<(), StorageError> {
+        // Complete the new store under its temporary name.
         let state = metadata_of(snapshot);
         let loaded = self.received.load(state.index, &self.store, &self.mvcc);
         let adopted = loaded.and_then(|loaded| Ok(loaded.adopt(&self.mvcc)?));
@@ -273,6 +299,9 @@ impl Fetching {
         let Refetch { disk, dir, log, lineage, .. } = self.of;
         let files = LineageFiles::with_store(disk.clone(), &dir, &dir.fetched_store());
         files.save(&lineage).map_err(StorageError::Lineage)?;
+
+        // The log must continue the new store before that gets its name. Otherwise a start after a crash
+        // would find a store that does not fit its log.
         let (mut wal, _) = log.wal.open(Options::default().of_log())?;
         if !has_entry {
             let snaps = SnapDir::open(disk.clone(), &dir.snapshots());
@@ -281,6 +310,7 @@ impl Fetching {
             wal.save_snapshot(&record_of(snapshot));
             wal.sync()?;
         }
+
         if exists(&*disk, &dir.store())? {
             removal::set_aside(&*disk, &dir.store(), reason, now)?;
         }

@@ -105,6 +105,7 @@ pub(crate) fn set_segments_aside(
     if segments.is_empty() {
         return Ok(());
     }
+
     let aside = aside_name(disk, &dir.store(), now)?;
     disk::create_dir(disk, &aside).map_err(StorageError::at(&aside))?;
     for segment in segments {
@@ -162,6 +163,7 @@ pub fn discard_unused(disk: &Arc<dyn Disk>, dir: &DataDir, now: SystemTime) -> R
     let locked = lock_unused(disk, dir, &dir.wal(), &dir.store())?;
     let [moved_store, moved_log] = move_store_and_log(&**disk, dir, now)?;
     drop(locked);
+
     // Repeat the check before the removal, because other directories may have been moved or mounted into
     // place since the first check. No other data can appear under the new names.
     drop(lock_unused(disk, dir, &moved_log, &moved_store)?);
@@ -221,6 +223,7 @@ pub fn move_member_aside(
     if disk.list(&dir.snapshots()).is_ok_and(|names| !names.is_empty()) {
         set_aside(disk, &dir.snapshots(), reason, now)?;
     }
+
     let moved = move_store_and_log(disk, dir, now)?;
     for (path, aside) in [dir.store(), dir.wal()].iter().zip(&moved) {
         log_move(disk, path, aside, reason);
@@ -238,11 +241,15 @@ pub(crate) fn discard_fetched(disk: &dyn Disk, dir: &DataDir) -> Result<(), Stor
 /// new paths. The store is moved first, because after a crash a member can start from a log without a store,
 /// but not the reverse.
 fn move_store_and_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime) -> Result<[PathBuf; 2], StorageError> {
-    let (store, log) = (dir.store(), dir.wal());
-    let (moved_store, moved_log) = (aside_name(disk, &store, now)?, aside_name(disk, &log.join("log"), now)?);
+    let store = dir.store();
+    let log = dir.wal();
+    let moved_store = aside_name(disk, &store, now)?;
+    let moved_log = aside_name(disk, &log.join("log"), now)?;
+
     if exists(disk, &store)? {
         move_to_free_name(disk, &store, &moved_store)?;
     }
+
     disk::create_dir(disk, &moved_log).map_err(StorageError::at(&moved_log))?;
     let mut names = disk.list(&log).map_err(StorageError::at(&log))?;
     // The newest segments are moved first, so that those that remain after a crash are still a valid log.
@@ -263,6 +270,7 @@ pub(crate) fn clear_for_new_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime)
         let removed = disk.remove(&identity).and_then(|()| disk.sync_dir(&dir.wal()));
         removed.map_err(StorageError::at(&identity))?;
     }
+
     let snap_dir = dir.snapshots();
     if !exists(disk, &snap_dir)? {
         return Ok(());
@@ -293,6 +301,7 @@ fn lock_unused(
         let commit = Store::last_commit(&**disk, store)?.unwrap_or_default();
         Ok((commit.term <= BOOTSTRAP_TERM && commit.revision <= Revision::FIRST).then_some(wal))
     };
+
     let locked = lock().map_err(StorageError::unchecked(dir))?;
     locked.ok_or_else(|| StorageError::DataAppeared(dir.path.clone()))
 }

@@ -46,6 +46,7 @@ impl Survey {
         if crate::restore::is_unfinished(&**disk, dir) {
             return Err(StorageError::UnfinishedRestore(dir.path.clone()));
         }
+
         let has_log = Wal::exists(&**disk, &dir.wal())?;
         let log = has_log.then(|| ReadLog::of(disk, dir)).transpose()?;
         let store = Store::read(disk.clone(), &dir.store(), options.store.clone())?;
@@ -55,18 +56,25 @@ impl Survey {
             database: database_state(&**disk, &dir.database())?,
             overlap: Overlap::Nothing,
         };
-        if let Some(store) = facts.store.as_mut().filter(|_| !options.is_for_member) {
+
+        // Only a sole voter may continue after a store that is ahead of its log, and a tool never may.
+        if !options.is_for_member
+            && let Some(store) = &mut facts.store
+        {
             store.sole_voter = None;
         }
+
+        // Indexes and terms can't show that two states are of one lineage, so their keys are compared.
         if let (Some(store), Some(StoredState { is_blank: false, .. })) = (&store, &facts.database) {
             facts.overlap = compare(store, &Database::open(&**disk, &dir.database())?)?;
         }
+
+        // A restored database must not be continued with the former cluster's log in `--wal-dir`.
         if let (Some(log), None, Some(database)) = (&facts.log, &facts.store, &facts.database)
             && log.last() > database.index
             && has_other_log(disk, dir, database.index)
         {
-            let (member, wal) = (dir.member(), dir.wal());
-            return Err(StorageError::TwoLogs { member, wal });
+            return Err(StorageError::TwoLogs { member: dir.member(), wal: dir.wal() });
         }
         Ok(Survey { facts, log, store })
     }
@@ -84,7 +92,10 @@ impl Survey {
         };
         let store = found(dir.store(), &self.facts.store);
         let database = found(dir.database(), &self.facts.database);
-        let (wal, start, last) = (dir.wal(), log.start, log.last());
+
+        let wal = dir.wal();
+        let start = log.start;
+        let last = log.last();
         let misfit = |state, misfit| StorageError::Misfit {
             state,
             how: match misfit {
@@ -97,6 +108,7 @@ impl Survey {
         let is_continued =
             |state: &Option<StoredState>| state.iter().any(|state| log.continues(state).is_ok());
         let file = snapshot_db::received(&dir.snapshots(), start);
+
         match (refusal, &self.store) {
             (StartRefusal::StoreWithoutLog, _) => {
                 StorageError::LogMissing { data_dir: dir.path.clone(), wal }
@@ -135,9 +147,11 @@ impl ReadLog {
         let recorded = Wal::snapshots(&**disk, &dir.wal())?;
         let newest = SnapDir::find_newest(&**disk, &dir.snapshots(), &recorded);
         let snapshot = newest_snapshot(newest.map_err(StorageError::Snapshots)?.snapshot, &recorded);
+
         let start = walpb::Snapshot { conf_state: None, ..record_of(&snapshot) };
         let limit = DataLimit { bytes: APPLIED_BYTES_MAX, can_drop: &is_request };
         let wal = Wal::read_within(disk.clone(), &dir.wal(), &start, limit)?;
+
         let owner = etcdserverpb::Metadata::decode(wal.replay.metadata.clone())
             .ok()
             .filter(|owner| owner.node_id != 0)
@@ -167,6 +181,7 @@ impl ReadLog {
         let restores = self.recorded.iter().filter(|record| is_of_restore(record));
         let groups = start.chain(restores.map(|record| &record.conf_state)).flatten();
         let mut named: BTreeSet<MemberId> = groups.flat_map(raft_group::roles).map(|(id, _)| id).collect();
+
         for change in raft_group::changes(&self.wal.replay.entries) {
             if let MemberChange::Remove(id) = change {
                 named.remove(&id);
@@ -180,6 +195,7 @@ impl ReadLog {
         let entries = &self.wal.replay.entries;
         let changes = entries.iter().filter_map(|entry| consensus::change_of(entry)?.ok());
         let changed = changes.flat_map(|change| change.changes).map(|single| single.node_id);
+
         let has_changes = Received::new(disk.clone(), &dir.store()).has(start.index);
         let has_database = exists(&**disk, &snapshot_db::received(&dir.snapshots(), start.index))?;
         Ok(Log {
@@ -282,6 +298,7 @@ fn compare(store: &UnopenedStore, database: &Database) -> Result<Overlap, Storag
     if goes_back(own, theirs) || goes_back(theirs, own) {
         return Ok(Overlap::Contradiction);
     }
+
     let compared =
         overlap::compare((store.commit(), store.changes()), (&database.commit, database.changes()?));
     Ok(compared?)
