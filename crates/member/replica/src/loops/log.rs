@@ -4,7 +4,7 @@
 //! Messages that depend on an append are sent only after the sync.
 //!
 //! A snapshot from the leader arrives as part of an append. The loop writes the snapshot's file first, then
-//! its WAL record, then the rest of the append. With a record but no file, the member could not start.
+//! its WAL record, then the rest of the append. The record is what puts the snapshot into effect.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -46,6 +46,24 @@ pub(crate) struct LogLoop {
     pub failure: Failure,
 }
 
+/// What is left to do for a group of writes once they are durable.
+#[derive(Default)]
+struct AfterSync {
+    /// The messages that depend on the appends, such as votes and acknowledgements.
+    messages: Vec<raftpb::Message>,
+    /// The sequence number of the last append.
+    last_append: Option<u64>,
+    has_entries: bool,
+    /// The last snapshot that this member has taken itself.
+    snapshot: Option<raftpb::SnapshotMetadata>,
+}
+
+/// A scheduled removal of the snapshot files that are older than `snapshot`.
+struct Purge {
+    due: Instant,
+    snapshot: raftpb::SnapshotMetadata,
+}
+
 fn warn_of_slow_disk(took: Duration) {
     if took > SLOW_FSYNC {
         warn!(
@@ -61,48 +79,28 @@ impl LogLoop {
     pub(crate) fn run(mut self) {
         let mut writes = Vec::new();
         let mut is_segment_requested = true;
-        // `purge` has the time at which old snapshot files are due for removal, and the last snapshot.
-        let mut purge: Option<(Instant, raftpb::SnapshotMetadata)> = None;
+        let mut purge: Option<Purge> = None;
+
         loop {
-            let purge_at = purge.as_ref().map(|(at, _)| *at);
+            // Wait for writes. This thread is also the timer of the group commit and of the purge.
+            let purge_at = purge.as_ref().map(|purge| purge.due);
             let deadlines = [self.replica.raft.release_gathered(), purge_at];
             if !self.queue.drain(&mut writes, deadlines.into_iter().flatten().min()) {
                 break;
             }
-            if let Some((_, snapshot)) = purge.take_if(|(at, _)| *at <= Instant::now()) {
-                self.remove_old_snapshots(&snapshot);
+            if let Some(purge) = purge.take_if(|purge| purge.due <= Instant::now()) {
+                self.remove_old_snapshots(&purge.snapshot);
             }
             if writes.is_empty() {
                 continue;
             }
-            let (mut persisted, mut snapshot) = (None, None);
-            let mut has_entries = false;
-            let mut messages = Vec::new();
+
+            // All writes that have queued up share one sync.
+            let mut after_sync = AfterSync::default();
             for write in writes.drain(..) {
-                match write {
-                    LogWrite::Append(append) => {
-                        if let Some(snapshot) = &append.snapshot {
-                            failpoint::hit("raftBeforeSaveSnap");
-                            if let Err(error) = save_snapshot(&self.snaps, snapshot, &self.replica.metrics) {
-                                self.failure.report("cannot write the leader's snapshot", error);
-                                return self.queue.close();
-                            }
-                            failpoint::hit("raftAfterSaveSnap");
-                            self.has_received_snapshot = true;
-                        }
-                        if let Some(metadata) = append.snapshot.and_then(|snapshot| snapshot.metadata) {
-                            failpoint::hit("raftBeforeWALSaveSnaphot");
-                            self.record_snapshot(&metadata);
-                        }
-                        has_entries |= !append.entries.is_empty();
-                        self.wal.append(&append.entries, append.hard_state.as_ref());
-                        persisted = Some(append.number);
-                        messages.extend(append.send_after);
-                    }
-                    LogWrite::Snapshot(metadata) => {
-                        self.record_snapshot(&metadata);
-                        snapshot = Some(metadata);
-                    }
+                if let Err(error) = self.add(write, &mut after_sync) {
+                    self.failure.report("cannot write the leader's snapshot", error);
+                    return self.queue.close();
                 }
             }
             let started = Instant::now();
@@ -110,28 +108,62 @@ impl LogLoop {
                 self.failure.report("cannot write the raft log", error);
                 return self.queue.close();
             }
-            self.replica.peers.send(messages);
-            if let Some(number) = persisted {
-                self.replica.raft.persisted(number, has_entries);
+
+            // Only now may other members and raft rely on the writes.
+            self.replica.peers.send(after_sync.messages);
+            if let Some(number) = after_sync.last_append {
+                self.replica.raft.persisted(number, after_sync.has_entries);
                 self.apply.apply_here();
             }
-            match self.replica.log_preparer.is_ready() {
-                true => is_segment_requested = false,
-                false if !is_segment_requested => {
-                    is_segment_requested = true;
-                    self.maintenance.push_unbounded(MaintenanceTask::PrepareLog);
-                }
-                false => {}
+
+            // When the log has taken the prepared segment, request the next one, but only once.
+            if self.replica.log_preparer.is_ready() {
+                is_segment_requested = false;
+            } else if !is_segment_requested {
+                is_segment_requested = true;
+                self.maintenance.push_unbounded(MaintenanceTask::PrepareLog);
             }
-            if let Some(snapshot) = snapshot {
+
+            // A further snapshot does not postpone the purge, or frequent snapshots would prevent it.
+            if let Some(snapshot) = after_sync.snapshot {
                 self.remove_old_segments(&snapshot);
-                let at = purge.map_or(started + PURGE_DELAY, |(at, _)| at);
-                purge = Some((at, snapshot));
+                let due = purge.map_or(started + PURGE_DELAY, |purge| purge.due);
+                purge = Some(Purge { due, snapshot });
             }
         }
+
         if let Err(error) = self.sync(Instant::now()) {
             self.failure.report("cannot write the raft log", error);
         }
+    }
+
+    /// Adds a write to the log's buffer. Fails only if the file of a snapshot from the leader can't be
+    /// written.
+    fn add(&mut self, write: LogWrite, after_sync: &mut AfterSync) -> std::io::Result<()> {
+        match write {
+            LogWrite::Append(append) => {
+                if let Some(snapshot) = &append.snapshot {
+                    failpoint::hit("raftBeforeSaveSnap");
+                    save_snapshot(&self.snaps, snapshot, &self.replica.metrics)?;
+                    failpoint::hit("raftAfterSaveSnap");
+                    self.has_received_snapshot = true;
+                }
+                if let Some(metadata) = append.snapshot.and_then(|snapshot| snapshot.metadata) {
+                    failpoint::hit("raftBeforeWALSaveSnaphot");
+                    self.record_snapshot(&metadata);
+                }
+
+                after_sync.has_entries |= !append.entries.is_empty();
+                self.wal.append(&append.entries, append.hard_state.as_ref());
+                after_sync.last_append = Some(append.number);
+                after_sync.messages.extend(append.send_after);
+            }
+            LogWrite::Snapshot(metadata) => {
+                self.record_snapshot(&metadata);
+                after_sync.snapshot = Some(metadata);
+            }
+        }
+        Ok(())
     }
 
     fn sync(&mut self, started: Instant) -> Result<(), WriteError> {
@@ -140,9 +172,11 @@ impl LogLoop {
         let synced = self.wal.sync()?;
         failpoint::hit("walAfterSync");
         failpoint::hit("raftAfterSave");
+
         let took = started.elapsed();
         self.replica.status.loop_times.add_fsync(took);
         self.replica.status.add_logged_bytes(synced.bytes);
+
         let metrics = &self.replica.metrics;
         metrics.disk_wal_write_bytes_total.add(synced.bytes as i64);
         // One system call writes and syncs most appends, so `took` serves as both the write and the fsync
@@ -168,6 +202,7 @@ impl LogLoop {
                 warn!(%error, "failed to remove old log files; will try again");
             }
         }
+
         // As in etcd, this failpoint is hit only after a snapshot from the leader.
         if std::mem::take(&mut self.has_received_snapshot) {
             failpoint::hit("raftAfterWALRelease");
@@ -203,6 +238,7 @@ pub(super) fn save_snapshot(
     let began = Instant::now();
     let file = SnapFile::new(snapshot);
     metrics.debugging_snap_save_marshalling_duration_seconds.observe_duration(began.elapsed());
+
     let encoded = Instant::now();
     snaps.write(&file)?;
     metrics.snap_fsync_duration_seconds.observe_duration(encoded.elapsed());

@@ -136,11 +136,9 @@ impl WatchHandle {
         // The stream must be counted before the hub reads the current revision: see `publish`.
         self.shared.streams.fetch_add(1, SeqCst);
         let guard = StreamGuard(self.shared.clone());
-        let (outbox, frames) = self
-            .opener
-            .clone()
-            .on(self.stream_wakers[runtime_index() % self.stream_wakers.len()].clone())
-            .open();
+
+        let waker = &self.stream_wakers[runtime_index() % self.stream_wakers.len()];
+        let (outbox, frames) = self.opener.clone().on(waker.clone()).open();
         self.shared.queue.push_unbounded(Request::Open(outbox.clone()));
         (OpenStream { id: outbox.id(), outbox, shared: self.shared.clone() }, frames, guard)
     }
@@ -228,24 +226,23 @@ pub fn new(
     });
     let waker = Waker::from(shared.clone());
     let hub = Hub::new(identity, mvcc.current(), mvcc.compacted(), options, waker);
+
     let handle = WatchHandle {
         shared: shared.clone(),
         opener: hub.opener(),
         stream_wakers: (0..runtimes.max(1)).map(|_| RuntimeWaker::default()).collect(),
     };
-    (
-        WatchLoop {
-            hub,
-            stream_wakers: handle.stream_wakers.clone(),
-            mvcc,
-            shared,
-            metrics,
-            failure,
-            started: Instant::now(),
-            pause: Duration::ZERO,
-        },
-        handle,
-    )
+    let watch_loop = WatchLoop {
+        hub,
+        stream_wakers: handle.stream_wakers.clone(),
+        mvcc,
+        shared,
+        metrics,
+        failure,
+        started: Instant::now(),
+        pause: Duration::ZERO,
+    };
+    (watch_loop, handle)
 }
 
 impl WatchLoop {
@@ -261,10 +258,13 @@ impl WatchLoop {
             if !self.shared.queue.drain(&mut requests, deadline) {
                 return;
             }
+
+            // The hub must learn of a gap before it gets the changes that follow the gap.
             let skipped = self.shared.skipped.swap(0, SeqCst);
             if skipped > 0 {
                 self.hub.overflow(skipped);
             }
+
             join_published(&mut requests);
             for request in requests.drain(..) {
                 if let Err(error) = self.handle(request) {
@@ -273,6 +273,7 @@ impl WatchLoop {
                         .report("the store contains a change that is not a key-value pair", error);
                 }
             }
+
             self.tick();
             if let Err(error) = self.catch_up() {
                 return self.failure.report("cannot read the history for watchers", error);
@@ -280,6 +281,7 @@ impl WatchLoop {
             let mvcc = &self.mvcc;
             self.hub.send_deferred(&mut |key, revision| previous(mvcc, key, revision));
             *self.shared.counts.lock() = self.hub.metrics();
+
             let pause = std::mem::take(&mut self.pause);
             // There is no pause while watchers are catching up, because they get only one piece of history
             // per round.
@@ -291,7 +293,8 @@ impl WatchLoop {
 
     /// Advances the hub's clock. If progress notifications are due, records how long sending them takes.
     fn tick(&mut self) {
-        let (began, now_ms) = (Instant::now(), self.now_ms());
+        let began = Instant::now();
+        let now_ms = self.now_ms();
         let is_due = self.hub.next_tick_ms().is_some_and(|due| due <= now_ms);
         self.hub.tick(now_ms);
         if is_due {
@@ -323,10 +326,12 @@ impl WatchLoop {
                 let events = events(changes)?;
                 let mvcc = &self.mvcc;
                 let revisions = revision - self.hub.revision();
+
                 self.stream_wakers.iter().for_each(RuntimeWaker::hold);
                 let responses =
                     self.hub.publish(revision, &events, &mut |key, revision| previous(mvcc, key, revision));
                 self.stream_wakers.iter().for_each(RuntimeWaker::release);
+
                 self.pause = pause_after(revisions, bytes, responses);
             }
             Request::Compacted(revision) => self.hub.compacted(revision),

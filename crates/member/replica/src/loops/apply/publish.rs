@@ -16,9 +16,13 @@ impl Applier {
     /// Completes the batch and makes it visible: first in the store, then to readers, then to watchers.
     pub(super) fn publish(&mut self, index: Index, term: Term) {
         let batch = self.head.seal(index, term, Some(self.conf_state.clone()));
-        let (revision, compacted) = (batch.commit.revision, batch.commit.compact_revision);
+        let revision = batch.commit.revision;
+        let compacted = batch.commit.compact_revision;
         let changes = batch.changes.clone();
         self.count_changes(&changes);
+
+        // The store must have a revision before readers may request it. Watchers come last, because a new
+        // stream reads the changes that it has missed from the store.
         failpoint::hit("beforeWritebackBuf");
         let backlog = self.replica.store.append(batch);
         failpoint::hit("afterWritebackBuf");
@@ -26,6 +30,7 @@ impl Applier {
         if !changes.is_empty() {
             self.replica.watches.publish(revision, changes);
         }
+
         self.sync.appended(backlog);
     }
 
@@ -37,6 +42,7 @@ impl Applier {
         if let Some(stored) = &self.tokens {
             apply_to_tokens(&mut stored.lock(), tokens, now_ms);
         }
+
         let auth = self.machine.auth();
         match (self.replica.status.auth_enabled(), auth.is_enabled()) {
             (false, true) => tracing::info!("enabled authentication"),
@@ -59,9 +65,11 @@ impl Applier {
         if let Some(version) = cluster.version() {
             self.replica.metrics.set_cluster_version(&version.minor_version().to_string());
         }
+
         let membership = self.machine.membership();
         self.replica.metrics.set_members(self.replica.id, membership);
         self.replica.peers.update_members(membership);
+
         let before = self.replica.status.replicated();
         member_log::log_changes(self.replica.cluster_id, self.replica.id, &before.membership, membership);
         version_log::log_change(&before, cluster);

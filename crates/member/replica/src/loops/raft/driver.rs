@@ -103,6 +103,7 @@ impl Driver {
             disk_comparison: settings.disk_comparison.filter(|_| config.slow_disk_handover),
             ..settings
         };
+
         outputs.status.record_entries(&restored.entries);
         let mut node = RaftNode::new(settings, restored)?;
         if config.initial_election_tick_advance {
@@ -110,6 +111,7 @@ impl Driver {
                 node.step(0, Input::Tick);
             }
         }
+
         let is_learner = node.conf_state().learners.contains(&id.0);
         Ok(Driver {
             node,
@@ -150,6 +152,8 @@ impl Driver {
         let now_ms = (now - self.started).as_millis() as u64;
         let is_gathering = group_commit.lock().advance(now);
         self.node.step(now_ms, Input::Gather(is_gathering));
+
+        // Proposals are collected, so that raft gets all of them in one step.
         let mut proposals = Vec::with_capacity(commands.len());
         let mut may_change_membership = false;
         for command in commands.drain(..) {
@@ -193,6 +197,7 @@ impl Driver {
                 }
             }
         }
+
         self.commands = commands;
         if may_change_membership {
             self.is_learner = self.node.conf_state().learners.contains(&self.id.0);
@@ -200,9 +205,11 @@ impl Driver {
         if !proposals.is_empty() {
             self.node.step(now_ms, Input::Propose(proposals));
         }
+
         if self.takes_part && now >= self.next_tick {
             self.tick(now_ms);
         }
+
         while self.node.has_effects() {
             let effects = self.node.take_effects();
             if effects.append.as_ref().is_some_and(|append| !append.entries.is_empty()) {
@@ -231,7 +238,10 @@ impl Driver {
         for (from, error) in effects.ignored {
             self.log_ignored(effects.status.term, from, &error);
         }
+
+        // The status comes before the entries, because the apply loop checks them against its commit index.
         self.publish_status(effects.status);
+
         self.record_heartbeats(&effects.send);
         // As in etcd, the failpoint is hit even without messages, because a lone leader never has any.
         failpoint::hit(match self.status.role {
@@ -249,6 +259,7 @@ impl Driver {
             // itself. The number of pending requests bounds the number of appends.
             self.outputs.log.push_unbounded(LogWrite::Append(append));
         }
+
         if let Some(snapshot) = effects.restore {
             self.apply_queue.push_snapshot(snapshot);
             self.has_entries_to_apply = true;
@@ -257,6 +268,8 @@ impl Driver {
             self.apply_queue.push_entries(effects.committed);
             self.has_entries_to_apply = true;
         }
+
+        // Respond to the handlers whose requests end in this round.
         for (id, outcome) in effects.reads {
             if let Some(reply) = self.pending_reads.remove(&id) {
                 // The caller may have stopped waiting.
@@ -268,6 +281,7 @@ impl Driver {
                 let _ = reply.send(outcome);
             }
         }
+
         if !effects.refused.is_empty() {
             if effects.refused.iter().any(|(_, error)| *error == ErrorKind::TooManyRequests) {
                 BACKLOG.reached(None);
@@ -278,9 +292,11 @@ impl Driver {
         if let Some(lost) = effects.lost.filter(|_| self.fails_lost_writes_early) {
             self.fail_lost(&lost);
         }
+
         if let Some(handover) = effects.handover {
             log_handover(self.id, handover);
         }
+
         match effects.lessor {
             Some(LessorRole::Promote) => {
                 self.outputs.lessor.lock().promote(now_ms, self.election_timeout_ms);
@@ -337,6 +353,7 @@ impl Driver {
             let Some(late) = since.and_then(|since| (now - since).checked_sub(expected)) else {
                 continue;
             };
+
             self.outputs.metrics.server_heartbeat_send_failures_total.inc();
             warn!(
                 to = %MemberId(message.to),
@@ -357,6 +374,8 @@ impl Driver {
             "apply follows the commit"
         );
         assert!(leads || !status.lone_leader, "only a leader serves reads without a read index");
+
+        let contradicts = |leader| self.contradictions.includes(leader, status.term, status.committed);
         self.outputs.status.set_raft(RaftStatus {
             term: status.term,
             leader: status.leader,
@@ -365,22 +384,23 @@ impl Driver {
             leads,
             lone_leader: status.lone_leader,
             learner: self.is_learner,
-            contradicted: status
-                .leader
-                .is_some_and(|leader| self.contradictions.includes(leader, status.term, status.committed)),
+            contradicted: status.leader.is_some_and(contradicts),
             leader_since_ms: status.leader_since_ms,
             stall: status.stall,
         });
         if status.stall != self.status.stall {
             log_stall(self.id, status.stall);
         }
+
         let metrics = &self.outputs.metrics;
         metrics.server_proposals_committed_total.set(status.committed as i64);
         metrics.server_proposals_applied_total.set(status.applied as i64);
         metrics.server_is_learner.set(self.is_learner.into());
-        if (status.term, status.leader, status.role)
-            != (self.status.term, self.status.leader, self.status.role)
-        {
+
+        let before = &self.status;
+        let has_changed =
+            status.term != before.term || status.leader != before.leader || status.role != before.role;
+        if has_changed {
             metrics.server_has_leader.set(status.leader.is_some().into());
             metrics.server_is_leader.set(leads.into());
             self.heartbeats_sent_at.clear();

@@ -43,10 +43,12 @@ impl GroupCommit {
     /// Counts newly arrived proposals. Returns whether they must wait for further proposals.
     pub(crate) fn add(&mut self, proposals: usize) -> bool {
         self.arrived += proposals;
-        self.gathering.take_if(|gathering| {
+        if let Some(gathering) = &mut self.gathering {
             gathering.missing = gathering.missing.saturating_sub(proposals);
-            gathering.missing == 0
-        });
+            if gathering.missing == 0 {
+                self.gathering = None;
+            }
+        }
         self.gathering.is_some()
     }
 
