@@ -15,6 +15,12 @@ type ItemPath = Vec<String>;
 fn files_of_a_crate_form_no_large_circle() {
     let mut found = Vec::new();
     for package in super::packages() {
+        let targets = package["targets"].as_array().expect("targets");
+        let has_only_tests = targets.iter().all(|target| target["kind"][0] == "test");
+        if has_only_tests {
+            continue;
+        }
+
         let manifest = Path::new(package["manifest_path"].as_str().expect("a path"));
         let mut sources = BTreeMap::new();
         read_modules(&manifest.with_file_name("src"), &[], &mut sources);
