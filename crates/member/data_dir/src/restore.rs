@@ -38,7 +38,7 @@ use crate::{BOOTSTRAP_TERM, DataDir, RESTORED_VOTE, StorageError, record_of};
 /// `SECTOR_BYTES`.
 const HASH_BYTES: u64 = 32;
 /// The page size of every bbolt database is a multiple of this size.
-const SECTOR_BYTES: u64 = 512;
+pub const SECTOR_BYTES: u64 = 512;
 const READ_BYTES: usize = 1 << 20;
 
 /// The name of the [`Workspace`] in a data directory, and of the lock file that a running restore holds
@@ -108,8 +108,12 @@ pub fn check(restore: &Restore) -> Result<(), RestoreError> {
 }
 
 /// Creates the data directory from the backup. After a failure, removes what it has created.
-pub fn restore(restore: &Restore, report: OnStepProgress<'_>) -> Result<(), RestoreError> {
-    Workspace::begin(restore)?.finish(restore, |db, new_cluster| {
+pub fn restore(
+    workspace: Workspace,
+    restore: &Restore,
+    report: OnStepProgress<'_>,
+) -> Result<(), RestoreError> {
+    workspace.finish(restore, |db, new_cluster| {
         if !restore.skip_hash_check && !check_hash(&RealDisk, &restore.backup, report)? {
             return Err(RestoreError::HashMissing);
         }
@@ -148,6 +152,8 @@ impl Workspace {
             let is_free = file.try_lock().map_err(error_at(&path))?;
             is_free.then_some(file).ok_or_else(|| RestoreError::Running(restore.data_dir.clone()))
         };
+
+        // A workspace that exists, but is not locked, was left by a restore that was killed.
         if path.exists() {
             let _lock = lock()?;
             let left_log =
@@ -159,6 +165,7 @@ impl Workspace {
             let dir = NewDir::take_over(&path, LOCK).map_err(error_at(&path))?;
             return Ok(Workspace { dir, _lock });
         }
+
         let dir = NewDir::create(&path).map_err(error_at(&path))?;
         RealDisk.sync_dir(&restore.data_dir).map_err(error_at(&path))?;
         Ok(Workspace { dir, _lock: lock()? })
@@ -177,7 +184,8 @@ impl Workspace {
         restore: &Restore,
         write_db: impl FnOnce(&Path, NewCluster<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (place, member) = (restore.data_dir.join("member"), self.dir.path().join("member"));
+        let place = restore.data_dir.join("member");
+        let member = self.dir.path().join("member");
         let wal_dir = restore.wal_dir.clone().unwrap_or_else(|| place.join("wal"));
         tracing::info!(
             path = %restore.backup.display(),
@@ -186,13 +194,16 @@ impl Workspace {
             "snap-dir" = %place.join("snap").display(),
             "restoring snapshot"
         );
+
+        // A log within the member's directory is built in the workspace too, and is moved with it.
         let absolute = |path: &Path| std::path::absolute(path).map_err(error_at(path));
         let wal_dir = match absolute(&wal_dir)?.strip_prefix(absolute(&place)?) {
             Ok(within) => member.join(within),
             Err(_) => wal_dir,
         };
+
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        create(&disk, restore, [&member, &wal_dir], write_db)
+        create(&disk, restore, &member, &wal_dir, write_db)
     }
 }
 
@@ -200,11 +211,13 @@ impl Workspace {
 fn create<E: From<RestoreError>>(
     disk: &Arc<dyn Disk>,
     restore: &Restore,
-    [member, wal_dir]: [&Path; 2],
+    member: &Path,
+    wal_dir: &Path,
     write_db: impl FnOnce(&Path, NewCluster<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
     let snap_dir = member.join("snap");
     disk::create_dir(&**disk, &snap_dir).map_err(error_at(&snap_dir))?;
+
     let bootstrap = Bootstrap::of_new_cluster(&restore.name, &restore.initial_cluster, &restore.token);
     let new_cluster = NewCluster {
         members: &bootstrap.members,
@@ -213,15 +226,21 @@ fn create<E: From<RestoreError>>(
         bump: restore.bump_revision.map(|bump| i64::try_from(bump).unwrap_or(i64::MAX)),
     };
     write_db(&snap_dir.join("db"), new_cluster.clone())?;
+
     // The log's directory may exist by now. It is removed after a failure only if it was created here.
     let new_log = (!wal_dir.exists()).then(|| NewDir::create(wal_dir));
     let new_log = new_log.transpose().map_err(error_at(wal_dir))?;
     let metadata = Metadata { node_id: bootstrap.id.0, cluster_id: bootstrap.cluster_id.0 };
     write_log(disk, &snap_dir, wal_dir, &metadata, &new_cluster, restore.now)?;
+
+    // This rename completes the restore.
     let place = restore.data_dir.join("member");
     removal::remove_empty_dirs(&place);
     removal::move_to_free_name(&**disk, member, &place).map_err(moving)?;
-    new_log.into_iter().for_each(NewDir::keep);
+    if let Some(new_log) = new_log {
+        new_log.keep();
+    }
+
     for member in new_cluster.members {
         tracing::info!(
             "cluster-id" = %bootstrap.cluster_id,
@@ -248,16 +267,13 @@ fn check_no_data(disk: &dyn Disk, restore: &Restore) -> Result<(), RestoreError>
     // as data.
     let is_unfinished = exists(&data_dir.join(WORKSPACE))?;
     let counts = |path: &Path| !(is_unfinished && removal::has_no_files(path));
+
     // A new volume has the directory `lost+found`, which does not count as data either.
-    if exists(data_dir)?
-        && disk
-            .list(data_dir)
-            .map_err(error_at(data_dir))?
-            .iter()
-            .any(|name| name != "lost+found" && name != WORKSPACE && counts(&data_dir.join(name)))
-    {
+    let is_data = |name: &String| name != "lost+found" && name != WORKSPACE && counts(&data_dir.join(name));
+    if exists(data_dir)? && disk.list(data_dir).map_err(error_at(data_dir))?.iter().any(is_data) {
         return Err(RestoreError::DataDirNotEmpty(data_dir.clone()));
     }
+
     match &restore.wal_dir {
         Some(wal_dir) if exists(wal_dir)? && counts(wal_dir) && !has_left_log(disk, restore) => {
             Err(RestoreError::WalDirExists(wal_dir.clone()))
@@ -276,22 +292,20 @@ fn has_left_log(disk: &dyn Disk, restore: &Restore) -> bool {
 
 /// Compares the hash at the end of a backup with that of the data before it. Returns `false` if there is no
 /// hash, as in a copy of a member's database.
-pub(crate) fn check_hash(
-    disk: &dyn Disk,
-    backup: &Path,
-    report: OnStepProgress<'_>,
-) -> Result<bool, RestoreError> {
+pub fn check_hash(disk: &dyn Disk, backup: &Path, report: OnStepProgress<'_>) -> Result<bool, RestoreError> {
     let read_error = |error| RestoreError::Backup { path: backup.to_owned(), error };
     let file = disk.open(backup).map_err(read_error)?;
     let bytes = file.len().map_err(read_error)?;
     if bytes % SECTOR_BYTES != HASH_BYTES {
         return Ok(false);
     }
+
     let total = bytes - HASH_BYTES;
     let found = hash(&*file, total, &mut |done| report("checking", done, total));
     let found = found.map_err(read_error)?;
     let mut expected = vec![0; HASH_BYTES as usize];
     file.read_exact_at(&mut expected, total).map_err(read_error)?;
+
     if found == expected {
         Ok(true)
     } else {
@@ -336,6 +350,7 @@ fn write_log(
             term: new_cluster.term,
         }),
     };
+
     let state = HardState { term: restored_term(now), vote: RESTORED_VOTE, commit: new_cluster.index };
     let snaps = SnapDir::open(disk.clone(), snap_dir).map_err(error_at(snap_dir))?;
     snaps.save(&snapshot).map_err(error_at(snap_dir))?;

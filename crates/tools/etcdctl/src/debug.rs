@@ -11,7 +11,7 @@ use crate::arguments::Global;
 /// Prints the global flags, and starts printing the log events of the crates `client` and `tls`.
 pub fn start(global: &Global) {
     for (name, value) in flags(global) {
-        eprintln!("{name}={value}");
+        crate::notes::print(format!("{name}={value}"));
     }
     cli::events::print(|it| it.target().starts_with("client") || it.target().starts_with("tls"), print_event);
 }
@@ -57,7 +57,7 @@ fn print_event(event: &Event<'_>) {
         name => text += &format!(" {name}={value:?}"),
     });
     let level = event.metadata().level().as_str().to_lowercase();
-    eprintln!("etcdctl: {level}:{text}");
+    crate::notes::print(format!("etcdctl: {level}:{text}"));
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ mod arguments;
 mod debug;
 mod failure;
 mod key_tree;
+mod notes;
 mod output;
 mod parse;
 mod plural;
@@ -19,6 +20,7 @@ mod ranges;
 mod run;
 
 use std::env;
+use std::io::{IsTerminal, stderr};
 use std::process::ExitCode;
 
 use failure::Failure;
@@ -29,6 +31,7 @@ fn main() -> ExitCode {
     match try_main() {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
+            notes::release();
             eprint!("{failure}");
             if let Some(advice) = &failure.advice {
                 parse::print_variable_notes(advice);
@@ -43,9 +46,17 @@ fn main() -> ExitCode {
 }
 
 fn try_main() -> Result<(), Failure> {
-    let words = env::args_os();
-    let mut warn = |warning: String| eprintln!("etcdctl: {warning}");
-    let (line, given) = match parse::parse(words, |name| env::var(name).ok(), &mut warn)? {
+    // Parsing can already cause warnings, before it is known whether they may be printed.
+    notes::hold();
+    let mut warn = |warning: String| notes::print(format!("etcdctl: {warning}"));
+    let parsed = parse::parse(env::args_os(), |name| env::var(name).ok(), &mut warn)?;
+    let prints_backup =
+        matches!(&parsed, Parsed::Run(line, _) if run::snapshot::prints_backup(&line.command));
+    if !prints_backup || stderr().is_terminal() {
+        notes::release();
+    }
+
+    let (line, given) = match parsed {
         Parsed::Print(text) => return run::context::print(text),
         Parsed::Run(line, given) => (*line, given),
     };

@@ -30,7 +30,7 @@ mod repair;
 mod replace_member;
 mod set_members;
 mod shell;
-mod snapshot;
+pub mod snapshot;
 mod split_time;
 mod srv;
 mod survey;

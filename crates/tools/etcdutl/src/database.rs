@@ -10,8 +10,19 @@ use std::time::SystemTime;
 
 use data_dir::removal::NewDir;
 use data_dir::source::{Backup, RestoreSource};
+use disk::{Disk, RealDisk};
 
 use crate::Failure;
+
+/// Compression programs, and the bytes with which their files begin. A database begins with zeros.
+const COMPRESSORS: [(&str, &[u8]); 6] = [
+    ("gzip", b"\x1f\x8b"),
+    ("bzip2", b"BZh"),
+    ("xz", b"\xfd7zXZ"),
+    ("zstd", b"\x28\xb5\x2f\xfd"),
+    ("lz4", b"\x04\x22\x4d\x18"),
+    ("zip", b"PK\x03\x04"),
+];
 
 pub struct Database {
     pub file: PathBuf,
@@ -26,8 +37,8 @@ impl Database {
     /// `data_dir` is the directory that the command will create, or empty. Temporary files are placed next to
     /// it.
     pub fn at(path: &Path, operation: &str, data_dir: &str) -> Result<Database, Failure> {
-        if path == Path::new("-") && !io::stdin().is_terminal() {
-            return Database::from_stdin(data_dir);
+        if path == Path::new("-") {
+            return Database::from_stdin(scratch(data_dir)?);
         }
         check_no_stream(path)?;
         let mut source = RestoreSource::at(path);
@@ -40,6 +51,7 @@ impl Database {
         }
         if let RestoreSource::File(file) = source {
             check_exists(&file, operation)?;
+            check_uncompressed(&file, file.display())?;
             if file.ends_with("snap/db") && disk::parent(disk::parent(&file)).join("kv").is_dir() {
                 eprintln!(
                     "Warning: this member also has a store, so the file may be outdated or empty. Name the \
@@ -56,15 +68,43 @@ impl Database {
         Ok(Database { file: backup.file, _scratch: Some(scratch) })
     }
 
-    /// Copies standard input to a temporary file. Standard input is the only way to get a backup into a
+    /// Copies standard input to a file in `scratch`. Standard input is the only way to get a backup into a
     /// container that has no `tar`.
-    fn from_stdin(data_dir: &str) -> Result<Database, Failure> {
-        let scratch = scratch(data_dir)?;
+    pub fn from_stdin(scratch: NewDir) -> Result<Database, Failure> {
+        if io::stdin().is_terminal() {
+            return Err(Failure::new(1, "standard input is a terminal").advice(
+                "Name the backup's file, or redirect it with <backup.db. Omit -t from `kubectl exec` or \
+                 `docker exec`.",
+            ));
+        }
+
         let file = scratch.path().join("stdin");
-        File::create(&file)
+        let bytes = File::create(&file)
             .and_then(|mut copy| io::copy(&mut io::stdin(), &mut copy))
             .map_err(disk::error_at(&file))?;
+        if bytes == 0 {
+            return Err(Failure::new(1, "standard input is empty").advice(
+                "Redirect the backup with <backup.db. `kubectl exec` and `docker exec` pass it on only \
+                 with -i.",
+            ));
+        }
+
+        check_uncompressed(&file, "standard input")?;
         Ok(Database { file, _scratch: Some(scratch) })
+    }
+}
+
+/// Refuses a compressed file, which would otherwise be reported as damaged.
+fn check_uncompressed(file: &Path, name: impl Display) -> Result<(), Failure> {
+    // A file that can't be read gets its error from the command.
+    let Ok(start) = RealDisk.open(file).and_then(|file| file.read_to_vec_at(disk::SECTOR, 0)) else {
+        return Ok(());
+    };
+
+    match COMPRESSORS.iter().find(|(_, magic)| start.starts_with(magic)) {
+        Some((program, _)) => Err(Failure::new(1, format!("{name} is compressed with {program}"))
+            .advice("Decompress it first. The backup in it may be intact.")),
+        None => Ok(()),
     }
 }
 

@@ -29,7 +29,7 @@ use cli::progress::Steps;
 use data_dir::DataDir;
 use data_dir::convert::{Version, to_bolt, to_first_native, to_native};
 use data_dir::maintain::{self, MaintainError};
-use data_dir::restore::{RestoreError, restore};
+use data_dir::restore::{RestoreError, SECTOR_BYTES, Workspace, check_hash, restore};
 use database::Database;
 use disk::RealDisk;
 use initial_cluster::{Url, parse_initial_cluster};
@@ -203,13 +203,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
     match arguments.command {
         Command::Snapshot { command: Snapshot::Status { file } } => {
             let file = one_file(file, Failure::arguments("snapshot status requires exactly one argument"))?;
-            let database = Database::at(&file, "stat", "")?;
-            let mut progress = Steps::default();
-            let status = snapshot_db::status(&RealDisk, &database.file, &mut |done, total| {
-                progress.update("reading", done, total);
-            });
-            drop(progress);
-            render(format, &status_fields(status.map_err(import_failure)?)).map_err(Failure::feature)
+            snapshot_status(&file, format)
         }
         Command::Snapshot { command: Snapshot::Restore(flags) } => restore_backup(flags),
         Command::Backup(flags) => backup::run(flags),
@@ -295,6 +289,37 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
     }
 }
 
+fn snapshot_status(path: &Path, format: Format) -> Result<String, Failure> {
+    let database = Database::at(path, "stat", "")?;
+    let mut progress = Steps::default();
+    let status = snapshot_db::status(&RealDisk, &database.file, &mut |done, total| {
+        progress.update("reading", done, total);
+    });
+    drop(progress);
+    let text = render(format, &status_fields(status.map_err(import_failure)?)).map_err(Failure::feature)?;
+
+    // The status of a damaged backup is still printed, because that backup may be the only one.
+    verify_checksum(&database.file).inspect_err(|_| print_before_failure(&text))?;
+    Ok(text)
+}
+
+/// Accepts a backup with the right checksum, and a bare database, which has none.
+fn verify_checksum(file: &Path) -> Result<(), Failure> {
+    let mut progress = Steps::default();
+    let has_checksum =
+        check_hash(&RealDisk, file, &mut |what, done, total| progress.update(what, done, total))
+            .map_err(|error| restore_failure(&error))?;
+
+    let bytes = file.metadata()?.len();
+    if has_checksum || bytes % SECTOR_BYTES == 0 {
+        return Ok(());
+    }
+    Err(Failure::new(1, format!("a length of {bytes} bytes fits neither a backup nor a database")).advice(
+        "Its end was cut off, or text was appended: take another backup. If this is the only one, restore it \
+         with --skip-hash-check.",
+    ))
+}
+
 fn one_file(mut files: Vec<PathBuf>, error: Failure) -> Result<PathBuf, Failure> {
     match (files.pop(), files.is_empty()) {
         (Some(file), true) => Ok(file),
@@ -350,8 +375,19 @@ fn restore_backup(Restore { file, member: flags }: Restore) -> Result<String, Fa
         }
         _ => {}
     }
-    let database = Database::at(&backup, "open", &data_dir_of(&flags))?;
-    create_data_dir(&restore_request(flags, database.file.clone())?)?;
+
+    if backup == Path::new("-") {
+        // The copy of the input goes into the workspace. That is on the volume for the data, and the next
+        // restore removes it if this one is killed.
+        let mut request = restore_request(flags, backup)?;
+        let workspace = Workspace::begin(&request).map_err(|error| restore_failure(&error))?;
+        let database = Database::from_stdin(workspace.scratch()?)?;
+        request.backup.clone_from(&database.file);
+        fill_data_dir(workspace, &request)?;
+    } else {
+        let database = Database::at(&backup, "open", &data_dir_of(&flags))?;
+        create_data_dir(&restore_request(flags, database.file.clone())?)?;
+    }
     Ok(String::new())
 }
 
@@ -402,9 +438,14 @@ fn bootstrap_request(data_dir: &str, flags: Bootstrap) -> Result<data_dir::resto
 }
 
 fn create_data_dir(request: &data_dir::restore::Restore) -> Result<(), Failure> {
+    let workspace = Workspace::begin(request).map_err(|error| restore_failure(&error))?;
+    fill_data_dir(workspace, request)
+}
+
+fn fill_data_dir(workspace: Workspace, request: &data_dir::restore::Restore) -> Result<(), Failure> {
     let owner = KeepOwner::of_empty(&DataDir::new(&request.data_dir, request.wal_dir.as_deref()));
     let mut progress = Steps::default();
-    let restored = restore(request, &mut |what, done, total| {
+    let restored = restore(workspace, request, &mut |what, done, total| {
         progress.update(what, done, total);
     });
     drop((progress, owner));

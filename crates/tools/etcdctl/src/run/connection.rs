@@ -95,7 +95,7 @@ async fn wait_for(client: &Client, wait: Wait) -> Result<(), Failure> {
             return Err(connection_failure(&why));
         }
         if !is_reported && (stderr().is_terminal() || waited >= wait.usual) {
-            eprintln!("etcdctl: {why}; still trying");
+            crate::notes::print(format!("etcdctl: {why}; still trying"));
             is_reported = true;
         }
         sleep(CHECK_INTERVAL).await;

@@ -237,6 +237,15 @@ impl Context {
         self.credentials().user()
     }
 
+    /// Reads the password now if it has to come from a pipe, and omits the prompt, which would go to standard
+    /// output.
+    pub fn read_piped_password(&self) -> Result<(), Failure> {
+        if !io::stdin().is_terminal() {
+            Credentials { prompt: "", ..self.credentials() }.user()?;
+        }
+        Ok(())
+    }
+
     pub fn credentials(&self) -> Credentials<'_> {
         Credentials {
             cert: &self.global.cert,
@@ -352,7 +361,7 @@ pub fn print(text: impl AsRef<[u8]>) -> Result<(), Failure> {
 pub fn print_log_line(level: &str, message: &str, (name, value): (&str, &str)) {
     if !io::stderr().is_terminal() {
         let value = serde_json::Value::from(value);
-        eprintln!(r#"{{"level":"{level}","msg":"{message}","{name}":{value}}}"#);
+        crate::notes::print(format!(r#"{{"level":"{level}","msg":"{message}","{name}":{value}}}"#));
     }
 }
 

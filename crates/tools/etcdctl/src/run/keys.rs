@@ -238,7 +238,13 @@ pub async fn compaction(context: &Context, compaction: &Compaction) -> Result<()
             result => result,
         }
     };
-    progress::wait_with_progress("compacting", &client, Job::Compaction, None, work).await?;
+    match progress::wait_with_progress("compacting", &client, Job::Compaction, None, work).await {
+        Err(error) if error.kind() == Some(ErrorKind::Compacted) => {
+            let advice = "The history is already compacted to this revision or a later one.";
+            return Err(Failure::from(error).advice(advice));
+        }
+        result => result?,
+    };
     context::print(format!("compacted revision {revision}\n"))
 }
 

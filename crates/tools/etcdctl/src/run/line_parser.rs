@@ -13,6 +13,16 @@ use super::ids;
 
 const NOT_CLOSED: &str = "a quote is not closed";
 
+/// Removes Unicode white space, such as no-break spaces, from both ends of a line that need not be UTF-8.
+pub fn trim(line: &[u8]) -> &[u8] {
+    let start = line.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    let line = &line[start.len() - start.trim_start().len()..];
+
+    let last = line.utf8_chunks().last().filter(|chunk| chunk.invalid().is_empty());
+    let end = last.map_or("", |chunk| chunk.valid());
+    &line[..line.len() - (end.len() - end.trim_end().len())]
+}
+
 /// Splits a line into words. Keys and values are bytes, so the line need not be UTF-8.
 pub fn words(line: &[u8]) -> Result<Vec<OsString>, String> {
     let mut words = Vec::new();

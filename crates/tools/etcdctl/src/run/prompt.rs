@@ -28,7 +28,9 @@ fn read_from_pipe(prompt: &str) -> io::Result<Vec<u8>> {
     while line.len() < LINE_MAX && input.read(&mut byte)? == 1 && byte != *b"\n" {
         line.extend(byte);
     }
-    println!();
+    if !prompt.is_empty() {
+        println!();
+    }
     Ok(line)
 }
 

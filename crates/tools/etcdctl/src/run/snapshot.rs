@@ -17,8 +17,9 @@ use tokio::task::spawn_blocking;
 
 use super::context::{self, Context, one_argument};
 use super::moved;
-use crate::arguments::Snapshot;
+use crate::arguments::{Command, Snapshot};
 use crate::failure::{ExitReason, Failure};
+use crate::notes;
 
 /// Length of the SHA-256 at the end of a backup.
 const CHECKSUM_BYTES: usize = 32;
@@ -40,8 +41,23 @@ pub async fn run(context: &Context, snapshot: Snapshot) -> Result<(), Failure> {
     }
 }
 
+/// Whether the command writes a backup to standard output.
+pub fn prints_backup(command: &Command) -> bool {
+    if let Command::Snapshot(snapshot) = command
+        && let Snapshot::Save(arguments) = &snapshot.command
+        && let [path] = &arguments.words[..]
+    {
+        return matches!(Target::of(Path::new(path)), Ok(Target::Stdout));
+    }
+    false
+}
+
 async fn save(context: &Context, path: &Path) -> Result<(), Failure> {
     let target = Target::of(path)?;
+    if matches!(target, Target::Stdout) {
+        context.read_piped_password()?;
+    }
+
     let client = context.connect_for_long_job_within(SERVER_WAIT).await?;
     let endpoints = client.endpoints();
     if endpoints.len() != 1 {
@@ -69,7 +85,7 @@ async fn save(context: &Context, path: &Path) -> Result<(), Failure> {
         text += &format!("Server version {version}\n");
     }
     match target {
-        Target::Stdout => eprint!("{text}"),
+        Target::Stdout => notes::print(text.trim_end().to_owned()),
         _ => context::print(text)?,
     }
     Ok(())
@@ -184,7 +200,9 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
         received += piece.blob.len() as u64;
         let total = received + piece.remaining_bytes;
         blocking(move || (&*file).write_all(&blob)).await.map_err(write(Some(total)))?;
-        progress.get_or_insert_with(|| Progress::new("saving", Unit::Bytes, total)).set_done(received);
+        if !notes::are_held() {
+            progress.get_or_insert_with(|| Progress::new("saving", Unit::Bytes, total)).set_done(received);
+        }
         sum.add(&piece.blob);
         version = piece.version;
     }
@@ -196,6 +214,12 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
         // Pipes and most devices have nothing to sync.
         Err(error) if error.kind() == ErrorKind::InvalidInput && !matches!(target, Target::File { .. }) => {}
         synced => synced.map_err(write(Some(received)))?,
+    }
+
+    let has_other_bytes = |found: Metadata| found.is_file() && found.len() > received;
+    if matches!(target, Target::Stdout) && file.metadata().is_ok_and(has_other_bytes) {
+        let failure = interrupted("the file at standard output has other bytes besides the backup");
+        return Err(failure.advice("Redirect with > instead of >>, and send all messages to another file."));
     }
     Ok(version)
 }

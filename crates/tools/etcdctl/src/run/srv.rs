@@ -13,7 +13,7 @@ pub async fn endpoints(domain: &str, name: &str, allows_plain: bool) -> Result<V
         .map_err(|error| Failure::error(error.to_string()))?;
     let (good, plain): (Vec<_>, Vec<_>) = found.iter().partition(|target| target.is_secure || allows_plain);
     for target in plain {
-        eprintln!("ignoring discovered insecure endpoint {:?}", target.url());
+        crate::notes::print(format!("ignoring discovered insecure endpoint {:?}", target.url()));
     }
     Ok(good.into_iter().map(Target::url).collect())
 }

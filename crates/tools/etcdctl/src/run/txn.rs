@@ -55,7 +55,7 @@ fn paragraph<T>(
                 "A transaction has three paragraphs, each followed by an empty line; see etcdctl txn --help.",
             ));
         }
-        match line.trim_ascii() {
+        match line_parser::trim(&line) {
             [] => return Ok(all),
             line => all.push(read(line)?),
         }
@@ -120,5 +120,12 @@ mod tests {
         {
             assert_eq!(operation(line.as_bytes()).unwrap_err().status, status, "{line}");
         }
+    }
+
+    #[test]
+    fn txn_trims_unicode_spaces_around_a_line() {
+        let input = b"\xc2\xa0put a \xeb\xc2\xa0\nput b \"1\xc2\xa0\"\nput c \xa0\n\xe3\x80\x80\n";
+        let lines = paragraph(&mut &input[..], None, |line| Ok(line.to_vec())).unwrap();
+        assert_eq!(lines, [&b"put a \xeb"[..], b"put b \"1\xc2\xa0\"", b"put c \xa0"]);
     }
 }

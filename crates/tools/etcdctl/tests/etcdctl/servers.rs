@@ -289,6 +289,8 @@ fn compaction_finds_the_current_revision_with_several_endpoints() {
         let printed = stdout(&endpoint, &[endpoint.as_str(), "compaction", "--current"]);
         assert_eq!(printed, "compacted revision 3\n");
     }
+    let repeated = String::from_utf8(output(&endpoint, &["compaction", "3"]).stderr).unwrap();
+    assert!(repeated.contains("already compacted") && !repeated.contains("--rev"), "{repeated}");
     assert!(!output(&endpoint, &["get", "k", "--rev=2"]).status.success());
     assert_eq!(stdout(&endpoint, &["get", "k"]), "k\n2\n");
 }

@@ -1,8 +1,10 @@
 //! Tests of backups that go to, or come from, something else than a regular file.
 
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::{FileTypeExt, symlink};
-use std::process::Command;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
 
 use rustix::fs::{CWD, Mode, mkfifoat};
 use sha2::{Digest, Sha256};
@@ -14,6 +16,18 @@ use crate::servers::{etcdctl, output, server, with_input};
 fn is_backup(bytes: &[u8]) -> bool {
     let split = bytes.split_last_chunk::<32>();
     split.is_some_and(|(database, sum)| Sha256::digest(database)[..] == sum[..])
+}
+
+fn etcdutl_in(directory: &Path, line: &str) -> Command {
+    let mut etcdutl = Command::new(tools::ours().with_file_name("etcdutl"));
+    etcdutl.args(line.split(' ')).current_dir(directory);
+    etcdutl
+}
+
+#[track_caller]
+fn assert_fails_with(output: &Output, cause: &str) {
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && text.contains(cause), "{}: {text}", output.status);
 }
 
 #[test]
@@ -30,6 +44,81 @@ fn snapshot_save_writes_to_standard_output() {
         let status = save.stdout(fs::File::create(&file).unwrap()).status();
         assert!(status.unwrap().success() && is_backup(&fs::read(file).unwrap()), "{path}");
     }
+}
+
+#[test]
+fn snapshot_save_to_standard_output_prints_nothing_else_unless_it_fails() {
+    let (_runtime, server, endpoint) = server();
+    let save = || {
+        let mut save = etcdctl(&endpoint, &["snapshot", "save", "-", "--debug", "--user=root"]);
+        save.env("ETCDCTL_UNKNOWN", "1").env("ETCDCTL_DIAL_TIMEOUT", "soon");
+        save
+    };
+    let saved = with_input(save(), b"password\n");
+    assert_eq!(String::from_utf8_lossy(&saved.stderr), "");
+    assert!(saved.status.success() && is_backup(&saved.stdout));
+
+    let file = server.directory().join("used");
+    fs::write(&file, "nohup: ignoring input\n").unwrap();
+    let appended = save().stdout(fs::File::options().append(true).open(file).unwrap()).output().unwrap();
+    assert_fails_with(&appended, "other bytes besides the backup");
+    assert_fails_with(&appended, "unrecognized environment variable ETCDCTL_UNKNOWN");
+}
+
+#[test]
+fn snapshot_status_passes_only_an_intact_backup_or_a_bare_database() {
+    let (_runtime, server, endpoint) = server();
+    assert!(output(&endpoint, &["put", "k", "canary"]).status.success());
+    let backup = output(&endpoint, &["snapshot", "save", "-"]).stdout;
+    let status = |content: &[u8]| {
+        fs::write(server.directory().join("backup"), content).unwrap();
+        etcdutl_in(server.directory(), "snapshot status backup").output().unwrap()
+    };
+
+    for intact in [&backup[..], &backup[..backup.len() - 32]] {
+        let passed = status(intact);
+        assert!(passed.status.success(), "{passed:?}");
+    }
+
+    let mut changed = backup.clone();
+    changed[backup.windows(6).position(|bytes| bytes == b"canary").unwrap()] ^= 1;
+    assert_fails_with(&status(&changed), "expected sha256");
+    assert_fails_with(&status(&backup[..backup.len() - 20]), "fits neither");
+    assert_fails_with(&status(&[&backup[..], b"Snapshot saved at -\n"].concat()), "fits neither");
+    assert_fails_with(&status(b"\x28\xb5\x2f\xfd"), "compressed with zstd");
+}
+
+#[test]
+fn standard_input_without_a_backup_is_described() {
+    let directory = tempfile::tempdir().unwrap();
+    for line in ["snapshot restore -", "snapshot status -"] {
+        let command = || etcdutl_in(directory.path(), line);
+        assert_fails_with(&with_input(command(), b""), "is empty");
+        assert_fails_with(&with_input(command(), b"\x1f\x8b\x08"), "compressed with gzip");
+
+        let (_controller, tty) = crate::terminal::terminal();
+        assert_fails_with(&command().stdin(tty).output().unwrap(), "is a terminal");
+        assert_eq!(fs::read_dir(&directory).unwrap().count(), 0);
+    }
+}
+
+#[test]
+fn snapshot_restore_removes_the_input_of_a_killed_restore() {
+    let (_runtime, _server, endpoint) = server();
+    let directory = tempfile::tempdir().unwrap();
+    let restore = || etcdutl_in(directory.path(), "snapshot restore - --data-dir=data");
+
+    // This is more than a pipe holds, so the copy has begun when the write returns.
+    let mut killed = restore().stdin(Stdio::piped()).spawn().unwrap();
+    killed.stdin.as_mut().unwrap().write_all(&vec![0; 4 << 20]).unwrap();
+    killed.kill().unwrap();
+    killed.wait().unwrap();
+
+    let backup = output(&endpoint, &["snapshot", "save", "-"]).stdout;
+    assert!(with_input(restore(), &backup).status.success());
+    let names = |path: &Path| Vec::from_iter(fs::read_dir(path).unwrap().map(|it| it.unwrap().file_name()));
+    assert_eq!(names(directory.path()), ["data"]);
+    assert_eq!(names(&directory.path().join("data")), ["member"]);
 }
 
 #[test]
@@ -85,7 +174,7 @@ fn set_aside_renames_only_the_directory_of_a_stopped_member() {
     assert!(String::from_utf8_lossy(&set_aside().stderr).contains("another process is using"));
     server.kill();
     let aside = String::from_utf8(set_aside().stdout).unwrap();
-    assert!(std::path::Path::new(aside.trim()).join("member/wal").exists() && !data_dir.exists());
+    assert!(Path::new(aside.trim()).join("member/wal").exists() && !data_dir.exists());
     let again = set_aside();
     assert!(again.status.success() && again.stdout.is_empty());
 }
