@@ -55,6 +55,8 @@ pub struct Consensus {
     waiting_changes: VecDeque<eraftpb::Message>,
     /// This member's schedule for campaigning after the leader's process has exited.
     succession: Option<Succession>,
+    /// The voters to which this member leaves that election.
+    preferred: Vec<MemberId>,
     /// The leader's request to campaign at once (`MsgTimeoutNow`), kept until the disk has caught up.
     timeout_now: Option<eraftpb::Message>,
     batching: Batching,
@@ -138,6 +140,7 @@ impl Consensus {
             early_reads: Vec::new(),
             waiting_changes: VecDeque::new(),
             succession: None,
+            preferred: Vec::new(),
             timeout_now: None,
             batching: Batching::Off,
             forwarded: Vec::new(),

@@ -92,6 +92,8 @@ pub enum Input {
     /// The given peer's process has ended: its machine refuses connections. If that peer was the leader, an
     /// election starts without waiting for the timeout.
     ProcessEnded(MemberId),
+    /// The running voters to which this member leaves such an election.
+    Prefer(Vec<MemberId>),
     /// The result of sending a snapshot.
     SnapshotSent { to: MemberId, arrived: bool },
     /// Write the commit index now, instead of with the next append or at the next tick.

@@ -188,6 +188,7 @@ impl RaftNode {
             Input::TransferLeader { id, to } => self.transfer_leader(id, to),
             Input::Unreachable(id) => self.raft.report_unreachable(id),
             Input::ProcessEnded(id) => self.raft.leader_lost(id),
+            Input::Prefer(voters) => self.raft.prefer(voters),
             Input::SnapshotSent { to, arrived } => self.raft.report_snapshot(to, arrived),
             Input::WriteCommit => self.raft.write_commit(),
             Input::Stop => self.stop(),

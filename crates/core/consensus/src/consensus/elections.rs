@@ -57,6 +57,12 @@ impl Consensus {
         }
     }
 
+    /// Sets the running voters that should lead rather than this member. If one of them survives the leader,
+    /// this member votes at once, but campaigns only after its election timeout.
+    pub fn prefer(&mut self, voters: Vec<MemberId>) {
+        self.preferred = voters;
+    }
+
     /// Reports that the leader's process has ended, as shown by refused connections rather than silence. This
     /// member then skips its election timeout, and no longer refuses votes on account of that leader. If the
     /// leader is alive after all, the majority that still receives its heartbeats refuses the pre-vote
@@ -69,6 +75,10 @@ impl Consensus {
         let voters = self.conf_state().voters;
         let candidates: Vec<u64> = voters.into_iter().filter(|id| *id != leader.0).collect();
         self.finish_input();
+
+        if self.preferred.iter().any(|voter| candidates.contains(&voter.0)) {
+            return;
+        }
         if let Some(place) = candidates.iter().position(|id| *id == self.config.id.0) {
             self.succession = Some(Succession {
                 wait: place,

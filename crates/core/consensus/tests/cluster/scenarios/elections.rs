@@ -18,6 +18,26 @@ fn election_starts_at_once_when_the_leader_process_has_ended() {
 }
 
 #[test]
+fn early_election_is_left_to_a_preferred_voter_that_survives() {
+    for prefers_survivor in [true, false] {
+        let mut cluster = Cluster::new(3, 0, 23);
+        let leader = cluster.elect();
+        cluster.settle();
+        let survivors = Vec::from_iter(cluster.ids().into_iter().filter(|id| *id != leader));
+        let preferred = if prefers_survivor { survivors[1] } else { leader };
+        cluster.raft(survivors[0]).prefer(vec![MemberId(preferred)]);
+
+        cluster.crash(leader);
+        survivors.iter().for_each(|id| cluster.raft(*id).leader_lost(MemberId(leader)));
+        cluster.settle();
+        survivors.iter().for_each(|id| cluster.tick(*id));
+        cluster.settle();
+
+        assert_eq!(cluster.leader(), Some(survivors[usize::from(prefers_survivor)]));
+    }
+}
+
+#[test]
 fn pre_vote_fails_while_others_still_reach_the_leader() {
     let mut cluster = Cluster::new(3, 0, 24);
     let leader = cluster.elect();
