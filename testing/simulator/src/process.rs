@@ -243,7 +243,7 @@ impl Start<'_> {
 
 pub(crate) fn state_options(plan: &Plan) -> StateOptions {
     StateOptions {
-        election_timeout_ms: 10 * plan.tick_ms,
+        min_lease_ttl_secs: lease::min_ttl_secs(10, plan.tick_ms),
         request_timeout_ms: REQUEST_TIMEOUT_MS,
         learners_max: LEARNERS_MAX,
     }

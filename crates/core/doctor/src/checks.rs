@@ -98,7 +98,9 @@ pub fn examine(facts: &ClusterFacts) -> Vec<Finding> {
 
 fn damaged_stores(facts: &ClusterFacts) -> Vec<Finding> {
     each_member(facts, |member| {
-        member.notice(Notice::DamagedStore).map(|_| (Critical, Problem::DamagedStore))
+        let lost = member.notice(Notice::FilesLost).map(|_| (Critical, Problem::FilesLost));
+        let damaged = member.notice(Notice::DamagedStore).map(|_| (Critical, Problem::DamagedStore));
+        lost.into_iter().chain(damaged)
     })
 }
 
@@ -523,10 +525,14 @@ fn directories(facts: &ClusterFacts) -> Vec<Finding> {
 
 fn set_aside(facts: &ClusterFacts) -> Vec<Finding> {
     each_member(facts, |member| {
-        member
-            .set_aside
-            .iter()
-            .map(|data| (Note, Problem::DataSetAside { path: data.path.clone(), bytes: data.bytes }))
+        member.set_aside.iter().map(|data| {
+            let path = data.path.clone();
+            if data.is_partial {
+                (Note, Problem::SegmentsSetAside { path, bytes: data.bytes })
+            } else {
+                (Note, Problem::DataSetAside { path, bytes: data.bytes })
+            }
+        })
     })
 }
 

@@ -161,6 +161,9 @@ impl Archive {
 pub struct SetAside {
     pub path: String,
     pub bytes: u64,
+    /// Whether these are segments of a store or a log, which no tool reads on their own.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
 }
 
 /// A member's own report, as in the response to `Maintenance.Status`.

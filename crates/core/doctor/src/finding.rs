@@ -53,6 +53,7 @@ pub enum Problem {
         sides: String,
     },
     DamagedStore,
+    FilesLost,
     ContentsDiffer {
         /// The member's own description, in English, of what differs and from which members.
         how: String,
@@ -191,6 +192,10 @@ pub enum Problem {
     VolatileData {
         path: String,
     },
+    SegmentsSetAside {
+        path: String,
+        bytes: u64,
+    },
     DataSetAside {
         path: String,
         bytes: u64,
@@ -220,6 +225,7 @@ fn id(problem: &Problem) -> &'static str {
         Problem::MemberListsDiffer { .. } => "member-lists-differ",
         Problem::TwoHistories { .. } => "two-histories",
         Problem::DamagedStore => "damaged-store",
+        Problem::FilesLost => "files-lost",
         Problem::ContentsDiffer { .. } => "contents-differ",
         Problem::HashesDiffer { .. } => "hashes-differ",
         Problem::RevisionsMissing { .. } => "revisions-differ",
@@ -257,6 +263,6 @@ fn id(problem: &Problem) -> &'static str {
         Problem::FlagDiffers { .. } => "flag-differs",
         Problem::DiskNearlyFull { .. } => "disk-nearly-full",
         Problem::VolatileData { .. } => "volatile-data",
-        Problem::DataSetAside { .. } => "data-set-aside",
+        Problem::DataSetAside { .. } | Problem::SegmentsSetAside { .. } => "data-set-aside",
     }
 }

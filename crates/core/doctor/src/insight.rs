@@ -72,7 +72,7 @@ pub struct MemberReport {
     /// the text of that notice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub two_histories: Option<String>,
-    /// Set if the member's store is damaged: the text of that notice.
+    /// Set if the member's store is damaged, or its files are lost: the text of that notice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub damage: Option<String>,
     /// Set if the member's data differs from that of other members: the text of that notice.

@@ -9,6 +9,7 @@ pub const CHOOSE_HISTORY: &str = "Choose one history.";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Notice {
     DamagedStore,
+    FilesLost,
     TwoHistories,
     ContentsDiffer,
 }
@@ -17,6 +18,7 @@ impl Notice {
     fn start(self) -> &'static str {
         match self {
             Notice::DamagedStore => "DAMAGED STORE: ",
+            Notice::FilesLost => "FILES LOST: ",
             Notice::TwoHistories => "TWO HISTORIES: ",
             Notice::ContentsDiffer => "CONTENTS DIFFER: ",
         }

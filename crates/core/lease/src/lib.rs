@@ -63,9 +63,11 @@ pub struct Config {
     pub revoke_retry_ms: u64,
 }
 
-/// Returns the minimum TTL in seconds: 1.5 times the election timeout, rounded up.
-pub fn min_ttl_secs(election_timeout_ms: u64) -> i64 {
-    let secs = election_timeout_ms.saturating_mul(3).div_ceil(2000);
+/// Returns the minimum TTL: 1.5 times the election timeout. As in etcd, that is rounded down to whole ticks,
+/// and then up to whole seconds.
+pub fn min_ttl_secs(election_ticks: u32, tick_ms: u64) -> i64 {
+    let ticks = u64::from(election_ticks) * 3 / 2;
+    let secs = ticks.saturating_mul(tick_ms).div_ceil(1000);
     i64::try_from(secs).map_or(TTL_SECS_MAX, |secs| secs.min(TTL_SECS_MAX))
 }
 
@@ -373,10 +375,11 @@ mod tests {
 
     #[test]
     fn minimum_ttl_is_one_and_a_half_election_timeouts() {
-        assert_eq!(min_ttl_secs(1000), 2);
-        assert_eq!(min_ttl_secs(2000), 3);
-        assert_eq!(min_ttl_secs(100), 1);
-        assert_eq!(min_ttl_secs(u64::MAX), TTL_SECS_MAX);
+        assert_eq!(min_ttl_secs(10, 100), 2);
+        assert_eq!(min_ttl_secs(20, 100), 3);
+        assert_eq!(min_ttl_secs(10, 10), 1);
+        assert_eq!(min_ttl_secs(5, 5000), 35);
+        assert_eq!(min_ttl_secs(10, u64::MAX), TTL_SECS_MAX);
     }
 
     #[test]

@@ -56,7 +56,7 @@ pub use alarms::Alarms;
 pub use machine::{Applied, Config, Effect, Machine, Operations, Outcome, admits};
 pub use membership::{Member, MemberChange, Membership};
 pub use proposal::Proposable;
-pub use request::{KINDS, may_create_data};
+pub use request::{KINDS, may_create_data, revoked_lease};
 pub use txn::{attach, range_options};
 pub use version::{BadTarget, ClusterVersion, Downgrade, NEWEST, OLDEST, Version};
 

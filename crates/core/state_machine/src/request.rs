@@ -20,7 +20,7 @@ use proto::etcdserverpb::{
 };
 use proto::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use proto::raftpb::{Entry, EntryType};
-use types::MemberId;
+use types::{LeaseId, MemberId};
 
 use crate::check;
 use crate::json::go_text;
@@ -249,6 +249,24 @@ pub fn may_create_data(entry: &Entry) -> bool {
         request.and_then(|request| request.kind),
         Some(Kind::Put(_) | Kind::Txn(_) | Kind::LeaseGrant(_) | Kind::AuthUserAdd(_) | Kind::AuthRoleAdd(_))
     )
+}
+
+/// Returns the lease that this entry requests to revoke.
+pub fn revoked_lease(entry: &Entry) -> Option<LeaseId> {
+    /// The protobuf key of the field `lease_revoke`: its number, and the wire type of a message.
+    const REVOKE_KEY: u8 = (9 << 3) | 2;
+
+    // This runs for every entry of the log, so other requests are skipped by their first byte. Both etcd and
+    // Keelson encode a revocation before its header.
+    let data = entry.data.as_ref()?;
+    if data.first() != Some(&REVOKE_KEY) || entry.r#type() != EntryType::EntryNormal {
+        return None;
+    }
+
+    let Kind::LeaseRevoke(revoke) = read::<entry::Request>(data).ok()?.kind? else {
+        return None;
+    };
+    Some(LeaseId(read::<LeaseRevokeRequest>(&revoke).ok()?.id))
 }
 
 fn parse_version(text: &str) -> Result<Version, String> {

@@ -184,6 +184,8 @@ error_kinds! {
     LogStalled: Unavailable, "etcdserver: the disk of this member does not finish writing the raft log";
     /// Reported by health checks: this member is the leader, but no quorum acknowledges its entries.
     CommitStalled: Unavailable, "etcdserver: no quorum of the members finishes writing the raft log";
+    /// Files of this member were removed or moved while it ran, so its next start would lack a write.
+    FilesLost: Unavailable, "etcdserver: files of this member are gone";
 }
 
 impl ErrorKind {

@@ -199,6 +199,11 @@ pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, Bootstra
     })
 }
 
+/// Whether a member without data remembers a cluster, which [`begin`] would rejoin.
+pub fn has_cluster_to_rejoin(config: &Config) -> bool {
+    matches!(affiliation::load(config), Ok(Some(_)))
+}
+
 /// Returns the affiliation (the record of which cluster to rejoin) after the members at `urls` have refused
 /// this member's ID.
 pub fn affiliate_refused(refusal: &IdRefusal, urls: Vec<String>) -> Affiliation {
@@ -311,7 +316,7 @@ fn parse_registrations(members: &[String]) -> Result<InitialCluster, BootstrapEr
 /// Replaces `--initial-cluster` by the list in `KEELSON_POSSIBLE_MEMBERS`, if that is set. While the Helm
 /// chart scales down, members may still run in pods that the flag no longer lists.
 fn with_possible_members(context: &Context) -> Context {
-    let list = std::env::var("KEELSON_POSSIBLE_MEMBERS").ok();
+    let list = std::env::var("KEELSON_POSSIBLE_MEMBERS").ok().filter(|_| !context.config.is_embedded);
     let mut context = context.clone();
     if let Some(members) = list.and_then(|list| parse_initial_cluster(&list).ok()) {
         context.config = Arc::new(with_members(&context.config, members));

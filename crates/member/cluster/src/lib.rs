@@ -18,6 +18,8 @@
 //! | [`versions`] | maintains the cluster version, and lowers it for a downgrade |
 //! | [`corruption`], [`comparison`] | compares hashes and whole contents with the others |
 //! | [`damage`], `repair`, [`donor`] | reports and repairs damaged records, and provides them to others |
+//! | [`lost_files`] | refuses writes once its files are gone |
+//! | `election_timeouts` | leaves early elections to voters with shorter timeouts |
 //! | [`full_disk`], [`nospace`] | raises and clears alarm NOSPACE |
 //! | [`scale_down`] | removes a member whose pod was scaled away |
 //!
@@ -29,15 +31,18 @@ pub mod comparison;
 pub mod corruption;
 pub mod damage;
 pub mod donor;
+mod election_timeouts;
 pub mod empty_data_dir;
 pub mod full_disk;
 pub mod id_check;
 pub mod leader_requests;
 pub mod learners;
 pub mod lineage;
+pub mod lost_files;
 pub mod meetings;
 pub mod member_client;
 pub mod nospace;
+mod peer_state;
 pub mod periodic;
 pub mod preflight;
 pub mod refetch;
@@ -88,6 +93,7 @@ pub fn notices(replica: &Replica) -> Vec<String> {
         replica.status.raft().contradicted.then(|| CONTRADICTED.to_owned()),
         meetings::notice(replica),
         damage::notice(replica),
+        lost_files::notice(replica),
         replica.comparisons.difference(),
     ];
     texts.into_iter().flatten().collect()

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use replica::Replica;
 use tasks::spawn;
 
-use crate::{Context, comparison, corruption, damage, full_disk, learners, nospace, repair, versions};
+use crate::{
+    Context, comparison, corruption, damage, election_timeouts, full_disk, learners, nospace, repair,
+    versions,
+};
 
 pub fn spawn_tasks(replica: &Arc<Replica>, context: &Context) {
     let replica = || replica.clone();
@@ -20,4 +23,5 @@ pub fn spawn_tasks(replica: &Arc<Replica>, context: &Context) {
     spawn(repair::run(replica()));
     spawn(learners::promote_when_ready(replica(), context.clone()));
     spawn(damage::monitor(replica()));
+    spawn(election_timeouts::compare(replica()));
 }

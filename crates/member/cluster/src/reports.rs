@@ -8,7 +8,6 @@
 //!   that are connected to it. Only Keelson has it.
 
 use std::collections::BTreeSet;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,13 +18,13 @@ use futures_util::stream::FuturesUnordered;
 use http::{Request, Response, StatusCode};
 use initial_cluster::{Url, has_peer_urls, peer_urls};
 use replica::Replica;
-use replica::request_ids::random_seed;
 use serde::{Deserialize, Serialize};
 use state_machine::Member;
 use types::{ClusterId, MemberId};
 
 use crate::Context;
 use crate::member_client::RESPONSE_BYTES_MAX;
+use crate::peer_state::PeerState;
 use crate::response::{self, CLUSTER_ID};
 use crate::versions::DOWNGRADE_ENABLED;
 
@@ -45,9 +44,6 @@ pub const STARTING_TIMEOUT: Duration = Duration::from_millis(300);
 /// The timeout for members that should be running.
 pub(crate) const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A random number that identifies this process, so that it can recognize a response from itself.
-static PROCESS: LazyLock<u64> = LazyLock::new(random_seed);
-
 /// The other members that a member has heard from.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Contacts {
@@ -66,6 +62,8 @@ struct Contacts {
     lineage: Option<LineageIdentity>,
     /// See [`PeerReport::has_replayed`].
     has_replayed: Option<bool>,
+    #[serde(flatten)]
+    state: PeerState,
 }
 
 /// Requests reports about this member from others.
@@ -141,7 +139,7 @@ impl<'a> ReportQuery<'a> {
             client: replica.peers.client(),
             peer_urls: &replica.config.initial_advertise_peer_urls,
             recorded_urls: &[],
-            process: Some(*PROCESS),
+            process: Some(replica.instance),
             timeout,
             wants_current,
             wants_all: false,
@@ -223,12 +221,13 @@ pub fn contacts(replica: &Replica) -> Response<Bytes> {
     let replicated = replica.status.replicated();
     let members = replicated.members.iter().map(|member| member.id);
     let contacts = Contacts {
-        process: *PROCESS,
+        process: replica.instance,
         id: Some(replica.id.0),
         promised_by: replica.peers.promised_by().iter().map(|id| id.0).collect(),
         connected: members.filter(|id| replica.peers.active_since(MemberId(*id)).is_some()).collect(),
         lineage: Some(replica.lineages.identity()),
         has_replayed: Some(replica.has_replayed()),
+        state: PeerState::own(replica),
     };
     response::json(replica, &contacts)
 }

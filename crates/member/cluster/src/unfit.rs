@@ -1,4 +1,6 @@
-//! The reasons for which a member with data refuses to start.
+//! The reasons for which a member with data refuses to start, or to continue.
+
+use std::path::PathBuf;
 
 use cluster_policy::id_check::IdRefusal;
 use thiserror::Error;
@@ -24,4 +26,10 @@ pub enum Unfit {
     NoHash(MemberId, mvcc::RangeError),
     #[error("{0} found data inconsistency with peers")]
     Inconsistent(MemberId),
+    #[error(
+        "{0} was moved or removed while this member ran; a quorum of the other members has the data. If it \
+         was moved, move it back and start the member. Otherwise move the rest of the data directory away, \
+         and replace the member with `etcdctl member replace`"
+    )]
+    FilesLost(PathBuf),
 }

@@ -30,6 +30,7 @@ mod logged_cluster;
 pub mod maintain;
 mod open;
 mod overlap;
+pub mod presence;
 mod raft_group;
 pub mod recover;
 mod refetch;

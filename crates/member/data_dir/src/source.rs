@@ -35,7 +35,7 @@ const COPY_BYTES: usize = 1 << 20;
 
 /// The settings for applying entries to a copy, where no leases expire and no members join.
 const STATE_OPTIONS: StateOptions =
-    StateOptions { election_timeout_ms: 1000, request_timeout_ms: 7000, learners_max: usize::MAX };
+    StateOptions { min_lease_ttl_secs: 2, request_timeout_ms: 7000, learners_max: usize::MAX };
 
 #[derive(Debug, Error)]
 pub enum SourceError {
@@ -106,15 +106,17 @@ impl RestoreSource {
             // `member/kv` stands for the whole member, unless the member also has etcd's database. In that
             // case the user wants to inspect the store and the database separately.
             let is_only_state = path.ends_with("kv") && !parent.join("snap/db").exists();
-            return match () {
-                () if path.join("member").is_dir() => RestoreSource::Member(path.join("member")),
-                () if is_only_state && parent.join("wal").is_dir() => {
-                    RestoreSource::Member(parent.to_owned())
-                }
-                () if path.join("MANIFEST").exists() => RestoreSource::Store(path.to_owned()),
-                () => RestoreSource::Member(path.to_owned()),
+            return if path.join("member").is_dir() {
+                RestoreSource::Member(path.join("member"))
+            } else if is_only_state && parent.join("wal").is_dir() {
+                RestoreSource::Member(parent.to_owned())
+            } else if path.join("MANIFEST").exists() {
+                RestoreSource::Store(path.to_owned())
+            } else {
+                RestoreSource::Member(path.to_owned())
             };
         }
+
         let absolute = std::path::absolute(path).unwrap_or_default();
         let member = disk::parent(disk::parent(&absolute));
         if absolute.ends_with("snap/db") && !path.exists() && member.join("kv").is_dir() {
@@ -146,7 +148,8 @@ impl RestoreSource {
 
 /// Returns the store of a member or, if there is none, its database.
 fn state_of(member: &Path) -> Option<RestoreSource> {
-    let (store, database) = (member.join("kv"), member.join("snap/db"));
+    let store = member.join("kv");
+    let database = member.join("snap/db");
     if store.is_dir() {
         Some(RestoreSource::Store(store))
     } else {
@@ -157,7 +160,8 @@ fn state_of(member: &Path) -> Option<RestoreSource> {
 fn read_file(file: &Path) -> Result<Backup, SourceError> {
     let has_hash = check_hash(&RealDisk, file, &mut |_, _, _| {})?;
     let database = Database::open(&RealDisk, file)?;
-    let (lineage, commit) = (database.lineage(), database.commit);
+    let lineage = database.lineage();
+    let commit = database.commit;
     let status = snapshot_db::status(&RealDisk, file, &mut |_, _| {})?;
     Ok(Backup {
         copy: Copy {
@@ -182,6 +186,7 @@ fn read_store(store: &Path, scratch: &Path) -> Result<Backup, SourceError> {
     check_not_in_use(store, "LOCK")?;
     let (copied, file) = prepare(scratch)?;
     copy_directory(store, copied.path())?;
+
     let disk = Arc::new(Unsynced(RealDisk));
     let opened = Store::open(disk, copied.path(), store::Options::default());
     let (opened, _) = opened.map_err(|error| storage_error(&error.into(), copied.path(), store))?;
@@ -202,12 +207,15 @@ pub fn read_member(
         return Err(SourceError::NoLog(data_dir.unwrap_or(member).to_owned()));
     }
     check_not_in_use(wal, ".wal")?;
+
+    // Opening a directory repairs and converts it, so work on a copy.
     let (copied, file) = prepare(scratch)?;
     let dir = DataDir::new(copied.path(), None);
     copy_directory(member, &dir.member())?;
     if !member.join("wal").is_dir() {
         copy_directory(wal, &dir.wal())?;
     }
+
     let disk: Arc<dyn Disk> = Arc::new(Unsynced(RealDisk));
     // Logging is off while the copy is opened, because messages about repairs and moves in the copy would
     // read as if the original had been changed.
@@ -223,6 +231,7 @@ pub fn read_member(
         Err(error) if error.needs_another_store() && rebuild()? => open(),
         opened => opened,
     });
+
     let lineage = LineageFiles::new(Arc::new(RealDisk), &dir).of_store();
     let lineage = lineage.map(|lineage| lineage.id);
     let (storage, marks) = match storage {
@@ -232,6 +241,9 @@ pub fn read_member(
             let Some(state) = state_of(member).filter(|_| is_log_unusable(&cause)) else {
                 return Err(error);
             };
+
+            // Read the state without the log. A store is copied again to the same path, so remove this copy
+            // first.
             drop(copied);
             let mut alone = state.read(scratch, now)?;
             alone.copy.lineage = alone.copy.lineage.or(lineage);
@@ -239,6 +251,7 @@ pub fn read_member(
             return Ok(alone);
         }
     };
+
     Ok(Backup {
         copy: apply_log(storage, &marks, lineage, &file)?,
         written: last_written(wal, ".wal")?,
@@ -312,6 +325,7 @@ fn apply_log(
     let mvcc = recovered.mvcc.clone();
     let last = restored.entries.last();
     let last = last.map_or((restored.snapshot.term, restored.snapshot.index), |last| (last.term, last.index));
+
     let committed = restored.hard_state.commit.max(restored.applied);
     let mut committed_revision = mvcc.current();
     apply_entries(STATE_OPTIONS, &store, recovered, &restored.entries, |commit| {
@@ -320,12 +334,14 @@ fn apply_log(
         }
     })?;
     write_backup(store.snapshot()?, backup)?;
+
     let mut marks = BTreeMap::from([(restored.snapshot.index, KnownEntry::of_term(restored.snapshot.term))]);
     for entry in &restored.entries {
         let is_dropped = entry.index <= restored.dropped && entry.data.is_none();
         let earlier = dropped.get(&entry.index).filter(|_| is_dropped).cloned();
         marks.insert(entry.index, earlier.unwrap_or_else(|| KnownEntry::of(entry)));
     }
+
     Ok(Copy {
         owner: Some((cluster_id.0, id.0)),
         lineage,
@@ -343,7 +359,9 @@ fn write_backup(snapshot: store::Snapshot, path: &Path) -> Result<(), SourceErro
     let failed = |error| SourceError::Write { path: path.to_owned(), error };
     let file = RealDisk.create(path).map_err(failed)?;
     let compacted = snapshot.commit().compact_revision;
-    let (mut offset, mut written) = (0, Ok(()));
+
+    let mut offset = 0;
+    let mut written = Ok(());
     snapshot_db::backup(snapshot, compacted, None, |_, bytes| {
         written = file.write_at(&[IoSlice::new(&bytes)], offset);
         offset += bytes.len() as u64;
@@ -376,7 +394,8 @@ fn copy_directory(from: &Path, to: &Path) -> Result<(), SourceError> {
         if is_kept_copy(&entry.file_name().to_string_lossy()) {
             continue;
         }
-        let (path, copy) = (entry.path(), to.join(entry.file_name()));
+        let path = entry.path();
+        let copy = to.join(entry.file_name());
         if path.is_dir() { copy_directory(&path, &copy)? } else { copy_file(&path, &copy).map_err(failed)? }
     }
     Ok(())
@@ -384,7 +403,9 @@ fn copy_directory(from: &Path, to: &Path) -> Result<(), SourceError> {
 
 /// Copies the content only: the copy is writable, even if the original is not.
 fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
-    let (from, to) = (RealDisk.open(from)?, RealDisk.create(to)?);
+    let from = RealDisk.open(from)?;
+    let to = RealDisk.create(to)?;
+
     let mut buffer = vec![0; COPY_BYTES];
     let mut offset = 0;
     loop {

@@ -19,7 +19,7 @@ const ENTRIES_PER_SYNC: usize = 1000;
 /// The settings that the state machine depends on.
 #[derive(Clone, Copy, Debug)]
 pub struct StateOptions {
-    pub election_timeout_ms: u64,
+    pub min_lease_ttl_secs: i64,
     pub request_timeout_ms: u64,
     pub learners_max: usize,
 }
@@ -81,13 +81,15 @@ pub(crate) fn load_state_after(
     commit: Commit,
 ) -> Result<LoadedState, LoadStateError> {
     let mut lessor = Lessor::new(lease::Config {
-        min_ttl_secs: lease::min_ttl_secs(options.election_timeout_ms),
+        min_ttl_secs: options.min_lease_ttl_secs,
         revoke_retry_ms: options.request_timeout_ms,
     });
+
     let tables = tables.into_iter();
     let rows = tables.flat_map(|(table, rows)| rows.into_iter().map(move |(key, value)| (table, key, value)));
     let settings = state_machine::Config { learners_max: options.learners_max };
     let machine = Machine::restore(settings, &mut lessor, rows)?;
+
     if !lessor.is_empty() {
         attach_keys(known, store, mvcc, &mut lessor)?;
     }
@@ -104,8 +106,10 @@ pub(crate) fn apply_entries(
     mut applied: impl FnMut(&Commit),
 ) -> Result<(), LoadStateError> {
     let LoadedState { mut machine, lessor, commit } = load_state(options, store, &mvcc, tables, commit)?;
-    let (mut head, lessor) = (Head::new(mvcc.clone()), Mutex::new(lessor));
+    let mut head = Head::new(mvcc.clone());
+    let lessor = Mutex::new(lessor);
     let mut conf_state = commit.conf_state.unwrap_or_default();
+
     let first = entries.partition_point(|entry| entry.index <= commit.applied_index);
     for entries in entries[first..].chunks(ENTRIES_PER_SYNC) {
         for entry in entries {
@@ -131,6 +135,8 @@ fn attach_keys(
     lessor: &mut Lessor,
 ) -> Result<(), LoadStateError> {
     let view = mvcc.view();
+
+    // A key that has not changed since `known` keeps its lease, so its record need not be read.
     let mut from = Revision::default();
     if let Some(known) = known {
         from = Revision::new(known.revision + 1, 0);
@@ -143,6 +149,7 @@ fn attach_keys(
             }
         }
     }
+
     for change in store.snapshot()?.changes_with_lease_from(from) {
         let change = change.map_err(RangeError::Read)?;
         let kv = KvRef::parse(&change.kv);

@@ -104,6 +104,7 @@ impl maintenance_server::Maintenance for Maintenance {
         errors.extend(self.replica.status.raft().stall.map(|stall| ErrorKind::from(stall).to_string()));
         errors.extend(cluster::meetings::notice(&self.replica).filter(|_| raft.leader.is_none()));
         errors.extend(cluster::damage::notice(&self.replica));
+        errors.extend(cluster::lost_files::notice(&self.replica));
         errors.extend(self.replica.comparisons.difference());
         errors.extend(replicated.alarms.iter().map(alarm_text));
         let mut response = Response::new(StatusResponse {

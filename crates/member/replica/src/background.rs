@@ -58,6 +58,7 @@ pub async fn publish(replica: Arc<Replica>) {
         })
     };
     loop {
+        let applied = replica.status.applied();
         let published = match replica.lineages.identity() {
             LineageIdentity::Bootstrapping(origin) => {
                 // A leader that is still bootstrapping drops the proposals of members that have not confirmed
@@ -68,7 +69,11 @@ pub async fn publish(replica: Arc<Replica>) {
                     .map_or(Ok(false), |result| result.map(|_| true))
             }
             _ if is_known() => replica.reads().barrier().await.map(|()| is_known()),
-            _ => propose_publication(&replica, None).await.map(|_| true),
+            _ => tokio::select! {
+                result = propose_publication(&replica, None) => result.map(|_| true),
+                // A snapshot may cover the entry, which this member then never applies. No result would come.
+                () = replica.status.wait_snapshot_after(applied) => Ok(false),
+            },
         };
         match published {
             Ok(true) => break,

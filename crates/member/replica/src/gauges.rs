@@ -15,6 +15,7 @@ pub(crate) fn register_gauges(replica: &Arc<Replica>) {
     metrics.mvcc_db_total_size_in_bytes.read_with(gauge(|it| it.store.size() as f64));
     metrics.mvcc_db_total_size_in_use_in_bytes.read_with(gauge(|it| it.store.size_in_use() as f64));
     metrics.mvcc_db_open_read_transactions.read_with(gauge(|it| it.store.open_snapshots() as f64));
+    metrics.debugging_mvcc_keys_total.read_with(gauge(|it| it.status.live_keys() as f64));
     metrics.debugging_mvcc_current_revision.read_with(gauge(|it| it.mvcc.current() as f64));
     metrics.debugging_mvcc_compact_revision.read_with(gauge(|it| it.mvcc.compacted() as f64));
     metrics.server_proposals_pending.read_with(gauge(|it| it.pending.count() as f64));

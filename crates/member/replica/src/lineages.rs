@@ -10,7 +10,6 @@ use cluster_policy::meeting::Reaction;
 use data_dir::LineageFiles;
 use http::HeaderValue;
 use lease::Lessor;
-use metrics::Metrics;
 use mvcc::Mvcc;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -40,7 +39,6 @@ pub struct LineageSources {
     pub status: Arc<SharedStatus>,
     pub mvcc: Arc<Mvcc>,
     pub lessor: Arc<Mutex<Lessor>>,
-    pub metrics: Arc<Metrics>,
     /// Whether this process began with a log in which this member is the only bootstrap member.
     pub bootstraps_alone: bool,
     /// Whether this process began with a log that has at most the entries that add the bootstrap members.
@@ -163,7 +161,7 @@ impl Lineages {
         Summary {
             identity,
             revision,
-            keys: sources.metrics.debugging_mvcc_keys_total.get(),
+            keys: sources.status.live_keys(),
             is_written: has_unapplied_write
                 || revision > Revision::FIRST
                 || sources.status.auth().revision() > auth::Auth::default().revision()
@@ -309,6 +307,11 @@ impl Lineages {
         }
     }
 
+    /// Whether [`refuse`](Self::refuse) was called for member `id`.
+    pub fn has_refused(&self, id: MemberId) -> bool {
+        self.state.lock().refused.contains(&id)
+    }
+
     /// Whether the data of member `id` must be compared with this member's, because their identities do not
     /// prove a common lineage. Returns `false` for members that can't compare data, such as etcd members.
     pub(crate) fn needs_comparison(&self, id: MemberId) -> bool {
@@ -329,9 +332,8 @@ impl Lineages {
     }
 
     fn has_other_lineage(&self, contact: &Contact) -> bool {
-        let is_refused = self.state.lock().refused.contains(&contact.id);
         self.is_stranger(contact.id)
-            || is_refused
+            || self.has_refused(contact.id)
             || contact.is_of_other_cluster
             || contact.summary.is_some_and(|other| other.identity.differs_from(self.identity()))
     }

@@ -78,6 +78,10 @@ impl PeerReceiver {
     }
 
     fn submit_message(&self, message: Message) -> Result<(), Refused> {
+        if self.status.file_loss.ignores(MemberId(message.from)) {
+            return Ok(());
+        }
+
         if self.lineages.accepts_message(MemberId(message.from)) {
             // If the leader has committed entries beyond this message, this member lags. Mark them as a
             // backlog, which the quota check exempts until it is compressed.

@@ -6,7 +6,7 @@ mod raft_group;
 mod read;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use auth::Principal;
@@ -26,13 +26,11 @@ use crate::comparisons::Comparisons;
 use crate::lineages::Lineages;
 use crate::loops::raft::{Command, RaftLoop};
 use crate::loops::watch::{Request, WatchHandle};
-use crate::outgoing_transfers::OutgoingTransfers;
 use crate::pacer::Pacer;
 use crate::peers::Peers;
 use crate::pending::{BACKLOG, PendingRequests};
 use crate::prefix_counts::PrefixCounts;
 use crate::queue::Refused;
-use crate::request_ids::RequestIds;
 use crate::shared_status::SharedStatus;
 
 pub use leases::Leases;
@@ -44,9 +42,16 @@ pub use read::Reads;
 /// through [`reads`](Self::reads), [`proposals`](Self::proposals), [`leases`](Self::leases) and
 /// [`raft_group`](Self::raft_group).
 pub struct Replica {
+    pub(crate) reads: Reads,
+    pub(crate) proposals: Proposals,
+    pub(crate) leases: Leases,
+    pub(crate) raft_group: RaftGroup,
+
     pub config: Arc<Config>,
     pub id: MemberId,
     pub cluster_id: ClusterId,
+    /// A random number by which this running member recognizes a response from itself.
+    pub instance: u64,
     pub status: Arc<SharedStatus>,
     /// Read-only for request handlers. The apply loop writes the keys.
     pub mvcc: Arc<Mvcc>,
@@ -64,8 +69,6 @@ pub struct Replica {
     pub(crate) log_preparer: wal::Preparer,
     /// The changes that a peer is sending so that this member can catch up.
     pub(crate) received: Arc<state_transfer::Received>,
-    /// Data transfers to lagging and new members.
-    pub(crate) transfers: OutgoingTransfers,
     pub(crate) lessor: Arc<Mutex<Lessor>>,
     /// Proposals whose result is awaited.
     pub(crate) pending: Arc<PendingRequests>,
@@ -73,31 +76,30 @@ pub struct Replica {
     /// The member list that the cluster reported when this process joined. Empty if the process did not join
     /// a cluster.
     pub(crate) joined_members: Vec<Member>,
-    pub(crate) ids: RequestIds,
     pub(crate) may_have_published: AtomicBool,
     /// The commit index that the log had when the process started.
     pub(crate) commit_at_start: Index,
-    /// The revision at which this member last caught up after a restart, a snapshot or a lag.
-    pub(crate) backlog_end: AtomicI64,
+    /// The current memory limit, or 0 if there is none.
+    pub(crate) memory_limit_bytes: AtomicU64,
     /// When the process started. Lease times count from here.
     pub(crate) started: Instant,
 }
 
 impl Replica {
-    pub fn reads(&self) -> Reads<'_> {
-        Reads(self)
+    pub fn reads(&self) -> &Reads {
+        &self.reads
     }
 
-    pub fn proposals(&self) -> Proposals<'_> {
-        Proposals(self)
+    pub fn proposals(&self) -> &Proposals {
+        &self.proposals
     }
 
-    pub fn leases(&self) -> Leases<'_> {
-        Leases(self)
+    pub fn leases(&self) -> &Leases {
+        &self.leases
     }
 
-    pub fn raft_group(&self) -> RaftGroup<'_> {
-        RaftGroup(self)
+    pub fn raft_group(&self) -> &RaftGroup {
+        &self.raft_group
     }
 
     /// Whether this process has proposed its name and client URLs, or is about to.
@@ -124,10 +126,15 @@ impl Replica {
         self.raft.send(Command::TakePart);
     }
 
+    /// Leaves the early election after the end of a leader's process to these voters.
+    pub fn prefer_as_leaders(&self, voters: Vec<MemberId>) {
+        self.raft.send(raft_node::Input::Prefer(voters).into());
+    }
+
     /// Records that this member has caught up at the current revision. Earlier revisions arrived faster than
     /// they could be compressed, so the quota check exempts their uncompressed data.
     pub(crate) fn end_backlog(&self) {
-        self.backlog_end.store(self.mvcc.current(), Ordering::Relaxed);
+        self.proposals.backlog_end.store(self.mvcc.current(), Ordering::Relaxed);
     }
 
     pub fn election_timeout(&self) -> Duration {
@@ -142,11 +149,14 @@ impl Replica {
     /// Returns the current memory limit, which decides which requests are refused. Buffer sizes follow the
     /// limit that was in effect when the process started.
     pub fn memory_limit(&self) -> MemoryLimit {
-        MemoryLimit(Some(self.metrics.memory_limit.get() as u64).filter(|bytes| *bytes > 0))
+        let bytes = self.memory_limit_bytes.load(Ordering::Relaxed);
+        MemoryLimit((bytes > 0).then_some(bytes))
     }
 
     pub fn set_memory_limit(&self, limit: MemoryLimit) {
-        self.metrics.memory_limit.set(limit.0.unwrap_or(0) as i64);
+        let bytes = limit.0.unwrap_or(0);
+        self.memory_limit_bytes.store(bytes, Ordering::Relaxed);
+        self.metrics.memory_limit.set(bytes as i64);
         self.watches.send(Request::RevisionBytesMax(limit.copied_response_bytes_max() as usize));
     }
 
@@ -179,7 +189,7 @@ impl Replica {
 
     /// The active alarms of all members.
     pub fn alarms(&self) -> Vec<AlarmMember> {
-        self.status.replicated().alarms.clone()
+        self.status.alarms()
     }
 
     /// The size of this member's store, and its quota.
@@ -240,19 +250,16 @@ impl Replica {
 
     /// The user for requests that this member proposes itself: root if authentication is on.
     pub fn root(&self) -> Principal {
-        if self.status.auth_enabled() {
-            self.status.auth().identity(auth::ROOT)
-        } else {
-            Principal::default()
-        }
+        self.status.root()
     }
+}
 
-    fn submit(&self, command: Command) -> Result<(), ErrorKind> {
-        self.raft.submit(command).map_err(|refused| match refused {
-            Refused::Full => backlog_is_full(),
-            Refused::Closed => ErrorKind::Stopped,
-        })
-    }
+/// Passes a handler's command to raft. If raft refuses it, returns the error for the client.
+fn submit(raft: &RaftLoop, command: Command) -> Result<(), ErrorKind> {
+    raft.submit(command).map_err(|refused| match refused {
+        Refused::Full => backlog_is_full(),
+        Refused::Closed => ErrorKind::Stopped,
+    })
 }
 
 /// Logs that raft has more requests than it can take, and returns the error for the next one.

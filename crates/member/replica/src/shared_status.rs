@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{
-    AtomicBool, AtomicU64,
+    AtomicBool, AtomicI64, AtomicU64,
     Ordering::{Acquire, Relaxed, Release, SeqCst},
 };
 use std::time::Duration;
 
-use auth::Auth;
+use auth::{Auth, Principal};
 use parking_lot::RwLock;
 use proto::etcdserverpb::{AlarmMember, Member};
 use proto::raftpb::Entry;
@@ -15,16 +15,22 @@ use raft_node::Stall;
 use state_machine::{ClusterVersion, Downgrade, Membership, may_create_data};
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use types::{ErrorKind, Index, MemberId, Term};
+use types::{ErrorKind, Index, LeaseId, MemberId, Term};
 
+use crate::file_loss::FileLoss;
 use crate::request_time::LoopTimes;
+use crate::revocations::Revocations;
 
 #[derive(Default)]
 pub struct SharedStatus {
     raft: RwLock<RaftStatus>,
     applied: AtomicU64,
+    /// The index of the last snapshot that this process has installed, or 0.
+    installed: AtomicU64,
+    live_keys: AtomicI64,
     /// An upper bound for the index of the log's last entry that may create data.
     last_write: AtomicU64,
+    revocations: Revocations,
     logged_bytes: AtomicU64,
     is_disk_full: AtomicBool,
     is_halted: AtomicBool,
@@ -41,6 +47,7 @@ pub struct SharedStatus {
     pub backlog_index: AtomicU64,
     /// The time that the loops have worked on requests.
     pub loop_times: LoopTimes,
+    pub file_loss: FileLoss,
 }
 
 /// The part of the replicated state that request handlers need.
@@ -101,6 +108,18 @@ impl SharedStatus {
         self.wake_waiters_for_applied();
     }
 
+    /// Like `set_applied`, for a snapshot from the leader.
+    pub(crate) fn set_installed(&self, index: Index) {
+        self.installed.store(index, Release);
+        self.set_applied(index);
+    }
+
+    /// Waits until a snapshot that ends after `index` is installed.
+    pub(crate) async fn wait_snapshot_after(&self, index: Index) {
+        wait_until(&self.applied_changed, || self.installed.load(Acquire) > index).await;
+        self.wait_applied(self.installed.load(Acquire)).await;
+    }
+
     /// Wakes the tasks that wait for the applied index, so that they check their conditions again.
     pub(crate) fn wake_waiters_for_applied(&self) {
         self.applied_changed.notify_waiters();
@@ -111,6 +130,20 @@ impl SharedStatus {
         self.applied.load(Acquire)
     }
 
+    /// The number of keys that exist. The key index also has deleted keys, until they are compacted.
+    pub fn live_keys(&self) -> i64 {
+        self.live_keys.load(Relaxed)
+    }
+
+    pub(crate) fn set_live_keys(&self, count: i64) {
+        self.live_keys.store(count, Relaxed);
+    }
+
+    /// `difference` is negative if more keys were deleted than created.
+    pub(crate) fn add_live_keys(&self, difference: i64) {
+        self.live_keys.fetch_add(difference, Relaxed);
+    }
+
     /// Whether a linearizable read needs no read index. Even a lone leader must have applied all committed
     /// entries, because a member that it has just promoted or removed may have applied and acknowledged one
     /// of them first.
@@ -119,14 +152,22 @@ impl SharedStatus {
         raft.lone_leader && raft.committed <= self.applied()
     }
 
-    /// Tracks the index of the last entry that may create data. `entries` overwrite the log from their first
-    /// index on. Only the raft loop may call this.
+    /// Tracks revocations of leases, and the last entry that may create data. `entries` overwrite the log from
+    /// their first index on. Only the raft loop may call this.
     pub(crate) fn record_entries(&self, entries: &[Entry]) {
+        self.revocations.record(entries, self.applied());
+
         if let Some(write) = entries.iter().rfind(|entry| may_create_data(entry)) {
             self.last_write.store(write.index, Release);
         } else if let Some(first) = entries.first() {
             self.last_write.fetch_min(first.index.saturating_sub(1), Release);
         }
+    }
+
+    /// Returns the index of a revocation of `lease` that is among the entries up to `committed`, and is not
+    /// applied here. Another member may already have acknowledged it.
+    pub fn unapplied_revocation(&self, lease: LeaseId, committed: Index) -> Option<Index> {
+        self.revocations.last(lease, committed).filter(|index| *index > self.applied())
     }
 
     /// Whether the log may have a write that is not applied. Such a write may have been acknowledged, because
@@ -260,6 +301,16 @@ impl SharedStatus {
     /// Whether authentication is on. Cheaper than [`auth`](Self::auth), because every request checks it.
     pub fn auth_enabled(&self) -> bool {
         self.auth_enabled.load(Acquire)
+    }
+
+    /// The user for requests that this member proposes itself: root if authentication is on.
+    pub(crate) fn root(&self) -> Principal {
+        if self.auth_enabled() { self.auth().identity(auth::ROOT) } else { Principal::default() }
+    }
+
+    /// The active alarms of all members.
+    pub(crate) fn alarms(&self) -> Vec<AlarmMember> {
+        self.replicated().alarms.clone()
     }
 
     /// Whether any alarm is active. Cheaper than [`replicated`](Self::replicated), because every write checks

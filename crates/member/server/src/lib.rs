@@ -9,10 +9,12 @@
 //! | [`archiver`] | the times of revisions, and the archive |
 //!
 //! Module `ports` binds the sockets, and routes the requests that crate [`connections`] receives. Module
-//! `confine` limits the files that the process may open.
+//! `confine` limits the files that the process may open. The binary calls [`run()`], and [`Embedded`] runs the
+//! same code inside another program.
 
 #[cfg_attr(not(target_os = "linux"), path = "unconfined.rs")]
 mod confine;
+mod embedded;
 mod memory;
 mod parts;
 mod ports;
@@ -21,7 +23,5 @@ mod run;
 pub use call_middleware::traces;
 pub use cluster::bootstrap;
 pub use confine::{PROBE_COMMAND, probe_landlock};
+pub use embedded::Embedded;
 pub use run::{RunError, check, run};
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

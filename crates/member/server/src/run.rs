@@ -47,6 +47,11 @@ pub enum RunError {
     Unfit(#[from] cluster::Unfit),
     #[error(transparent)]
     FirstUser(#[from] call_middleware::first_user::PasswordMissing),
+    #[error(
+        "the directory belongs to a cluster with other members, but an embedded member has no peer port; \
+         start it with `etcd`, or restore a backup into a new directory with `etcdutl snapshot restore`"
+    )]
+    NotAlone,
     /// One of the member's loops, such as raft's, has failed. Or the store is unusable, and no other member
     /// has provided its state.
     #[error("{0}")]
@@ -91,14 +96,14 @@ pub async fn run(
     ready: impl FnOnce(),
     stop: impl Future<Output = ()>,
 ) -> Result<(), RunError> {
-    run_boxed(config, Box::new(ready), Box::pin(stop)).await
+    run_boxed(config, Box::new(|_| ready()), Box::pin(stop)).await
 }
 
 /// The body of `run`. It has no type parameters, so that the whole server is compiled in this crate, with
 /// this crate's optimization settings.
-fn run_boxed<'a>(
+pub(crate) fn run_boxed<'a>(
     config: Config,
-    ready: Box<dyn FnOnce() + 'a>,
+    ready: Ready<'a>,
     stop: Stop<'a>,
 ) -> Pin<Box<dyn Future<Output = Result<(), RunError>> + 'a>> {
     Box::pin(async move {
@@ -120,6 +125,9 @@ fn run_boxed<'a>(
         }
     })
 }
+
+/// Announces that the member serves clients with this configuration.
+type Ready<'a> = Box<dyn FnOnce(&Config) + 'a>;
 
 /// Resolves when the server has to stop.
 type Stop<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;
@@ -144,14 +152,14 @@ struct Process<'a> {
     /// The TLS client for connections to other members.
     tls: Option<tls::Client>,
     client: peer::Client,
-    /// Announces that the member serves clients. `None` after it has been called.
-    ready: Option<Box<dyn FnOnce() + 'a>>,
+    /// `None` after it has been called.
+    ready: Option<Ready<'a>>,
     stop: Stop<'a>,
 }
 
 impl<'a> Process<'a> {
     /// Binds the ports, reads the token keys, and restricts the process to its own files.
-    fn start(mut config: Config, ready: Box<dyn FnOnce() + 'a>, stop: Stop<'a>) -> Result<Self, RunError> {
+    fn start(mut config: Config, ready: Ready<'a>, stop: Stop<'a>) -> Result<Self, RunError> {
         let audit_log =
             config.audit_log.as_ref().map(QueuedLog::open).transpose().map_err(RunError::AuditLog)?;
         make_auto_tls_certificates(&mut config)?;
@@ -163,6 +171,9 @@ impl<'a> Process<'a> {
         config.memory_limit = crate::memory::read_limit();
         monitoring::warn_about_open_peer_port(&config);
         let listeners = Listeners::bind(&config)?;
+        if config.is_embedded {
+            config.advertise_client_urls = listeners.client.iter().map(|it| it.bound_http_url()).collect();
+        }
         let tokens = TokenProvider::new(&config)?;
         if config.enable_pprof {
             diagnostics::set_profiler_directory(&config.member_dir());

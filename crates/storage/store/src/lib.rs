@@ -51,6 +51,7 @@ mod leftovers;
 mod load;
 mod lz4;
 mod maintenance;
+mod needed_files;
 mod offsets;
 mod read;
 mod read_cache;

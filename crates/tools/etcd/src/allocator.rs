@@ -1,4 +1,4 @@
-//! Makes the allocator return freed memory sooner under a small memory limit.
+//! Installs the allocator, and makes it return freed memory sooner under a small memory limit.
 //!
 //! mimalloc keeps freed memory for a second, which nearly doubles the peak memory use of a member that writes
 //! large values. Safe code can change that delay only through an environment variable, which mimalloc reads
@@ -9,6 +9,9 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const VARIABLE: &str = "MIMALLOC_PURGE_DELAY";
 

@@ -254,14 +254,19 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
     let discovery = config.discovery.clone();
     let member = config.member_dir();
     let directories = [config.wal_path(), member.join("kv"), member.join("snap"), member];
+    let mut has_served = false;
     let ended = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(RunError::Threads)
-        .and_then(|runtime| tasks::block_on(&runtime, run(config)));
+        .and_then(|runtime| tasks::block_on(&runtime, run(config, &mut has_served)));
     match ended {
         Ok(None) => ExitCode::SUCCESS,
         Ok(Some(signal)) => end_by_signal(signal),
+        Err(error) if has_served => {
+            error!(level = "fatal", %error, "etcd has stopped after an error");
+            ExitCode::FAILURE
+        }
         Err(error) => report_start_failure(&error, settings, discovery.as_ref(), &directories),
     }
 }
@@ -300,7 +305,7 @@ fn report_start_failure(
 }
 
 /// Runs the server until it ends by itself or a signal stops it. Returns that signal, if there was one.
-async fn run(config: Config) -> Result<Option<SignalKind>, RunError> {
+async fn run(config: Config, has_served: &mut bool) -> Result<Option<SignalKind>, RunError> {
     let systemd = Systemd::new(|name| std::env::var(name).ok(), process::id());
     tasks::spawn(systemd.clone().notify_watchdog());
     let mut caught = None;
@@ -310,7 +315,11 @@ async fn run(config: Config) -> Result<Option<SignalKind>, RunError> {
         systemd.stopping();
         caught = Some(kind);
     };
-    server::run(config, || systemd.ready(), stop).await?;
+    let ready = || {
+        *has_served = true;
+        systemd.ready();
+    };
+    server::run(config, ready, stop).await?;
     Ok(caught)
 }
 

@@ -19,6 +19,7 @@ use testkit::tools::Tools;
 use self::faults::NetworkKind::{Namespaces, Relays};
 use self::faults::{ALL_FAULTS, Fault, Members, NetworkKind, SOME_FAULTS};
 
+mod elections;
 pub(crate) mod faults;
 mod full_store;
 mod health;
@@ -28,7 +29,7 @@ pub(crate) mod lease_holder;
 mod migration;
 mod missing_changes;
 mod renewals;
-mod slow_disk;
+pub(crate) mod slow_disk;
 mod users;
 
 pub(crate) fn trials() -> Vec<Trial> {
@@ -71,6 +72,7 @@ fn default_trials() -> Vec<Trial> {
         ours,
         |_| Ok(vec![Fault::LoseQuorum]),
     ));
+    trials.extend(elections::trials());
     trials.extend(health::trials());
     trials.extend(renewals::trials());
     trials.push(fill_store("full_store_opens_again_by_itself", 3));
@@ -122,6 +124,7 @@ fn all_trials() -> Vec<Trial> {
         change_users("users_are_shared_with_two_etcd_members", 1),
         with_auth("cluster_with_two_etcd_members_survives_faults_with_auth", 1),
         with_auth("cluster_with_one_etcd_member_survives_faults_with_auth", 2),
+        with_auth("our_cluster_survives_faults_with_auth", 3),
     ];
     let clusters = [
         ("etcd_cluster_survives_faults", 0),

@@ -24,6 +24,7 @@ mod jwt;
 mod lineages;
 mod locks;
 mod lost_data;
+mod lost_files;
 mod memory_limit;
 mod metrics;
 mod mistakes;
@@ -74,6 +75,7 @@ fn main() -> ExitCode {
         ("jwt", jwt::trials()),
         ("locks", locks::trials()),
         ("lost_data", lost_data::trials()),
+        ("lost_files", lost_files::trials()),
         ("memory_limit", memory_limit::trials()),
         ("metrics", metrics::trials()),
         ("mistakes", mistakes::trials()),

@@ -400,9 +400,11 @@ fn unreachable_peer_port_is_a_problem_only_on_a_members_machine() {
 #[test]
 fn doctor_notes_data_that_was_set_aside() {
     let findings = found(|facts, at| {
-        facts.members[at]
-            .set_aside
-            .push(SetAside { path: "/data/member/kv.set-aside.20260131T235959Z".into(), bytes: 1 << 20 });
+        facts.members[at].set_aside.push(SetAside {
+            path: "/data/member/kv.set-aside.20260131T235959Z".into(),
+            bytes: 1 << 20,
+            is_partial: false,
+        });
     });
     assert_eq!(findings, second("data-set-aside", Note));
 }

@@ -72,6 +72,12 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             "它未能及時算出雜湊值。",
             "請加長 --command-timeout，再執行一次 doctor。",
         ),
+        Problem::FilesLost => Text::new(
+            format!("{member} 的檔案在執行期間遭到刪除或搬移"),
+            "它拒絕寫入。它的行程可能持有資料的唯一副本，重新啟動就會遺失。",
+            "請立即以 `etcdctl snapshot save` 備份它的資料。若其他成員達到多數，請以 `etcdctl member replace` \
+             替換它；否則請還原該備份。",
+        ),
         Problem::DamagedStore => Text::new(
             format!("{member} 的儲存區已損壞"),
             "磁碟上有紀錄未通過校驗。讀取這些鍵會傳回錯誤，它也無法備份，或將狀態傳送給其他成員。",
@@ -293,6 +299,11 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             format!("{member} 的 {path} 在記憶體中，不在磁碟上"),
             "機器重新啟動會刪除成員的資料，包括已確認的寫入。",
             "將 --data-dir 移到磁碟。",
+        ),
+        Problem::SegmentsSetAside { path, bytes } => Text::new(
+            format!("{member} 已將 {} 未使用的區段移到一旁：{path}", size(*bytes)),
+            "它們不是完整的儲存區，沒有工具能讀取。修復、當機，或複製到用過的目錄（如未加 --delete 的 rsync）都會留下這類檔案。",
+            "若叢集中的鍵符合預期，即可刪除它們；否則請先還原備份。",
         ),
         Problem::DataSetAside { path, bytes } => Text::new(
             format!("{member} 已將 {} 的資料移到一旁：{path}", size(*bytes)),

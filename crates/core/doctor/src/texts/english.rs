@@ -76,6 +76,12 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             "It has not computed its hash in time.",
             "Run doctor again with a longer --command-timeout.",
         ),
+        Problem::FilesLost => Text::new(
+            format!("Files of {member} were removed or moved while it ran"),
+            "It refuses writes. Its process may have the only copy of the data, which a restart destroys.",
+            "Save its data now with `etcdctl snapshot save`. If the other members have a quorum, replace it \
+             with `etcdctl member replace`. Otherwise restore that backup.",
+        ),
         Problem::DamagedStore => Text::new(
             format!("The store of {member} is damaged"),
             "Records on its disk fail their checksums. It returns errors for their keys, and can neither be \
@@ -355,6 +361,12 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             "A restart of the machine deletes the member's data, including writes that were \
              acknowledged.",
             "Move --data-dir to a disk.",
+        ),
+        Problem::SegmentsSetAside { path, bytes } => Text::new(
+            format!("{member} has moved {} of unused segments aside: {path}", size(*bytes)),
+            "They are not a whole store, so no tool reads them. A repair, a crash or a copy into a used \
+             directory, as by rsync without --delete, leaves such files.",
+            "If the cluster has the keys that you expect, delete them. Otherwise restore a backup first.",
         ),
         Problem::DataSetAside { path, bytes } => Text::new(
             format!("{member} has moved {} of data aside: {path}", size(*bytes)),

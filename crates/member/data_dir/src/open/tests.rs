@@ -109,7 +109,7 @@ fn receive(disk: &SimDisk, database: &[u8]) -> Result<&'static str, Box<dyn std:
         disk: arc,
         snap_dir: snap_dir.to_owned(),
         received: storage.received.clone(),
-        options: StateOptions { election_timeout_ms: 1000, request_timeout_ms: 7000, learners_max: 1 },
+        options: StateOptions { min_lease_ttl_secs: 2, request_timeout_ms: 7000, learners_max: 1 },
     };
     let lessor = lease::Lessor::new(lease::Config { min_ttl_secs: 1, revoke_retry_ms: 1 });
     match installer.install(&snapshot, &storage.store, &storage.recovered.mvcc, &lessor.into()) {

@@ -118,7 +118,7 @@ impl Kv {
     }
 
     fn needs_compaction(&self, limit: u64) -> bool {
-        let live = self.replica.metrics.debugging_mvcc_keys_total.get() as usize;
+        let live = self.replica.status.live_keys() as usize;
         needs_compaction(self.replica.mvcc.keys().saturating_sub(live), limit, used_bytes)
     }
 

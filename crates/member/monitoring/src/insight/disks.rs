@@ -33,8 +33,17 @@ pub(crate) fn set_aside(config: &Config) -> Vec<SetAside> {
     let found = list_set_aside(&disk::RealDisk, &replica::data_dir_of(config));
     found
         .into_iter()
-        .map(|data| SetAside { path: data.path.to_string_lossy().into_owned(), bytes: data.bytes })
+        .map(|data| SetAside {
+            path: data.path.to_string_lossy().into_owned(),
+            bytes: data.bytes,
+            is_partial: !is_whole(&data.path),
+        })
         .collect()
+}
+
+/// Whether data that was moved aside is a store with its manifest, or a database of etcd.
+fn is_whole(path: &Path) -> bool {
+    path.join("MANIFEST").exists() || disk::parent(path).ends_with("snap")
 }
 
 /// Hides the paths by keeping only their last components, which reveal no flag's value.

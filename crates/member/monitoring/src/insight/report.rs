@@ -143,7 +143,8 @@ pub(crate) fn member_report(insight: &Insight) -> MemberReport {
         leases: insight.replica.leases().view().len() as u64,
         two_histories,
         archive: insight.archiver.as_ref().map(|archiver| archiver.facts()),
-        damage: cluster::damage::notice(&insight.replica),
+        damage: cluster::lost_files::notice(&insight.replica)
+            .or_else(|| cluster::damage::notice(&insight.replica)),
         difference: insight.replica.comparisons.difference(),
     }
 }

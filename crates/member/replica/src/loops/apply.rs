@@ -89,10 +89,12 @@ impl ApplyLoop {
     fn apply_or_stop(&self, locked: &mut Option<Applier>, committed: &mut Vec<Committed>) {
         let committed = committed.drain(..);
         let Some(applier) = locked else { return };
-        match applier.apply_committed(committed) {
-            Ok(()) => return,
-            Err(ApplyError::Entry(error)) => applier.failure.report_entry(error),
-            Err(ApplyError::Snapshot(error)) => {
+        match tasks::guarded(|| applier.apply_committed(committed)) {
+            Some(Ok(())) => return,
+            // An embedded member has had a panic, and is stopping.
+            None => {}
+            Some(Err(ApplyError::Entry(error))) => applier.failure.report_entry(error),
+            Some(Err(ApplyError::Snapshot(error))) => {
                 applier.failure.report("cannot install the snapshot from the leader", error)
             }
         }

@@ -104,27 +104,33 @@ pub(crate) fn disk_usage(replica: &Replica) -> DiskUsage {
 impl MaintenanceLoop {
     /// Runs until the queue is closed.
     pub(crate) fn run(mut self) {
-        let (mut maintenance, started) = (Maintenance::new(Intervals::default()), Instant::now());
+        let mut maintenance = Maintenance::new(Intervals::default());
+        let started = Instant::now();
         if self.disk.is_disk_nearly_full() {
             warn_of_full_disk();
         }
-        let mut lacks_room = false;
+
+        let mut lacked_room = false;
         while self.run_tasks(started + maintenance.next(), &mut maintenance) {
             self.measure_disk();
             self.free_removed_files();
+
+            // Without a prepared segment, an append would have to wait while the log creates one.
             if self.needs_log_file {
                 self.prepare_log(&mut maintenance);
             }
-            if !std::mem::replace(&mut lacks_room, self.needs_log_file) && lacks_room {
+
+            // It is still needed only if the disk has no room for it. Warn once, when that begins.
+            let lacks_room = self.needs_log_file;
+            if lacks_room && !lacked_room {
                 warn!("the disk has no room for the next log file; free some space, or the member will stop");
             }
+            lacked_room = lacks_room;
+
             let thread = PacedThread { started, pacer: &self.pacer };
-            log_findings(maintenance.step(
-                &self.replica.store,
-                &self.replica.mvcc,
-                self.disk.pace().into(),
-                &thread,
-            ));
+            let pace = self.disk.pace().into();
+            let findings = maintenance.step(&self.replica.store, &self.replica.mvcc, pace, &thread);
+            log_findings(findings);
         }
     }
 
@@ -132,6 +138,11 @@ impl MaintenanceLoop {
     fn run_tasks(&mut self, deadline: Instant, maintenance: &mut Maintenance) -> bool {
         let mut tasks = Vec::new();
         let is_open = self.queue.drain(&mut tasks, Some(deadline));
+        if tasks::has_panicked() {
+            // The state in memory can no longer be trusted to decide what the files keep.
+            return false;
+        }
+
         for task in tasks {
             maintenance.wake();
             match task {
@@ -140,6 +151,7 @@ impl MaintenanceLoop {
                     self.save_raft_snapshot(metadata, &replicated, drops_all_entries)
                 }
                 MaintenanceTask::PrepareLog => self.needs_log_file = true,
+                // This task only wakes the loop, which frees removed files in each round.
                 MaintenanceTask::FreeLogFiles => {}
             }
         }
@@ -153,11 +165,13 @@ impl MaintenanceLoop {
         if !self.replica.log_preparer.is_ready() && !self.replica.log_preparer.has_room() {
             return;
         }
+
         let prepared = self.replica.log_preparer.clone().prepare(|| {
             self.run_tasks(Instant::now() + DISK_PAUSE, maintenance);
             self.measure_disk();
             self.disk.pace().step_bytes()
         });
+
         self.needs_log_file = false;
         if let Err(error) = prepared {
             warn!(
@@ -171,7 +185,8 @@ impl MaintenanceLoop {
     /// and then blocks for 100 ms on a discard of any size. The shorter the burst, the less likely such a
     /// stall is.
     fn free_removed_files(&self) {
-        let (log, store) = (&self.removed_log_files, self.replica.store.removed_files());
+        let log = &self.removed_log_files;
+        let store = self.replica.store.removed_files();
         while log.free_slice(SLICE_BYTES) || store.free_slice(SLICE_BYTES) {
             // Skip the pause while tasks are waiting, which indicates a heavy load. Otherwise files would be
             // removed faster than their space is freed.
@@ -192,16 +207,23 @@ impl MaintenanceLoop {
         }
     }
 
+    /// Removes the history before `revision` from the key index, and marks its records in the store as dead.
+    /// It works in short steps, so that requests get the index in between.
     fn compact(&mut self, revision: i64) {
+        // The hash covers the history that is about to be removed.
         self.hash_compaction(revision);
+
         let started = Instant::now();
         let mut cursor = Cursor::default();
-        let (mut dropped, mut passed) = (0, 0);
+        let mut dropped = 0;
+        let mut passed = 0;
         // This total is only an estimate, because keys that are added during the compaction are visited too.
         let keys = self.replica.mvcc.keys();
         let replica = self.replica.clone();
-        let (progress, metrics) = (&replica.compactions.progress, &replica.metrics);
+        let progress = &replica.compactions.progress;
+        let metrics = &replica.metrics;
         let ms = |took: Duration| took.as_secs_f64() * 1e3;
+
         loop {
             progress.report(passed.min(keys) as u64, keys as u64);
             let step_started = Instant::now();
@@ -212,6 +234,7 @@ impl MaintenanceLoop {
                 .observe(ms(step_started.elapsed()));
             dropped += step.dropped.len();
             passed += step.passed;
+
             let forget_started = Instant::now();
             self.replica.store.mark_dead(&step.dropped);
             metrics
@@ -220,6 +243,7 @@ impl MaintenanceLoop {
             if step.done {
                 break;
             }
+
             failpoint::hit("compactBeforeCommitBatch");
             failpoint::hit("compactAfterCommitBatch");
             self.measure_disk();
@@ -229,6 +253,7 @@ impl MaintenanceLoop {
                 self.pacer.pause();
             }
         }
+
         failpoint::hit("compactBeforeSetFinishedCompact");
         // Each step removes history up to the newest compact revision, which may be later than `revision`.
         self.index_compacted = self.replica.mvcc.compacted();
@@ -236,6 +261,7 @@ impl MaintenanceLoop {
         failpoint::hit("compactAfterSetFinishedCompact");
         progress.report(keys as u64, keys as u64);
         progress.finish();
+
         metrics.debugging_mvcc_db_compaction_keys_total.add(dropped as u64);
         metrics.debugging_mvcc_db_compaction_total_duration_milliseconds.observe(ms(started.elapsed()));
         if let Ok(now) = SystemTime::now().duration_since(UNIX_EPOCH) {
@@ -261,8 +287,9 @@ impl MaintenanceLoop {
         if !is_wanted || compacted >= revision {
             return;
         }
-        let (previous, pause) = (self.replica.compactions.finished(), || self.pacer.pause());
-        match self.replica.mvcc.hash_compaction(previous, revision, &pause) {
+
+        let previous = self.replica.compactions.finished();
+        match self.replica.mvcc.hash_compaction(previous, revision, &|| self.pacer.pause()) {
             Ok(hash) => info!(
                 hash = hash.hash,
                 revision = hash.revision,
@@ -284,6 +311,8 @@ impl MaintenanceLoop {
         replicated: &Replicated,
         drops_all_entries: bool,
     ) {
+        // After the snapshot, the log no longer replays the entries before it. So their effects must be
+        // durable in the store first.
         match self.replica.store.sync_step() {
             Ok(()) => {}
             Err(SyncError::NoSpace(error)) => {
@@ -296,11 +325,13 @@ impl MaintenanceLoop {
             }
             Err(error) => return self.failure.report("cannot write the store to disk", error),
         }
+
         // Changes that the leader sent instead of a snapshot may be obsolete, if this member has since
         // applied the same changes from the log.
         if let Err(error) = self.replica.received.remove_installed(&self.replica.store) {
             warn!(%error, "failed to remove received changes that are no longer needed");
         }
+
         assert!(
             self.replica.store.synced().applied_index >= metadata.index,
             "the log keeps what the store has not synced"
@@ -310,6 +341,7 @@ impl MaintenanceLoop {
             "snapshot-forced" = drops_all_entries,
             "triggering snapshot"
         );
+
         let cluster_version = replicated.versions.version().map(|version| version.to_string());
         let removed = replicated.membership.removed().map(|id| id.to_string());
         let data = v2store::encode(&replicated.members, removed, cluster_version.as_deref());
@@ -321,6 +353,8 @@ impl MaintenanceLoop {
             );
             return;
         }
+
+        // The log's record puts the snapshot into effect, so it is written only after the file.
         self.log.push(LogWrite::Snapshot(metadata.clone()));
         let saved = if drops_all_entries { Input::SnapshotReplacesLog } else { Input::SnapshotDone };
         self.replica.raft.send(saved(metadata.clone()).into());

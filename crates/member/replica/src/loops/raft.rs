@@ -71,7 +71,7 @@ impl RaftLoop {
 
     /// Adds a command from a handler or another member, and runs a round. Refuses it if the queue is full.
     pub(crate) fn submit(&self, command: Command) -> Result<(), Refused> {
-        let waits_for_sync = matches!(command, Command::Propose(_));
+        let is_own_proposal = matches!(command, Command::Propose(_));
         let waits_for_others = match command.proposals() {
             0 => self.queue.try_push(command).map(|()| false)?,
             proposals => {
@@ -82,7 +82,10 @@ impl RaftLoop {
                 group_commit.add(proposals)
             }
         };
-        if !(waits_for_others || waits_for_sync && self.is_syncing.load(SeqCst)) {
+
+        // A command that stays in the queue is taken by the round that ends the gathering or the sync.
+        let stays_queued = waits_for_others || (is_own_proposal && self.is_syncing.load(SeqCst));
+        if !stays_queued {
             self.run_rounds_and_wake_apply();
         }
         Ok(())
@@ -160,9 +163,16 @@ impl RaftLoop {
             let Some(mut driver) = self.driver.try_lock() else {
                 return has_entries_to_apply;
             };
-            has_entries_to_apply |= driver.run_round(&self.queue, &self.group_commit);
+            match tasks::guarded(|| driver.run_round(&self.queue, &self.group_commit)) {
+                Some(has_committed) => has_entries_to_apply |= has_committed,
+                // An embedded member has had a panic, and is stopping.
+                None => return false,
+            }
             self.is_syncing.store(driver.is_syncing(), SeqCst);
             drop(driver);
+
+            // Check the queue after unlocking. A thread that added a command during the round did not get the
+            // lock, and relies on this one.
             if self.queue.is_empty() {
                 return has_entries_to_apply;
             }

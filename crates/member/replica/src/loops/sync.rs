@@ -30,8 +30,11 @@ pub(crate) struct SyncSignals {
 
 #[derive(Default)]
 struct State {
+    /// Whether the store has something to sync.
     dirty: bool,
+    /// Whether that is at least [`SYNC_BYTES`].
     urgent: bool,
+    /// See [`SyncSignals::begin_stop`].
     stopping: bool,
     closed: bool,
 }
@@ -81,13 +84,16 @@ impl SyncSignals {
         while !state.dirty && !state.closed {
             self.work.wait(&mut state);
         }
+
         let due = Instant::now() + SYNC_INTERVAL;
         while !state.urgent && !state.closed {
             if self.work.wait_until(&mut state, due).timed_out() {
                 break;
             }
         }
-        (state.dirty, state.urgent) = (false, false);
+
+        state.dirty = false;
+        state.urgent = false;
         !state.closed
     }
 
@@ -107,10 +113,15 @@ impl SyncSignals {
     }
 }
 
-/// Runs the sync loop until `signals` is closed. At the end, the store is synced and has an index checkpoint.
+/// Runs the sync loop until `signals` is closed. At the end, the store is synced and has a state checkpoint.
 pub(crate) fn run(store: Arc<Store>, signals: Arc<SyncSignals>, metrics: Arc<Metrics>, failure: Failure) {
     loop {
         let open = signals.wait();
+        if tasks::has_panicked() {
+            // The index may hold half of a change, and must not be saved. The next start replays the log.
+            return;
+        }
+
         let started = Instant::now();
         for place in ["beforeCommit", "commitBeforePreCommitHook", "commitAfterPreCommitHook"] {
             failpoint::hit(place);
@@ -119,10 +130,12 @@ pub(crate) fn run(store: Arc<Store>, signals: Arc<SyncSignals>, metrics: Arc<Met
         for place in ["beforeStartDBTxn", "afterStartDBTxn", "afterCommit"] {
             failpoint::hit(place);
         }
+
         let took = started.elapsed();
         metrics.disk_backend_commit_duration_seconds.observe_duration(took);
         // A commit consists only of this write, so both metrics get the same duration.
         metrics.debugging_disk_backend_commit_write_duration_seconds.observe_duration(took);
+
         match synced {
             Ok(()) => signals.finish_step(),
             // Nothing is lost, because the raft log has the unsynced entries. The apply loop waits once the

@@ -1,41 +1,50 @@
 //! The leases of a member. Other crates may read and renew them. Only the loops grant and revoke them.
 
 use std::ops::Deref;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use auth::{Auth, Principal};
 use lease::{Lessor, RenewError, Renewed};
+use parking_lot::Mutex;
 use state_machine::authorize::Caller;
 use types::LeaseId;
 
-use super::Replica;
+use crate::request_ids::RequestIds;
 
-#[derive(Clone, Copy)]
-pub struct Leases<'a>(pub(super) &'a Replica);
+/// Reads and renews leases.
+pub struct Leases {
+    pub(crate) lessor: Arc<Mutex<Lessor>>,
+    pub(crate) ids: Arc<RequestIds>,
+    pub(crate) election_timeout: Duration,
+    /// Lease times count from here.
+    pub(crate) started: Instant,
+}
 
-impl<'a> Leases<'a> {
+impl Leases {
     /// Locks the leases for reading. The apply loop may block until the returned guard is dropped.
-    pub fn view(self) -> impl Deref<Target = Lessor> + 'a {
-        self.0.lessor.lock()
+    pub fn view(&self) -> impl Deref<Target = Lessor> {
+        self.lessor.lock()
     }
 
     /// Restarts the TTL of a lease. A quorum must have confirmed this member's leadership since the request
     /// arrived.
-    pub fn renew(self, id: LeaseId) -> Result<Renewed, RenewError> {
-        self.0.lessor.lock().renew(id, self.0.now_ms())
+    pub fn renew(&self, id: LeaseId) -> Result<Renewed, RenewError> {
+        self.lessor.lock().renew(id, self.now_ms())
     }
 
     /// If this member leads, gives all leases their full time again, as after an election.
-    pub fn restart_all(self) {
-        let mut lessor = self.0.lessor.lock();
+    pub fn restart_all(&self) {
+        let mut lessor = self.lessor.lock();
         if lessor.is_primary() {
-            lessor.promote(self.0.now_ms(), self.0.election_timeout().as_millis() as u64);
+            lessor.promote(self.now_ms(), self.election_timeout.as_millis() as u64);
         }
     }
 
     /// Returns a positive lease ID that is unused on this member, for a client that did not choose an ID.
-    pub fn new_id(self) -> LeaseId {
+    pub fn new_id(&self) -> LeaseId {
         loop {
-            let id = LeaseId((self.0.ids.next() & i64::MAX as u64) as i64);
+            let id = LeaseId((self.ids.next() & i64::MAX as u64) as i64);
             if id.0 != 0 && self.view().get(id).is_none() {
                 return id;
             }
@@ -44,7 +53,11 @@ impl<'a> Leases<'a> {
 
     /// Returns the permission checker for `identity`. It needs the lessor, because access to a lease depends
     /// on the lease's keys.
-    pub fn caller(self, auth: &'a Auth, identity: &'a Principal) -> Caller<'a> {
-        Caller { auth, identity, lessor: &self.0.lessor }
+    pub fn caller<'a>(&'a self, auth: &'a Auth, identity: &'a Principal) -> Caller<'a> {
+        Caller { auth, identity, lessor: &self.lessor }
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
     }
 }

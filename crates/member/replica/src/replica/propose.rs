@@ -6,26 +6,33 @@
 use std::cell::RefCell;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use auth::Principal;
 use bytes::Bytes;
+use lease::Lessor;
+use metrics::Metrics;
+use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, RequestHeader, alarm_request::AlarmAction,
 };
 use raft_node::Payload;
+use settings::Config;
 use state_machine::{MemberChange, Proposable, keys};
+use store::Store;
 use tokio::sync::oneshot;
 use types::go;
-use types::{Arena, ErrorKind, Term};
+use types::{Arena, ErrorKind, MemberId, Term};
 
-use super::Replica;
-use crate::loops::raft::Command;
+use super::{RaftGroup, Reads, submit};
+use crate::loops::raft::{Command, RaftLoop};
 use crate::pending::{PendingRequests, ProposalResult, RequestId};
+use crate::request_ids::RequestIds;
 use crate::request_time::TimeSpent;
+use crate::shared_status::SharedStatus;
 
 /// A proposal may time out up to this long after its deadline, so that one pass over the pending proposals
 /// expires many of them.
@@ -83,22 +90,42 @@ pub fn alarm_request(
     InternalRaftRequest { alarm: Some(AlarmRequest { action, member_id, alarm }), ..Default::default() }
 }
 
-#[derive(Clone, Copy)]
-pub struct Proposals<'a>(pub(super) &'a Replica);
+/// Writes to the cluster through the raft log.
+pub struct Proposals {
+    pub(crate) id: MemberId,
+    pub(crate) config: Arc<Config>,
+    pub(crate) status: Arc<SharedStatus>,
+    pub(crate) raft: Arc<RaftLoop>,
+    pub(crate) ids: Arc<RequestIds>,
+    pub(crate) pending: Arc<PendingRequests>,
+    pub(crate) metrics: Arc<Metrics>,
+    /// Times in milliseconds count from here.
+    pub(crate) started: Instant,
+    /// Its size is checked against the quota.
+    pub(crate) store: Arc<Store>,
+    /// The revision at which this member last caught up after a restart, a snapshot or a lag.
+    pub(crate) backlog_end: AtomicI64,
+    /// While an alarm is active, requests are checked against the leases before they are proposed.
+    pub(crate) lessor: Arc<Mutex<Lessor>>,
+    /// Catches up before such a check refuses a request.
+    pub(crate) reads: Reads,
+    /// Its connections decide which error a timeout gets.
+    pub(crate) raft_group: RaftGroup,
+}
 
-impl<'a> Proposals<'a> {
+impl Proposals {
     /// Proposes a request on this member's own behalf, and waits until the request is applied.
     pub fn propose<R: Proposable>(
-        self,
+        &self,
         request: R,
-    ) -> impl Future<Output = ProposalResult> + Send + use<'a, R> {
+    ) -> impl Future<Output = ProposalResult> + Send + use<'_, R> {
         self.propose_as(Proposer::Member, request)
     }
 
     /// Proposes a request, and waits until this member has applied it.
     #[inline]
-    pub fn propose_as<R: Proposable>(
-        self,
+    pub fn propose_as<'a, R: Proposable>(
+        &'a self,
         proposer: Proposer<'a>,
         request: R,
     ) -> impl Future<Output = ProposalResult> + Send + use<'a, R> {
@@ -106,17 +133,17 @@ impl<'a> Proposals<'a> {
         // become ready.
         let (identity, bytes_max, only_in, witness, on_slow) = match proposer {
             Proposer::Member => (Principal::default(), usize::MAX, None, None, IGNORE_SLOW),
-            Proposer::Leader(term) => (self.0.root(), usize::MAX, Some(term), None, IGNORE_SLOW),
+            Proposer::Leader(term) => (self.status.root(), usize::MAX, Some(term), None, IGNORE_SLOW),
             Proposer::User { identity, witness, on_slow } => {
-                (identity, self.0.config.max_request_bytes, None, witness, on_slow)
+                (identity, self.config.max_request_bytes, None, witness, on_slow)
             }
         };
         self.submit_and_wait(self.encode(identity, request, bytes_max), only_in, on_slow, witness)
     }
 
     /// Proposes a membership change, and waits until this member has applied it.
-    pub async fn change_members(self, change: &MemberChange) -> ProposalResult {
-        let id = self.0.ids.next();
+    pub async fn change_members(&self, change: &MemberChange) -> ProposalResult {
+        let id = self.ids.next();
         let change = consensus::ConfChange::V1(change.to_conf_change(id));
         self.submit_proposal(id, Payload::ConfChange(change), true, None, Instant::now())?.await
     }
@@ -124,22 +151,24 @@ impl<'a> Proposals<'a> {
     /// Refuses a write of `cost` bytes that would take the store over its quota, and raises the NOSPACE
     /// alarm, which stops writes on all members. Store sizes differ between members, so the quota must be
     /// checked before proposing, never in apply.
-    pub async fn check_quota(self, cost: u64) -> Result<(), ErrorKind> {
-        let Some(quota) = self.0.config.quota_backend_bytes else {
+    pub async fn check_quota(&self, cost: u64) -> Result<(), ErrorKind> {
+        let Some(quota) = self.config.quota_backend_bytes else {
             return Ok(());
         };
-        if cost == 0 || self.0.store.size() + cost < quota {
+        if cost == 0 || self.store.size() + cost < quota {
             return Ok(());
         }
+
         // Exempt data that this member applied while catching up and has not compressed yet. The other
         // members have already compressed that data, and it fitted their quota.
-        let backlog = self.0.store.uncompressed_bytes(self.0.backlog_end.load(Ordering::Relaxed));
-        if self.0.store.size() + cost < quota.saturating_add(backlog) {
+        let backlog = self.store.uncompressed_bytes(self.backlog_end.load(Ordering::Relaxed));
+        if self.store.size() + cost < quota.saturating_add(backlog) {
             return Ok(());
         }
-        if !self.0.alarms().contains(&self.nospace_alarm()) {
+
+        if !self.status.alarms().contains(&self.nospace_alarm()) {
             tracing::warn!(
-                "database-size-bytes" = self.0.store.size(),
+                "database-size-bytes" = self.store.size(),
                 "quota-size-bytes" = quota,
                 "exceeded quota, raising alarm NOSPACE"
             );
@@ -148,30 +177,30 @@ impl<'a> Proposals<'a> {
         Err(ErrorKind::NoSpace)
     }
 
-    fn nospace_alarm(self) -> AlarmMember {
-        AlarmMember { member_id: self.0.id.0, alarm: AlarmType::Nospace.into() }
+    fn nospace_alarm(&self) -> AlarmMember {
+        AlarmMember { member_id: self.id.0, alarm: AlarmType::Nospace.into() }
     }
 
-    pub async fn raise_nospace_alarm(self) -> ProposalResult {
+    pub async fn raise_nospace_alarm(&self) -> ProposalResult {
         self.propose(alarm_request(AlarmAction::Activate, self.nospace_alarm())).await
     }
 
     /// While an alarm is active, refuses a request that apply would refuse because of the alarm or for lack
     /// of permission: see [`state_machine::admits`]. Before refusing, it catches up and checks again, because
     /// the local state may be stale.
-    async fn check_alarms(self, data: &Bytes) -> Result<(), ErrorKind> {
-        let admits = || state_machine::admits(data, &self.0.alarms(), &self.0.status.auth(), &self.0.lessor);
+    async fn check_alarms(&self, data: &Bytes) -> Result<(), ErrorKind> {
+        let admits = || state_machine::admits(data, &self.status.alarms(), &self.status.auth(), &self.lessor);
         if admits().is_ok() {
             return Ok(());
         }
-        self.0.reads().barrier().await?;
+        self.reads.barrier().await?;
         admits()
     }
 
     /// Encodes a request for the log. Only the encoded form is held while waiting: `InternalRaftRequest` has
     /// a field for every kind of request, and each nested future would contain it twice.
-    fn encode(self, identity: Principal, request: impl Proposable, bytes_max: usize) -> Proposal {
-        let id = self.0.ids.next();
+    fn encode(&self, identity: Principal, request: impl Proposable, bytes_max: usize) -> Proposal {
+        let id = self.ids.next();
         let header = RequestHeader { id, username: identity.user, auth_revision: identity.revision };
         Proposal {
             id,
@@ -183,27 +212,30 @@ impl<'a> Proposals<'a> {
     }
 
     async fn submit_and_wait(
-        self,
+        &self,
         proposal: Proposal,
         only_in: Option<Term>,
         on_slow: OnSlow<'_>,
         witness: Option<&dyn Witness>,
     ) -> ProposalResult {
-        let start = self.0.status.loop_times.start_request();
+        let start = self.status.loop_times.start_request();
         let is_leaders_own = only_in.is_some();
         let mut submitted_at = start.at;
-        if !is_leaders_own && self.0.status.has_alarms() {
+        if !is_leaders_own && self.status.has_alarms() {
             Box::pin(self.check_alarms(&proposal.data)).await?;
             // Restart the clock, because the check may have waited for a new leader. With the earlier time,
             // the proposal could count as lost with the old leader.
             submitted_at = Instant::now();
         }
+
         let backlog_max =
-            if !proposal.urgent { raft_node::BACKLOG_MAX } else { raft_node::URGENT_BACKLOG_MAX };
-        if self.0.status.raft().committed > self.0.status.applied() + backlog_max {
+            if proposal.urgent { raft_node::URGENT_BACKLOG_MAX } else { raft_node::BACKLOG_MAX };
+        if self.status.raft().committed > self.status.applied() + backlog_max {
             return Err(super::backlog_is_full());
         }
-        let (kind, data) = (proposal.kind, &proposal.data);
+
+        let kind = proposal.kind;
+        let data = &proposal.data;
         let submitted = if data.len() > proposal.bytes_max {
             Err(ErrorKind::RequestTooLarge)
         } else {
@@ -217,11 +249,12 @@ impl<'a> Proposals<'a> {
             }
             Err(error) => Err(error),
         };
+
         let took = start.elapsed();
-        self.0.metrics.measure_request(kind, took, result.is_ok());
-        if !is_leaders_own && took >= self.0.config.warning_unary_request_duration {
+        self.metrics.measure_request(kind, took, result.is_ok());
+        if !is_leaders_own && took >= self.config.warning_unary_request_duration {
             let returned_at = result.as_ref().ok().map(|done| done.returned_at);
-            let spent = self.0.status.loop_times.time_spent(&start, returned_at, Instant::now());
+            let spent = self.status.loop_times.time_spent(&start, returned_at, Instant::now());
             log_slow_request(kind, data.len(), &spent, result.as_ref().err());
             on_slow(&keys::first_of_entry(data), took);
         }
@@ -229,67 +262,77 @@ impl<'a> Proposals<'a> {
     }
 
     fn submit_proposal(
-        self,
+        &self,
         id: RequestId,
         payload: Payload,
         urgent: bool,
         only_in: Option<Term>,
         began: Instant,
-    ) -> Result<PendingProposal<'a>, ErrorKind> {
-        match self.0.status.out_of_service() {
+    ) -> Result<PendingProposal<'_>, ErrorKind> {
+        match self.status.out_of_service() {
             // Logins are allowed while the member is halted by a conflict of lineages, because the operator
             // must log in to end the halt.
             Some(ErrorKind::TwoLineages) if is_login(&payload) => {}
             Some(reason) => return Err(reason),
+            // A login needs no durability, and the operator needs one to save a backup.
+            None if self.status.file_loss.is_found() && !is_login(&payload) => {
+                return Err(ErrorKind::FilesLost);
+            }
             None => {}
         }
-        let began_ms = (began - self.0.started).as_millis() as u64;
+
+        // Register first, because the result can arrive as soon as raft has the proposal.
+        let began_ms = (began - self.started).as_millis() as u64;
         let proposal = PendingProposal {
-            pending: &self.0.pending,
+            pending: &self.pending,
             id,
-            result: self.0.pending.register(id, began_ms),
+            result: self.pending.register(id, began_ms),
             is_completed: false,
             witness: None,
         };
-        self.0.submit(Command::Propose(raft_node::Proposal { id, began_ms, payload, urgent, only_in }))?;
+        submit(&self.raft, Command::Propose(raft_node::Proposal { id, began_ms, payload, urgent, only_in }))?;
         Ok(proposal)
     }
 
     /// The proposals that wait for results. Each runtime that serves clients delivers its own.
-    pub fn pending(self) -> Arc<PendingRequests> {
-        self.0.pending.clone()
+    pub fn pending(&self) -> Arc<PendingRequests> {
+        self.pending.clone()
     }
 
     /// Fails proposals that time out, and never returns. One shared timer costs less than a timer per
     /// proposal.
-    pub async fn expire(self) {
+    pub async fn expire(&self) {
         loop {
-            let timeout = match self.0.leader() {
-                Some(_) => self.0.request_timeout(),
-                None => self.0.request_timeout() + self.0.config.heartbeat_interval * LEADERLESS_DELAY_TICKS,
+            let timeout = match self.status.raft().leader {
+                Some(_) => self.config.request_timeout(),
+                None => {
+                    self.config.request_timeout() + self.config.heartbeat_interval * LEADERLESS_DELAY_TICKS
+                }
             };
-            let (timeout_ms, now_ms) = (timeout.as_millis() as u64, self.0.now_ms());
+            let timeout_ms = timeout.as_millis() as u64;
+            let now_ms = self.started.elapsed().as_millis() as u64;
+
             let failed = self
-                .0
                 .pending
                 .fail(|_, began_ms| (began_ms + timeout_ms < now_ms).then(|| self.timeout_error(began_ms)));
-            self.0.metrics.server_proposals_failed_total.add(failed);
-            let next_ms = self.0.pending.oldest_ms().unwrap_or(now_ms) + timeout_ms;
+            self.metrics.server_proposals_failed_total.add(failed);
+
+            let next_ms = self.pending.oldest_ms().unwrap_or(now_ms) + timeout_ms;
             tokio::time::sleep(Duration::from_millis(next_ms.saturating_sub(now_ms)) + EXPIRY_DELAY).await;
         }
     }
 
     /// Returns the error for a request that timed out. The request may be in a member's log, even if there is
     /// no leader now.
-    fn timeout_error(self, started_ms: u64) -> ErrorKind {
-        let raft = self.0.status.raft();
+    fn timeout_error(&self, started_ms: u64) -> ErrorKind {
+        let raft = self.status.raft();
         let status = raft_node::Status {
             leader: raft.leader,
             leader_since_ms: raft.leader_since_ms,
             ..Default::default()
         };
-        let election_timeout_ms = self.0.election_timeout().as_millis() as u64;
-        status.timeout(started_ms, election_timeout_ms, self.0.raft_group().was_connected_since(started_ms))
+        let election_timeout_ms = self.config.election_timeout.as_millis() as u64;
+        status.timeout(started_ms, election_timeout_ms, self.raft_group.was_connected_since(started_ms))
     }
 }
 

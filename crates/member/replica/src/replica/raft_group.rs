@@ -1,53 +1,72 @@
 //! The raft group: the progress of its members, connections to them, and transfers of the leadership.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use consensus::FollowerProgress;
-use state_transfer::TransferProgress;
+use mvcc::Mvcc;
+use state_transfer::{Received, TransferProgress};
 use tokio::sync::oneshot;
 use types::{ErrorKind, MemberId};
 
-use super::Replica;
-use crate::loops::raft::Command;
+use super::submit;
+use crate::loops::raft::{Command, RaftLoop};
+use crate::outgoing_transfers::OutgoingTransfers;
+use crate::peers::Peers;
+use crate::shared_status::SharedStatus;
 
-#[derive(Clone, Copy)]
-pub struct RaftGroup<'a>(pub(super) &'a Replica);
+/// This member's view of the other members of its raft group.
+#[derive(Clone)]
+pub struct RaftGroup {
+    pub(crate) id: MemberId,
+    pub(crate) status: Arc<SharedStatus>,
+    pub(crate) raft: Arc<RaftLoop>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) mvcc: Arc<Mvcc>,
+    /// The changes that a peer is sending so that this member can catch up.
+    pub(crate) received: Arc<Received>,
+    /// Data transfers to lagging and new members.
+    pub(crate) transfers: OutgoingTransfers,
+    /// Times in milliseconds count from here.
+    pub(crate) started: Instant,
+}
 
-impl RaftGroup<'_> {
+impl RaftGroup {
     /// The replication progress of every member. Empty unless this member leads.
-    pub async fn progress(self) -> Result<BTreeMap<MemberId, FollowerProgress>, ErrorKind> {
+    pub async fn progress(&self) -> Result<BTreeMap<MemberId, FollowerProgress>, ErrorKind> {
         Ok(self.status().await?.1)
     }
 
     /// Returns the state of raft and, on the leader, the replication progress of every member.
     pub async fn status(
-        self,
+        &self,
     ) -> Result<(consensus::Status, BTreeMap<MemberId, FollowerProgress>), ErrorKind> {
         let (reply, status) = oneshot::channel();
-        self.0.submit(Command::Status { reply })?;
+        submit(&self.raft, Command::Status { reply })?;
         status.await.map_err(|_| ErrorKind::Stopped)
     }
 
     /// Transfers the leadership to voter `to`, and waits until that voter leads.
-    pub async fn transfer_leader(self, to: MemberId) -> Result<(), ErrorKind> {
+    pub async fn transfer_leader(&self, to: MemberId) -> Result<(), ErrorKind> {
         let (reply, outcome) = oneshot::channel();
-        self.0.submit(Command::Transfer { to, reply })?;
+        submit(&self.raft, Command::Transfer { to, reply })?;
         outcome.await.map_err(|_| ErrorKind::Stopped)?
     }
 
     /// If this member leads, transfers the leadership to the voter that has been connected for longest.
     /// Called before a shutdown, so that clients do not have to wait for an election.
-    pub async fn transfer_leader_on_shutdown(self) {
-        let replicated = self.0.status.replicated();
-        let others = replicated.membership.voters().filter(|voter| voter.id != self.0.id);
-        let oldest = others.filter_map(|voter| Some((self.0.peers.active_since(voter.id)?, voter.id))).min();
-        let Some((_, successor)) = oldest.filter(|_| self.0.status.raft().leads) else {
+    pub async fn transfer_leader_on_shutdown(&self) {
+        let replicated = self.status.replicated();
+        let others = replicated.membership.voters().filter(|voter| voter.id != self.id);
+        let oldest = others.filter_map(|voter| Some((self.peers.active_since(voter.id)?, voter.id))).min();
+        let Some((_, successor)) = oldest.filter(|_| self.status.raft().leads) else {
             return;
         };
+
         match self.transfer_leader(successor).await {
             Ok(()) => tracing::info!(
-                "old-leader-member-id" = %self.0.id,
+                "old-leader-member-id" = %self.id,
                 "new-leader-member-id" = %successor,
                 "leadership transfer finished"
             ),
@@ -61,36 +80,36 @@ impl RaftGroup<'_> {
 
     /// Whether this member has been connected to the leader since `since_ms`. If it leads or knows no leader,
     /// checks the connection to a quorum instead.
-    pub(super) fn was_connected_since(self, since_ms: u64) -> bool {
-        let since = self.0.started + Duration::from_millis(since_ms);
-        match self.0.leader() {
-            Some(leader) if leader != self.0.id => self.is_connected_since(leader, since),
+    pub(super) fn was_connected_since(&self, since_ms: u64) -> bool {
+        let since = self.started + Duration::from_millis(since_ms);
+        match self.status.raft().leader {
+            Some(leader) if leader != self.id => self.is_connected_since(leader, since),
             _ => {
-                let voters = self.0.status.replicated().membership.voters().count();
+                let voters = self.status.replicated().membership.voters().count();
                 self.connected_since(since) > voters / 2
             }
         }
     }
 
     /// Counts the voters that have been connected continuously since `since`, including this member.
-    pub fn connected_since(self, since: Instant) -> usize {
-        let replicated = self.0.status.replicated();
+    pub fn connected_since(&self, since: Instant) -> usize {
+        let replicated = self.status.replicated();
         replicated.membership.voters().filter(|voter| self.is_connected_since(voter.id, since)).count()
     }
 
     /// Whether member `id` has been connected continuously since `since`. Always true for this member's own
     /// ID.
-    pub fn is_connected_since(self, id: MemberId, since: Instant) -> bool {
-        id == self.0.id || self.0.peers.active_since(id).is_some_and(|active| active <= since)
+    pub fn is_connected_since(&self, id: MemberId, since: Instant) -> bool {
+        id == self.id || self.peers.active_since(id).is_some_and(|active| active <= since)
     }
 
     /// The progress of a transfer of the state to this member, if one is under way.
-    pub fn incoming_transfer(self) -> Option<TransferProgress> {
-        self.0.received.progress(self.0.mvcc.current())
+    pub fn incoming_transfer(&self) -> Option<TransferProgress> {
+        self.received.progress(self.mvcc.current())
     }
 
     /// Describes each running transfer of this member's state to a peer, one sentence per transfer.
-    pub fn outgoing_transfers(self) -> Vec<String> {
-        self.0.transfers.describe()
+    pub fn outgoing_transfers(&self) -> Vec<String> {
+        self.transfers.describe()
     }
 }

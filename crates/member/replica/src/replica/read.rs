@@ -1,58 +1,71 @@
 //! Linearizable reads.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use mvcc::{RangeError, RangeOptions, Wait};
+use metrics::Metrics;
+use mvcc::{Mvcc, RangeError, RangeOptions, Wait};
+use settings::Config;
 use tokio::sync::oneshot;
 use tracing::warn;
 use types::go;
 use types::{ErrorKind, Index, KeyRange};
 
-use super::Replica;
-use crate::loops::raft::Command;
+use super::submit;
+use crate::loops::raft::{Command, RaftLoop};
+use crate::shared_status::SharedStatus;
 
 /// A read index request that takes longer than this is logged. The raft node retries at about the same
 /// interval.
 const SLOW_READ_INDEX: Duration = Duration::from_millis(500);
 
-#[derive(Clone, Copy)]
-pub struct Reads<'a>(pub(super) &'a Replica);
+/// Waits until a linearizable read may run.
+#[derive(Clone)]
+pub struct Reads {
+    pub(crate) config: Arc<Config>,
+    pub(crate) status: Arc<SharedStatus>,
+    pub(crate) raft: Arc<RaftLoop>,
+    pub(crate) mvcc: Arc<Mvcc>,
+    pub(crate) metrics: Arc<Metrics>,
+}
 
-impl Reads<'_> {
+impl Reads {
     /// Waits until a read on this member sees every write that was acknowledged before the call.
-    pub fn barrier(self) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+    pub fn barrier(&self) -> impl Future<Output = Result<(), ErrorKind>> + Send {
         self.wait(true)
     }
 
     /// Waits until a quorum has confirmed the leader. Unlike `barrier`, does not wait for entries to be
     /// applied.
-    pub fn confirm_leader(self) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+    pub fn confirm_leader(&self) -> impl Future<Output = Result<(), ErrorKind>> + Send {
         self.wait(false)
     }
 
-    async fn wait(self, waits_for_apply: bool) -> Result<(), ErrorKind> {
-        if let Some(reason) = self.0.status.out_of_service() {
+    async fn wait(&self, waits_for_apply: bool) -> Result<(), ErrorKind> {
+        if let Some(reason) = self.status.out_of_service() {
             return Err(reason);
         }
-        if self.0.status.has_every_acknowledged_write() {
+        if self.status.has_every_acknowledged_write() {
             return Ok(());
         }
+
         let barrier = async {
             let index = self.read_index(waits_for_apply).await.inspect_err(|error| {
                 if *error != ErrorKind::Stopped {
-                    self.0.metrics.server_read_indexes_failed_total.inc();
+                    self.metrics.server_read_indexes_failed_total.inc();
                 }
             })?;
             if waits_for_apply {
-                self.0.status.wait_applied(index).await;
+                self.status.wait_applied(index).await;
             }
             Ok(())
         };
-        let result = tokio::time::timeout(self.0.request_timeout(), barrier).await;
+
+        let result = tokio::time::timeout(self.config.request_timeout(), barrier).await;
         result.unwrap_or_else(|_| {
-            self.0.metrics.server_slow_read_indexes_total.inc();
+            self.metrics.server_slow_read_indexes_total.inc();
             warn!(
-                timeout = %go::duration(self.0.request_timeout()),
+                timeout = %go::duration(self.config.request_timeout()),
                 "timed out waiting for read index response (local node might have slow network)"
             );
             Err(ErrorKind::Timeout)
@@ -60,9 +73,9 @@ impl Reads<'_> {
     }
 
     /// Requests a read index. The raft node repeats the request by itself, so a slow response is only logged.
-    async fn read_index(self, waits_for_apply: bool) -> Result<Index, ErrorKind> {
+    async fn read_index(&self, waits_for_apply: bool) -> Result<Index, ErrorKind> {
         let (reply, mut index) = oneshot::channel();
-        self.0.submit(Command::ReadIndex { waits_for_apply, reply })?;
+        submit(&self.raft, Command::ReadIndex { waits_for_apply, reply })?;
         let index = match tokio::time::timeout(SLOW_READ_INDEX, &mut index).await {
             Ok(index) => index,
             Err(_) => {
@@ -79,26 +92,30 @@ impl Reads<'_> {
     /// Runs the read for a health check, which succeeds if a range request would. A linearizable check also
     /// waits for the writes in progress, because a read index alone would not reveal a hanging disk. The
     /// caller must set a timeout.
-    pub async fn probe(self, linearizable: bool) -> Result<(), ErrorKind> {
+    pub async fn probe(&self, linearizable: bool) -> Result<(), ErrorKind> {
         if linearizable {
-            if let Some(stall) = self.0.status.raft().stall {
+            if self.status.file_loss.is_found() {
+                return Err(ErrorKind::FilesLost);
+            }
+            if let Some(stall) = self.status.raft().stall {
                 return Err(stall.into());
             }
             self.barrier().await?;
-            self.0.status.wait_log_applied().await;
+            self.status.wait_log_applied().await;
         }
+
         let first_key =
             RangeOptions { limit: 1, keys_only: true, ..RangeOptions::new(KeyRange::One("\0".into())) };
-        match self.0.mvcc.range(&first_key, Wait::No) {
+        match self.mvcc.range(&first_key, Wait::No) {
             Ok(_) | Err(RangeError::Read(mvcc::ReadError::WouldBlock)) => Ok(()),
             Err(error) => Err(error.kind().unwrap_or(ErrorKind::Corrupt)),
         }
     }
 
     /// Records how long a range request took. `waited` is the time before the read began.
-    pub fn measure_range(self, waited: Duration, took: Duration, success: bool) {
-        self.0.metrics.measure_range(took, success);
-        if waited + took >= self.0.config.warning_unary_request_duration {
+    pub fn measure_range(&self, waited: Duration, took: Duration, success: bool) {
+        self.metrics.measure_range(took, success);
+        if waited + took >= self.config.warning_unary_request_duration {
             warn!(
                 "time spent" = %go::duration(waited + took),
                 queue = %go::duration(waited),

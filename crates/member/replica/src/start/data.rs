@@ -24,6 +24,10 @@ use wal::{SnapDir, Wal};
 use super::error::StartError;
 use crate::shared_status::SharedStatus;
 
+/// A member reserves two log segments at its start. With the usual size, each test that embeds a member would
+/// take 128 MB, and write half of that.
+const EMBEDDED_LOG_SEGMENT_BYTES: u64 = 2 << 20;
+
 /// The state that the [`Replica`](crate::Replica) and its raft node get.
 pub(crate) struct SharedData {
     pub id: MemberId,
@@ -62,11 +66,14 @@ pub(crate) fn open(
 ) -> Result<(SharedData, LoopData), StartError> {
     let disk: Arc<dyn Disk> = if config.fsync { Arc::new(RealDisk) } else { Arc::new(Unsynced(RealDisk)) };
     let dir = data_dir_of(config);
-    let storage_options = data_dir::Options {
+    let mut storage_options = data_dir::Options {
         wal_files_max: config.max_wals,
         force_new_cluster: config.force_new_cluster,
         ..data_dir::Options::default()
     };
+    if config.is_embedded {
+        storage_options.log_segment_bytes = EMBEDDED_LOG_SEGMENT_BYTES;
+    }
     let Storage { disk, id, cluster_id, wal, snaps, store, received, recovered, restored } =
         Storage::open(disk, &dir, storage_options, bootstrap, SystemTime::now())?;
     if config.archive.is_some() {
@@ -120,7 +127,10 @@ pub fn data_dir_of(config: &Config) -> DataDir {
 
 pub fn state_options_of(config: &Config) -> StateOptions {
     StateOptions {
-        election_timeout_ms: config.election_timeout.as_millis() as u64,
+        min_lease_ttl_secs: lease::min_ttl_secs(
+            config.election_ticks(),
+            config.heartbeat_interval.as_millis() as u64,
+        ),
         request_timeout_ms: config.request_timeout().as_millis() as u64,
         learners_max: config.max_learners,
     }

@@ -23,7 +23,7 @@ use crate::outgoing_transfers::OutgoingTransfers;
 use crate::peer_receiver::PeerReceiver;
 use crate::peers::Peers;
 use crate::pending::PendingRequests;
-use crate::replica::Replica;
+use crate::replica::{Leases, Proposals, RaftGroup, Reads, Replica};
 use crate::request_ids::{RequestIds, random_seed};
 use crate::snapshot_sender::SnapshotSender;
 
@@ -39,7 +39,9 @@ pub(crate) fn create(
     channels: &Channels,
     started: Instant,
 ) -> Result<(Arc<Replica>, WatchLoop), StartError> {
-    let (id, metrics, ids) = (data.id, options.metrics.clone(), RequestIds::new(random_seed()));
+    let id = data.id;
+    let metrics = options.metrics.clone();
+    let ids = Arc::new(RequestIds::new(random_seed()));
     let pending = PendingRequests::new(options.runtimes);
     let header = watch::HeaderFields {
         cluster_id: data.cluster_id.0,
@@ -55,7 +57,7 @@ pub(crate) fn create(
         channels.failure.clone(),
     );
     metrics.set_id(id);
-    metrics.debugging_mvcc_keys_total.set(data.keys);
+    data.status.set_live_keys(data.keys);
 
     let compactions = Arc::new(Compactions::new(data.commit.compact_revision));
     let transfers = OutgoingTransfers::default();
@@ -85,17 +87,56 @@ pub(crate) fn create(
     let raft = Arc::new(RaftLoop::new(driver, channels.committed.clone(), config.heartbeat_interval));
     data.status.set_auth(for_loops.machine.auth().clone());
 
+    let reads = Reads {
+        config: config.clone(),
+        status: data.status.clone(),
+        raft: raft.clone(),
+        mvcc: data.mvcc.clone(),
+        metrics: metrics.clone(),
+    };
+    let raft_group = RaftGroup {
+        id,
+        status: data.status.clone(),
+        raft: raft.clone(),
+        peers: peers.clone(),
+        mvcc: data.mvcc.clone(),
+        received: data.received.clone(),
+        transfers,
+        started,
+    };
+    let proposals = Proposals {
+        id,
+        config: config.clone(),
+        status: data.status.clone(),
+        raft: raft.clone(),
+        ids: ids.clone(),
+        pending: pending.clone(),
+        metrics: metrics.clone(),
+        started,
+        store: data.store.clone(),
+        backlog_end: 0.into(),
+        lessor: data.lessor.clone(),
+        reads: reads.clone(),
+        raft_group: raft_group.clone(),
+    };
+    let leases =
+        Leases { lessor: data.lessor.clone(), ids, election_timeout: config.election_timeout, started };
+
     let joined = options.bootstrap.as_ref().filter(|it| !it.is_new_cluster);
     let replica = Arc::new(Replica {
+        reads,
+        proposals,
+        leases,
+        raft_group,
         config,
         id,
         cluster_id: data.cluster_id,
+        instance: random_seed(),
         status: data.status,
         mvcc: data.mvcc,
         store: data.store,
         log_preparer: for_loops.wal.preparer(),
         received: data.received,
-        transfers,
         lessor: data.lessor,
         pending,
         raft,
@@ -107,9 +148,8 @@ pub(crate) fn create(
         prefix_counts: Default::default(),
         compactions,
         comparisons: Comparisons::new(data.commit.applied_index),
-        ids,
         may_have_published: false.into(),
-        backlog_end: 0.into(),
+        memory_limit_bytes: 0.into(),
         commit_at_start,
         started,
     });

@@ -54,7 +54,6 @@ pub(crate) fn determine(
         status: status.clone(),
         mvcc: mvcc.clone(),
         lessor: lessor.clone(),
-        metrics: options.metrics.clone(),
         bootstraps_alone: record.is_some_and(|it| it.member_count == 1),
         began_empty: lineage.is_bootstrapping() || restored.entries.is_empty() && commit.applied_index == 0,
     };

@@ -93,26 +93,34 @@ pub(crate) fn run(
         failure: channels.failure.clone(),
     };
 
-    let (store, metrics, raft) = (replica.store.clone(), replica.metrics.clone(), replica.raft.clone());
-    let (signals, failure) = (channels.sync.clone(), channels.failure.clone());
-    Ok(Running {
-        sync_thread: spawn("store-sync", move || sync::run(store, signals, metrics, failure))?,
-        clock_thread: spawn("clock", move || raft.run_clock())?,
-        watch_thread: spawn("watch", move || watch.run())?,
-        maintenance_thread: spawn("maintenance", move || maintenance.run())?,
-        apply_thread: spawn("apply", move || apply.run())?,
-        log_thread: spawn("raft-log", move || log.run())?,
-        failure: channels.failure.clone(),
-        replica,
-        unconfirmed,
-        channels,
-    })
+    let store = replica.store.clone();
+    let metrics = replica.metrics.clone();
+    let signals = channels.sync.clone();
+    let failure = channels.failure.clone();
+    let sync = move || {
+        tasks::guarded(|| sync::run(store, signals.clone(), metrics, failure));
+        // Even after a panic, the apply loop must not wait for a sync that will never come.
+        signals.close();
+    };
+    let raft = replica.raft.clone();
+
+    // If a thread can't be started, dropping `running` stops the earlier ones.
+    let failure = channels.failure.clone();
+    let mut running = Running { replica, failure, unconfirmed, channels, threads: Threads::default() };
+    running.threads.sync = Some(spawn("store-sync", sync)?);
+    running.threads.clock = Some(spawn("clock", move || raft.run_clock())?);
+    running.threads.watch = Some(spawn("watch", move || watch.run())?);
+    running.threads.maintenance = Some(spawn("maintenance", move || maintenance.run())?);
+    running.threads.apply = Some(spawn("apply", move || apply.run())?);
+    running.threads.log = Some(spawn("raft-log", move || log.run())?);
+    Ok(running)
 }
 
 fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, StartError> {
-    Builder::new().name(name.to_owned()).spawn(body).map_err(StartError::Thread)
+    Builder::new().name(name.to_owned()).spawn(tasks::supervised(body)).map_err(StartError::Thread)
 }
 
+/// A replica whose loops run. Dropping it stops them.
 pub struct Running {
     pub replica: Arc<Replica>,
     /// Reports when a loop has failed.
@@ -121,35 +129,56 @@ pub struct Running {
     /// messages until [`Replica::take_part`] is called.
     pub unconfirmed: Option<UnconfirmedMember>,
     channels: Channels,
-    clock_thread: JoinHandle<()>,
-    log_thread: JoinHandle<()>,
-    apply_thread: JoinHandle<()>,
-    watch_thread: JoinHandle<()>,
-    maintenance_thread: JoinHandle<()>,
-    sync_thread: JoinHandle<()>,
+    threads: Threads,
+}
+
+#[derive(Default)]
+struct Threads {
+    clock: Option<JoinHandle<()>>,
+    log: Option<JoinHandle<()>>,
+    apply: Option<JoinHandle<()>>,
+    watch: Option<JoinHandle<()>>,
+    maintenance: Option<JoinHandle<()>>,
+    sync: Option<JoinHandle<()>>,
 }
 
 impl Running {
-    /// Stops the loops in the order in which data passes through them, so that each one finishes its queue.
-    /// In the end, everything is synced.
+    /// Stops the loops. In the end, everything is synced.
     pub fn stop(self) {
-        let join = |name: &str, thread: JoinHandle<()>| {
-            if thread.join().is_err() {
+        drop(self);
+    }
+}
+
+impl Drop for Running {
+    /// Stops the loops in the order in which data passes through them, so that each one finishes its queue.
+    fn drop(&mut self) {
+        let join = |name: &str, thread: Option<JoinHandle<()>>| {
+            if thread.is_some_and(|thread| thread.join().is_err()) {
                 tracing::error!(name, "an event loop has panicked");
             }
         };
         self.channels.sync.begin_stop();
+        if self.threads.apply.is_none() {
+            // The start has failed, and raft must not wait for room in a queue that no thread empties.
+            self.channels.committed.close();
+        }
+
         self.replica.raft.close();
-        join("clock", self.clock_thread);
+        join("clock", self.threads.clock.take());
+
         self.channels.log.close();
-        join("raft-log", self.log_thread);
+        join("raft-log", self.threads.log.take());
+
         self.channels.committed.close();
-        join("apply", self.apply_thread);
+        join("apply", self.threads.apply.take());
+
         self.replica.watches.close();
-        join("watch", self.watch_thread);
+        join("watch", self.threads.watch.take());
+
         self.channels.maintenance.close();
-        join("maintenance", self.maintenance_thread);
+        join("maintenance", self.threads.maintenance.take());
+
         self.channels.sync.close();
-        join("store-sync", self.sync_thread);
+        join("store-sync", self.threads.sync.take());
     }
 }

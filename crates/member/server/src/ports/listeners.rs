@@ -25,7 +25,8 @@ pub(crate) struct Listeners {
 
 impl Listeners {
     pub(crate) fn bind(config: &Config) -> Result<Self, ListenError> {
-        let files = connections::raise_file_limit();
+        let files =
+            if config.is_embedded { connections::file_limit() } else { connections::raise_file_limit() };
         let client_connections_max = files.saturating_sub(RESERVED_FILES) as usize;
         if client_connections_max == 0 {
             return Err(ListenError::FileLimit(files));
@@ -202,6 +203,11 @@ impl Listener {
 
     pub(crate) fn url(&self) -> &Url {
         &self.url
+    }
+
+    /// The URL of a TCP listener without TLS, with the port that the system has chosen.
+    pub(crate) fn bound_http_url(&self) -> Url {
+        Url::parse(&format!("http://{}", self.address())).unwrap_or_else(|_| self.url.clone())
     }
 
     /// The bound address of the socket. It differs from the URL's address if the URL has port 0 or a host

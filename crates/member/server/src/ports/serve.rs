@@ -3,6 +3,7 @@
 use std::mem::take;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
 use call_middleware::metered::Metered;
 use connections::{
@@ -29,6 +30,10 @@ const PEER_CONNECTIONS_MAX: usize = 512;
 /// The limit of concurrent HTTP/2 streams per connection if `--max-concurrent-streams` has its default. An
 /// idle stream needs some kilobytes. Clients at the limit wait until a stream ends.
 const STREAMS_MAX: u32 = 16_384;
+
+/// How long an embedded member that stops waits for its connections to close. Its clients often can't react,
+/// because they run on the thread that waits for the stop.
+const EMBEDDED_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// A group of this member's ports that are stopped together.
 pub(crate) struct Ports(Acceptors);
@@ -99,7 +104,11 @@ pub(crate) fn limits(config: &Config) -> Limits {
         streams => streams,
     };
     let settings::Keepalive { interval, timeout, ping_interval_min } = config.keepalive;
-    Limits::new(streams_max, Keepalive { interval, timeout, ping_interval_min })
+    let mut limits = Limits::new(streams_max, Keepalive { interval, timeout, ping_interval_min });
+    if config.is_embedded {
+        limits.shutdown_timeout = EMBEDDED_SHUTDOWN_TIMEOUT;
+    }
+    limits
 }
 
 /// Logs the address of a listener and the kind of traffic that it serves.

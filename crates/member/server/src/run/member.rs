@@ -32,7 +32,7 @@ use settings::Gate;
 use tasks::spawn;
 use tokio::sync::SetOnce;
 
-use super::{FLUSH_TIMEOUT, Next, Process, RunError, has_data};
+use super::{FLUSH_TIMEOUT, Next, Process, Ready, RunError, has_data};
 use crate::parts::MemberParts;
 use crate::ports::{self, Listeners, PeerRoutes, Ports, Router};
 
@@ -70,7 +70,9 @@ struct Shell {
 
 impl Shell {
     fn new(process: &Process<'_>) -> Result<Self, RunError> {
-        let (config, cores) = (&process.config, ConnectionRuntimes::per_core());
+        let config = &process.config;
+        // A program may embed many members, and needs its cores for itself.
+        let cores = if config.is_embedded { 1 } else { ConnectionRuntimes::per_core() };
         let start_runtimes = |count, spare| {
             ConnectionRuntimes::start(count, spare, write_coalescing::pause_if_due).map_err(RunError::Threads)
         };
@@ -296,7 +298,9 @@ async fn serve(
         // Remember the stop signal with a future that is ready at once. Otherwise the signal would be lost if
         // the member now ends for another reason and restarts.
         process.stop = Box::pin(async {});
-        scale_down::linger(&parts.replica, &shell.context).await;
+        if !config.is_embedded {
+            scale_down::linger(&parts.replica, &shell.context).await;
+        }
     };
     let end = tokio::select! {
         never = get_ready(shell, parts, &is_ready, &mut process.ready) => match never {},
@@ -349,9 +353,12 @@ async fn get_ready(
     shell: &Shell,
     parts: &MemberParts,
     is_ready: &SetOnce<()>,
-    ready: &mut Option<Box<dyn FnOnce() + '_>>,
+    ready: &mut Option<Ready<'_>>,
 ) -> Infallible {
-    meetings::listen_for_callers(&parts.replica).await;
+    // An embedded member has no peer port on which a cluster could call.
+    if !parts.replica.config.is_embedded {
+        meetings::listen_for_callers(&parts.replica).await;
+    }
     first_user::begin(&parts.first_user);
     background::publish(parts.replica.clone()).await;
     meetings::judge_before_serving(&parts.replica).await;
@@ -371,7 +378,9 @@ async fn get_ready(
     shell.context.waiting.end();
     // This can't fail, because nothing else sets `is_ready`.
     let _ = is_ready.set(());
-    ready.take().into_iter().for_each(|ready| ready());
+    if let Some(ready) = ready.take() {
+        ready(&parts.replica.config);
+    }
     lineage::learn_identity(&parts.replica).await;
     pending().await
 }
@@ -386,6 +395,7 @@ async fn wait_for_end(running: &Running, parts: &MemberParts, id_check: Option<I
     tokio::select! {
         () = background::wait_for_removal(parts.replica.clone()) => End::Stopped,
         reason = running.failure.wait() => End::Failed(reason),
+        loss = cluster::lost_files::wait_to_stop(&parts.replica) => End::Unfit(loss.into()),
         end = refused => end,
         report = meetings::wait_to_yield(&parts.replica) => End::Yielded(report),
         order = parts.refetch_order.wait() => End::Ordered(order.clone()),

@@ -11,8 +11,7 @@ use sim_disk::{Keep, SimDisk, crash_everywhere};
 use super::super::*;
 use crate::Storage;
 
-const STATE: StateOptions =
-    StateOptions { election_timeout_ms: 1000, request_timeout_ms: 7000, learners_max: 1 };
+const STATE: StateOptions = StateOptions { min_lease_ttl_secs: 2, request_timeout_ms: 7000, learners_max: 1 };
 
 /// Each entry from 2 to this one puts a key. Snapshots follow entries 30 and `LAST`.
 const LAST: u64 = 60;

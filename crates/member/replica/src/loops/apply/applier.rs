@@ -14,13 +14,13 @@ use parking_lot::Mutex;
 use proto::raftpb::{ConfState, Entry, EntryType, Snapshot, SnapshotMetadata};
 use raft_node::Input;
 use state_machine::{Applied, Effect, Machine, Outcome};
-use types::{Index, go};
+use types::{ErrorKind, Index, go};
 
 use crate::comparisons::{Digest, Requested};
 use crate::loops::Failure;
 use crate::loops::sync::SyncSignals;
 use crate::loops::work::{Committed, MaintenanceTask};
-use crate::pending::Done;
+use crate::pending::{Done, RequestId};
 use crate::queue::Queue;
 use crate::replica::Replica;
 
@@ -36,6 +36,18 @@ const SNAPSHOT_BYTES: u64 = 256 << 20;
 pub(super) enum ApplyError {
     Entry(String),
     Snapshot(String),
+}
+
+/// What the entries of a batch have produced. It is held back until the batch is visible to readers.
+struct AppliedBatch {
+    /// The number of entries.
+    count: usize,
+    /// The ID, outcome and revision of each request.
+    results: Vec<(RequestId, Result<Outcome, ErrorKind>, i64)>,
+    digests: Vec<(Index, u64)>,
+    effects: Vec<(Index, Effect)>,
+    /// Whether the last entry requests a comparison of the members' contents.
+    is_compared: bool,
 }
 
 pub(crate) struct Applier {
@@ -96,6 +108,7 @@ impl Applier {
         let index = snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index);
         // If the installation fails, this gauge need not be reset, because the member stops.
         self.replica.metrics.server_snapshot_apply_in_progress_total.set(1);
+
         failpoint::hit("raftBeforeApplySnap");
         failpoint::hit("applyBeforeOpenSnapshot");
         self.replica.peers.reconnect(&self.replica.lineages.skip_entries());
@@ -106,6 +119,7 @@ impl Applier {
         tracing::info!("snapshot-index" = index, "applySnapshot: opened snapshot backend");
         failpoint::hit("applyAfterOpenSnapshot");
         failpoint::hit("raftAfterApplySnap");
+
         self.machine = machine;
         self.head = Head::new(self.head.mvcc().clone());
         // The new lessor is not primary until this member, as the leader, has applied an entry of its own
@@ -113,18 +127,19 @@ impl Applier {
         *self.replica.lessor.lock() = lessor;
         self.conf_state = commit.conf_state.unwrap_or_default();
         self.snapshot_index = index;
-        self.replica
-            .metrics
-            .debugging_mvcc_keys_total
-            .set(count_keys(self.head.mvcc()).map_err(|error| error.to_string())?);
+        let keys = count_keys(self.head.mvcc()).map_err(|error| error.to_string())?;
+        self.replica.status.set_live_keys(keys);
+
+        // As for a batch, publish the state before the applied index, which releases waiting reads.
         self.publish_replicated();
         // Revoke all tokens, because the snapshot does not show which ones the skipped entries invalidated.
         self.publish_auth_change(TokenEffect::RevokeAll);
         self.replica.watches.store_replaced(commit.revision, commit.compact_revision);
         self.replica.compactions.finish(commit.compact_revision);
-        self.replica.status.set_applied(index);
+        self.replica.status.set_installed(index);
         self.replica.end_backlog();
         self.replica.comparisons.make_due();
+
         self.replica.metrics.server_snapshot_apply_in_progress_total.set(0);
         let removed = self.machine.membership().removed().collect();
         self.replica.raft.send_via_clock(Input::Installed { index, removed }.into());
@@ -139,43 +154,20 @@ impl Applier {
 
     /// Applies as many of the entries as fit into one batch, and returns their number.
     fn apply_batch(&mut self, entries: &[Entry]) -> Result<usize, String> {
-        let entries = &entries[..entries.len().min(BATCH_ENTRIES_MAX)];
-        let (mut results, mut digests) =
-            (Vec::with_capacity(entries.len()), Vec::with_capacity(entries.len()));
-        let mut effects = Vec::new();
-        let version = self.machine.cluster().version();
-        let (mut count, mut is_compared) = (0, false);
-        let mut now = Instant::now();
-        for entry in entries {
-            let began = now;
-            let applied = self.apply(entry, began)?;
-            now = Instant::now();
-            self.record_duration(entry, &applied, now - began);
-            digests.push((entry.index, applied.digest));
-            is_compared = matches!(applied.outcome, Ok(Outcome::Alarm(_)))
-                && entry.data.clone().is_some_and(comparison::is_request);
-            if applied.request_id != 0 {
-                results.push((applied.request_id, applied.outcome, applied.revision));
-            }
-            if applied.effect != Effect::None {
-                effects.push((entry.index, applied.effect));
-            }
-            count += 1;
-            self.bytes_since_snapshot += entry.data().len();
-            if self.head.pending_len() >= BATCH_BYTES_MAX || is_compared {
-                break;
-            }
-        }
+        let version_before = self.machine.cluster().version();
+        let AppliedBatch { count, results, digests, effects, is_compared } = self.fill_batch(entries)?;
         let last = &entries[count - 1];
         if is_compared {
             self.replica.comparisons.set_digest(last.index, Digest::Pending);
         }
+
         assert!(last.index <= self.replica.status.raft().committed, "only committed entries become visible");
         self.publish(last.index, last.term);
         if entries[0].index <= self.replica.status.backlog_index.load(Ordering::Relaxed) {
             self.replica.end_backlog();
         }
         self.replica.comparisons.add_applied(&digests);
+
         let conf_changes: Vec<_> = effects
             .iter()
             .filter_map(|(index, effect)| match effect {
@@ -187,12 +179,14 @@ impl Applier {
         // them.
         let is_awaited = |effect: &Effect| matches!(effect, Effect::FirstOfTerm | Effect::ConfChange(_));
         let is_urgent = effects.iter().any(|(_, effect)| is_awaited(effect));
+
         for (_, effect) in effects {
             self.notify_loops(effect);
         }
         // The index is published after the effects, so that a reader that sees it also sees the members and
         // alarms as of that entry.
         self.replica.status.set_applied(last.index);
+
         // Return the results before raft learns that the entries are applied. Once raft sees a new leader's
         // first entry applied, it reports all earlier proposals without a result as lost.
         let returned_at = Instant::now();
@@ -201,6 +195,7 @@ impl Applier {
             .into_iter()
             .map(|(id, outcome, revision)| (id, outcome.map(|outcome| done(outcome, revision))));
         self.replica.pending.complete(results);
+
         // The index and the membership changes go in one command, because raft must never count an entry as
         // applied while it still has the earlier configuration.
         let applied = Input::Applied { index: last.index, conf_changes };
@@ -209,32 +204,80 @@ impl Applier {
         } else {
             self.replica.raft.send_later(applied.into())
         }
+
         if is_compared {
             self.request_comparison(last.index);
         }
+
         // After a downgrade, members of the older version would refuse entries written by the newer version.
         // So a snapshot replaces all earlier entries.
-        let is_downgraded = self.machine.cluster().version() < version;
-        // As in etcd, a snapshot is due once more than `--snapshot-count` entries have been applied since the
-        // last one.
-        if is_downgraded
-            || last.index > self.snapshot_index + self.replica.config.snapshot_count
-            || self.bytes_since_snapshot as u64
-                > SNAPSHOT_BYTES.min(self.replica.config.memory_limit.replay_bytes())
-        {
-            self.snapshot_index = last.index;
-            self.bytes_since_snapshot = 0;
-            self.maintenance.push_unbounded(MaintenanceTask::RaftSnapshot {
-                metadata: SnapshotMetadata {
-                    conf_state: Some(self.conf_state.clone()),
-                    index: last.index,
-                    term: last.term,
-                },
-                replicated: self.replica.status.replicated(),
-                drops_all_entries: is_downgraded,
-            });
+        let is_downgraded = self.machine.cluster().version() < version_before;
+        if is_downgraded || self.is_snapshot_due(last.index) {
+            self.request_snapshot(last, is_downgraded);
         }
         Ok(count)
+    }
+
+    /// Runs entries through the state machine until the batch is full. Readers do not see the new revisions
+    /// yet.
+    fn fill_batch(&mut self, entries: &[Entry]) -> Result<AppliedBatch, String> {
+        let entries = &entries[..entries.len().min(BATCH_ENTRIES_MAX)];
+        let mut batch = AppliedBatch {
+            count: 0,
+            results: Vec::with_capacity(entries.len()),
+            digests: Vec::with_capacity(entries.len()),
+            effects: Vec::new(),
+            is_compared: false,
+        };
+
+        let mut now = Instant::now();
+        for entry in entries {
+            let began = now;
+            let applied = self.apply(entry, began)?;
+            now = Instant::now();
+            self.record_duration(entry, &applied, now - began);
+
+            batch.digests.push((entry.index, applied.digest));
+            batch.is_compared = matches!(applied.outcome, Ok(Outcome::Alarm(_)))
+                && entry.data.clone().is_some_and(comparison::is_request);
+            if applied.request_id != 0 {
+                batch.results.push((applied.request_id, applied.outcome, applied.revision));
+            }
+            if applied.effect != Effect::None {
+                batch.effects.push((entry.index, applied.effect));
+            }
+            batch.count += 1;
+            self.bytes_since_snapshot += entry.data().len();
+
+            // A comparison ends the batch, so that all members compare their contents as of the same entry.
+            if self.head.pending_len() >= BATCH_BYTES_MAX || batch.is_compared {
+                break;
+            }
+        }
+        Ok(batch)
+    }
+
+    /// As in etcd, a raft snapshot is due once more than `--snapshot-count` entries have been applied since
+    /// the last one. Large entries make it due earlier: see [`SNAPSHOT_BYTES`].
+    fn is_snapshot_due(&self, applied: Index) -> bool {
+        let config = &self.replica.config;
+        let bytes_max = SNAPSHOT_BYTES.min(config.memory_limit.replay_bytes());
+        applied > self.snapshot_index + config.snapshot_count || self.bytes_since_snapshot as u64 > bytes_max
+    }
+
+    /// Has the maintenance loop save a raft snapshot as of the entry `last`.
+    fn request_snapshot(&mut self, last: &Entry, drops_all_entries: bool) {
+        self.snapshot_index = last.index;
+        self.bytes_since_snapshot = 0;
+        self.maintenance.push_unbounded(MaintenanceTask::RaftSnapshot {
+            metadata: SnapshotMetadata {
+                conf_state: Some(self.conf_state.clone()),
+                index: last.index,
+                term: last.term,
+            },
+            replicated: self.replica.status.replicated(),
+            drops_all_entries,
+        });
     }
 
     fn apply(&mut self, entry: &Entry, now: Instant) -> Result<Applied, String> {
@@ -244,20 +287,23 @@ impl Applier {
         });
         let now_ms = (now - self.replica.started).as_millis() as u64;
         let changes = self.head.pending_changes();
+
         // Under a memory limit, values are read only for responses that a client of this member is waiting
         // for.
-        let (pending, has_memory_limit) =
-            (&self.replica.pending, self.replica.config.memory_limit.0.is_some());
-        let is_awaited = |id: u64| !has_memory_limit || pending.is_awaited(id);
+        let has_memory_limit = self.replica.config.memory_limit.0.is_some();
+        let is_awaited = |id: u64| !has_memory_limit || self.replica.pending.is_awaited(id);
         let mut applied = self
             .machine
             .apply_for(&mut self.head, &self.replica.lessor, entry, now_ms, &is_awaited)
             .map_err(|error| error.to_string())?;
         self.count_operations(&applied, self.head.pending_changes() - changes);
+
         if let Effect::ConfChange(change) = &applied.effect {
             let changed = consensus::apply_conf_change(&self.conf_state, change);
             self.conf_state = changed.map_err(|error| error.to_string())?;
         }
+
+        // These effects are published at once, before the batch. The others follow it, in `notify_loops`.
         match &mut applied.effect {
             Effect::Auth(tokens) => self.publish_auth_change(std::mem::take(tokens)),
             // Some permissions depend on the cluster version.

@@ -1,4 +1,5 @@
-//! Metrics of applied entries.
+//! Counts applied entries and their changes: for the metrics, the usage by prefix and the number of live
+//! keys.
 
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ impl Applier {
             metrics.server_apply_duration_seconds.with(&["v3", kind, &success])
         });
         durations.observe_duration(took);
+
         match &applied.outcome {
             Ok(Outcome::LeaseGrant(lease)) => {
                 metrics.debugging_lease_granted_total.inc();
@@ -26,6 +28,7 @@ impl Applier {
             Ok(_) if kind == "LeaseRevoke" => metrics.debugging_lease_revoked_total.inc(),
             _ => {}
         }
+
         if took >= self.replica.config.warning_apply_duration {
             metrics.server_slow_apply_total.inc();
             tracing::warn!(
@@ -60,21 +63,24 @@ impl Applier {
         if changes.is_empty() {
             return;
         }
+
         let metrics = &self.replica.metrics;
         let mut prefix_counts = self.replica.prefix_counts.local();
+        let mut added_keys = 0;
         for change in changes {
             let Ok(kv) = KvRef::parse(&change.kv) else {
                 continue;
             };
             prefix_counts.add_write(kv.key(), change.len());
             if change.tombstone {
-                metrics.debugging_mvcc_keys_total.add(-1);
+                added_keys -= 1;
             } else {
                 metrics.mvcc_put_total.inc();
-                metrics.debugging_mvcc_keys_total.add((kv.fields.version == 1).into());
+                added_keys += i64::from(kv.fields.version == 1);
                 let size = kv.key().len() + kv.value().len();
                 metrics.debugging_mvcc_total_put_size_in_bytes.add(size as i64);
             }
         }
+        self.replica.status.add_live_keys(added_keys);
     }
 }

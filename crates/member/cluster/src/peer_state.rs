@@ -1,0 +1,36 @@
+//! What a running member reports about itself, as a part of its response to [`CONTACTS_PATH`].
+
+use bytes::Bytes;
+use replica::Replica;
+use serde::{Deserialize, Serialize};
+use state_machine::Member;
+
+use crate::member_client::{MemberClient, Unanswered};
+use crate::reports::CONTACTS_PATH;
+
+/// etcd and older releases report none of this, and get the default values.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct PeerState {
+    pub election_timeout_ms: Option<u64>,
+    pub has_lost_files: bool,
+}
+
+impl PeerState {
+    pub(crate) fn own(replica: &Replica) -> Self {
+        PeerState {
+            election_timeout_ms: Some(replica.election_timeout().as_millis() as u64),
+            has_lost_files: replica.status.file_loss.is_found(),
+        }
+    }
+
+    /// Requests the state of another member. Returns `None` if it is not connected or does not respond.
+    pub(crate) async fn request(replica: &Replica, member: &Member) -> Option<Self> {
+        replica.peers.active_since(member.id)?;
+        match MemberClient::of(replica).get_json(member, CONTACTS_PATH, Bytes::new()).await {
+            Ok(state) => Some(state),
+            Err(Unanswered::NoSuchPath) => Some(PeerState::default()),
+            Err(Unanswered::Failed | Unanswered::Unreachable) => None,
+        }
+    }
+}

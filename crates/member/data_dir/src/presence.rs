@@ -1,0 +1,164 @@
+//! Checks that the files of a running member are still where its next start will look for them.
+//!
+//! A member writes through open handles, which keep working after their files are removed. So no write
+//! reveals the loss. Only a definite result of the file system counts as a loss here, never a failed call.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+
+use disk::{Disk, RealDisk};
+use rustix::fs::{FlockOperation, flock};
+
+use crate::DataDir;
+
+/// The directories of a running member. While this value exists, systemd's cleaner of `/tmp` skips them.
+pub struct Presence {
+    directories: Vec<HeldDirectory>,
+    log_dir: PathBuf,
+    /// The name of the newest log segment seen so far. Operators may remove old segments to free space.
+    newest_segment: Option<String>,
+    /// The result of the previous check.
+    suspect: Option<PathBuf>,
+}
+
+impl Presence {
+    /// Opens and locks the directories of a member whose data is open.
+    pub fn hold(dir: &DataDir) -> Self {
+        let paths = [dir.member(), dir.wal(), dir.store(), dir.snapshots()];
+        Presence {
+            directories: paths.into_iter().map(HeldDirectory::open).collect(),
+            log_dir: dir.wal(),
+            newest_segment: None,
+            suspect: None,
+        }
+    }
+
+    /// Returns a path that both this check and the previous one have found missing. A single check proves
+    /// nothing, because the store may have replaced one of `store_files` since it has listed them.
+    pub fn missing(&mut self, store_files: &[PathBuf]) -> Option<PathBuf> {
+        // An earlier attempt fails if the cleaner has the lock at that moment.
+        self.directories.iter().for_each(HeldDirectory::lock);
+
+        let previous = self.suspect.take();
+        self.suspect = self.first_missing(store_files);
+        if previous == self.suspect { previous } else { None }
+    }
+
+    fn first_missing(&mut self, store_files: &[PathBuf]) -> Option<PathBuf> {
+        if let Some(directory) = self.directories.iter().find(|directory| directory.is_gone()) {
+            return Some(directory.path.clone());
+        }
+
+        if let Ok(names) = RealDisk.list(&self.log_dir) {
+            let newest = names.into_iter().filter(|name| is_log_segment(name)).max();
+            if newest.is_none() || newest < self.newest_segment {
+                return Some(self.log_dir.join(self.newest_segment.as_deref().unwrap_or("*.wal")));
+            }
+            self.newest_segment = newest;
+        }
+
+        store_files.iter().find(|file| matches!(file.try_exists(), Ok(false))).cloned()
+    }
+}
+
+/// Whether `name` has the form `SEQUENCE-INDEX.wal`. An operator's copy under another name does not count.
+fn is_log_segment(name: &str) -> bool {
+    let is_number = |text: &str| text.len() == 16 && u64::from_str_radix(text, 16).is_ok();
+    let numbers = name.strip_suffix(".wal").and_then(|stem| stem.split_once('-'));
+    numbers.is_some_and(|(sequence, index)| is_number(sequence) && is_number(index))
+}
+
+struct HeldDirectory {
+    path: PathBuf,
+    /// Holds the lock, and keeps the inode from being reused. `None` if the directory could not be opened.
+    handle: Option<File>,
+}
+
+impl HeldDirectory {
+    fn open(path: PathBuf) -> Self {
+        let directory = HeldDirectory { handle: File::open(&path).ok(), path };
+        directory.lock();
+        directory
+    }
+
+    /// The cleaner removes files that have not changed for days, such as the manifest, unless their directory
+    /// is locked. Errors are ignored, because the member also works on a file system without such locks.
+    fn lock(&self) {
+        if let Some(handle) = &self.handle {
+            let _ = flock(handle, FlockOperation::NonBlockingLockShared);
+        }
+    }
+
+    /// Whether the path leads nowhere, or to another directory than the one that was opened.
+    fn is_gone(&self) -> bool {
+        let found = match self.path.metadata() {
+            Ok(found) => found,
+            Err(error) => return matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+        };
+
+        let held = self.handle.as_ref().and_then(|handle| handle.metadata().ok());
+        held.is_some_and(|held| held.dev() != found.dev() || held.ino() != found.ino())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+    use std::path::Path;
+
+    use super::*;
+
+    const OLD_SEGMENT: &str = "member/wal/0000000000000000-0000000000000000.wal";
+    const NEW_SEGMENT: &str = "member/wal/0000000000000001-0000000000000009.wal";
+    const COPY: &str = "member/wal/saved.wal";
+    const MANIFEST: &str = "member/kv/MANIFEST";
+
+    /// Applies `change` to a path in a new data directory. Returns whether that path is reported as missing.
+    fn is_noticed(path: &str, change: impl FnOnce(&Path)) -> bool {
+        let root = tempfile::tempdir().unwrap();
+        for file in [OLD_SEGMENT, NEW_SEGMENT, COPY, MANIFEST, "member/snap/db.imported"] {
+            let file = root.path().join(file);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, "").unwrap();
+        }
+        let store_files = [root.path().join(MANIFEST)];
+        let mut presence = Presence::hold(&DataDir::new(root.path(), None));
+        assert_eq!(presence.missing(&store_files), None);
+
+        let path = root.path().join(path);
+        change(&path);
+        assert_eq!(presence.missing(&store_files), None, "one check is no proof");
+        presence.missing(&store_files).inspect(|missing| assert_eq!(*missing, path)).is_some()
+    }
+
+    #[test]
+    fn removed_files_are_lost_only_if_a_start_needs_them() {
+        for (file, is_needed) in [(MANIFEST, true), (NEW_SEGMENT, true), (OLD_SEGMENT, false), (COPY, false)]
+        {
+            assert_eq!(is_noticed(file, |path| fs::remove_file(path).unwrap()), is_needed, "{file}");
+        }
+    }
+
+    #[test]
+    fn removed_or_exchanged_directories_are_lost() {
+        for directory in ["member", "member/wal", "member/kv", "member/snap"] {
+            assert!(is_noticed(directory, |path| fs::remove_dir_all(path).unwrap()));
+            assert!(is_noticed(directory, |path| {
+                fs::remove_dir_all(path).unwrap();
+                fs::create_dir(path).unwrap();
+            }));
+        }
+    }
+
+    #[test]
+    fn failed_check_finds_nothing_lost() {
+        // A link to itself makes every call fail, even for root.
+        assert!(!is_noticed("member", |path| {
+            fs::rename(path, path.with_extension("old")).unwrap();
+            symlink(path, path).unwrap();
+        }));
+    }
+}

@@ -1,0 +1,71 @@
+//! A client for Keelson and etcd, and a server for your tests.
+//!
+//! ```
+//! use keelson::messages::{PutRequest, RangeRequest};
+//! use keelson::{Client, Config};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let member = keelson::embed::Member::start()?;
+//! let endpoint = "127.0.0.1:2379";
+//! # let endpoint = member.endpoint();
+//! let client = Client::connect(Config::new([endpoint])).await?;
+//! client.put(PutRequest { key: "a".into(), value: "1".into(), ..Default::default() }).await?;
+//!
+//! let found = client.range(RangeRequest { key: "a".into(), ..Default::default() }).await?;
+//! assert_eq!(found.kvs[0].value, "1");
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! [`Client`] has a method for each of etcd's calls, which takes and returns etcd's [`messages`]. It balances
+//! calls over the members, repeats them where that is safe, and renews tokens. A [`Watcher`] resumes after a
+//! lost connection, and a [`Session`] keeps a lease alive for locks and elections.
+//!
+//! The client runs on tokio. Its calls wait for a connection without a limit, unless you set
+//! [`Config::call_timeout`].
+//!
+//! With the feature `embed`, the module of that name runs a real member in your process. Without the feature,
+//! no part of the server is compiled.
+
+#![warn(missing_docs)]
+
+#[cfg(feature = "embed")]
+pub mod embed;
+
+#[doc(no_inline)]
+pub use bytes::Bytes;
+pub use client::*;
+#[doc(no_inline)]
+pub use tonic::Code;
+
+/// The requests and responses of etcd's API.
+pub mod messages {
+    pub use proto::authpb::{Permission, UserAddOptions, permission};
+    pub use proto::etcdserverpb::*;
+    /// The messages of the gRPC health service.
+    pub use proto::grpc::health::v1 as health;
+    /// The messages of the calls that only Keelson has.
+    pub use proto::keelson::v1 as keelson;
+    pub use proto::mvccpb::{Event, KeyValue, event};
+    /// The messages of the election service.
+    pub use proto::v3electionpb as election;
+    /// The messages of the lock service.
+    pub use proto::v3lockpb as lock;
+}
+
+/// The settings for [`Config::tls`].
+///
+/// ```
+/// use keelson::tls::{Identity, Settings, Trust};
+///
+/// let mut config = keelson::Config::new(["https://etcd1:2379"]);
+/// config.tls = Some(Settings {
+///     trust: Trust::Authorities("ca.crt".into()),
+///     identity: Some(Identity { cert: "shop.crt".into(), key: "shop.key".into() }),
+///     ..Settings::default()
+/// });
+/// ```
+pub mod tls {
+    pub use ::tls::{Allowed, Identity, Protocols, Settings, Suite, SuiteError, Trust, Version};
+}

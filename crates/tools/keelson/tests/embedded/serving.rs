@@ -1,0 +1,54 @@
+//! What clients get from an embedded member.
+
+use std::process::Command;
+use std::{env, fs, thread};
+
+use keelson::embed::Member;
+use keelson::messages::MemberListRequest;
+
+use crate::common::{address, connect, get, put};
+
+pub(crate) async fn twenty_members_run_at_once() {
+    let starting = [(); 20].map(|()| thread::spawn(Member::start));
+    let members = starting.map(|thread| thread.join().unwrap().unwrap());
+    for member in &members {
+        let client = connect(member.endpoint()).await;
+        assert_eq!(put(&client, "owner", member.endpoint()).await.unwrap(), 2);
+    }
+
+    for member in members {
+        let client = connect(member.endpoint()).await;
+        assert_eq!(get(&client, "owner").await, member.endpoint());
+        member.stop().unwrap();
+    }
+}
+
+pub(crate) async fn member_serves_json_and_advertises_its_port() {
+    let member = Member::start().unwrap();
+    assert!(address(&member).ip().is_loopback());
+    let body = r#"{"key": "YQ==", "value": "MQ=="}"#;
+    testkit::http::request(address(&member), "POST", "/v3/kv/put", body).await.unwrap();
+
+    let client = connect(member.endpoint()).await;
+    assert_eq!(get(&client, "a").await, "1");
+    let listed = client.member_list(MemberListRequest::default()).await.unwrap().members;
+    assert_eq!(listed[0].name, "default");
+    assert_eq!(listed[0].client_ur_ls, [member.endpoint()]);
+}
+
+/// Runs the test above in a process with variables that would make it fail.
+pub(crate) async fn member_ignores_variables_and_removes_its_temporary_directory() {
+    let temporary = tempfile::tempdir().unwrap();
+    let output = Command::new(env::current_exe().unwrap())
+        .arg("member_serves_json_and_advertises_its_port")
+        .env("TMPDIR", temporary.path())
+        .env("ETCD_NAME", "other")
+        .env("ETCD_ENABLE_GRPC_GATEWAY", "false")
+        .env("ETCD_ROOT_PASSWORD", "a password")
+        .output()
+        .unwrap();
+
+    assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+    assert_eq!(String::from_utf8_lossy(&output.stderr), "");
+    assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0);
+}

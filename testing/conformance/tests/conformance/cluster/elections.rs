@@ -1,0 +1,39 @@
+//! Which member leads after the leader's process has ended.
+
+use conformance::cluster::Cluster;
+use conformance::cluster::network::Network;
+use conformance::trial::{self, Trial};
+use testkit::eventually;
+use testkit::tools::Tools;
+
+use crate::damage::expect;
+
+pub(crate) fn trials() -> [Trial; 1] {
+    [Trial::new("member_with_a_longer_election_timeout_does_not_succeed_the_leader", |tools| {
+        trial::runtime()?.block_on(kill_leader_beside_distant_member(tools))
+    })]
+}
+
+async fn kill_leader_beside_distant_member(tools: &Tools) -> Result<(), String> {
+    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
+
+    // Among equal members, the one with the lowest ID campaigns first.
+    let mut numbers = [0, 1, 2];
+    numbers.sort_by_key(|number| cluster.id(*number));
+    let [distant, near, leader] = numbers;
+    cluster.stop(distant).await?;
+    cluster.server_mut(distant).add_flag("--election-timeout=50000".to_owned());
+    cluster.launch(distant).await?;
+    cluster.move_leader(leader).await?;
+
+    let both = format!(r#""voters":"{:x},{:x}""#, cluster.id(near), cluster.id(leader));
+    eventually("the timeouts are known, and the near member could win", async || {
+        expect(cluster.server(distant).has_logged(&both), &cluster.server(distant).log_end())?;
+        let status = async |number| cluster.status(number).await.map_err(|status| status.to_string());
+        expect(status(near).await?.raft_applied_index == status(leader).await?.raft_index, "it lags")
+    })
+    .await?;
+
+    cluster.kill(leader);
+    expect(cluster.leader().await? == near, "the distant member leads")
+}

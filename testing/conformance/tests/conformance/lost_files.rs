@@ -1,0 +1,147 @@
+//! Files that are removed while their member runs, and files that a copy has left behind.
+
+use std::fs::{self, File};
+use std::process::Command;
+
+use conformance::command::{etcdctl, run};
+use conformance::trial::{self, Trial};
+use rustix::fs::{FlockOperation, flock};
+use testkit::server::Server;
+use testkit::tools::Tools;
+use testkit::{eventually, http};
+
+use crate::damage::expect;
+use crate::lineages::wait_for_health;
+use crate::lost_data::Members;
+
+const ROOT: &str = "--user=root:pw";
+
+pub(crate) fn trials() -> Vec<Trial> {
+    macro_rules! trial {
+        ($check:ident) => {
+            Trial::new(stringify!($check), |tools| {
+                trial::runtime()?.block_on($check(&tools.with_our_tools()))
+            })
+        };
+    }
+    vec![
+        trial!(sole_member_without_its_manifest_refuses_writes_and_can_be_backed_up),
+        trial!(cluster_without_any_files_can_be_backed_up_by_root),
+        trial!(member_without_files_acknowledges_nothing_and_stops_beside_a_quorum),
+        trial!(directories_are_locked_against_the_cleaner_of_tmp),
+        trial!(doctor_names_no_tool_for_loose_segments),
+    ]
+}
+
+async fn sole_member_without_its_manifest_refuses_writes_and_can_be_backed_up(
+    tools: &Tools,
+) -> Result<(), String> {
+    let server = Server::start(&tools.ours, &[]).await?;
+    etcdctl(tools, server.address(), &["put", "kept", "1"]).await?;
+    fs::remove_file(server.data_dir().join("member/kv/MANIFEST")).map_err(|error| error.to_string())?;
+    wait_for_health(&server, &["\"false\"", "FILES LOST", "snapshot save"]).await?;
+
+    // A failing liveness probe would get the process killed.
+    for (path, status) in [("/readyz", "503"), ("/livez", "200")] {
+        let response = http::request(server.address(), "GET", path, "").await;
+        expect(response.is_ok_and(|response| response.status.starts_with(status)), path)?;
+    }
+    let findings = doctor(tools, &server)?;
+    expect(findings.contains("files-lost"), &findings)?;
+    check_refusal_and_backup(tools, &server, &[]).await
+}
+
+async fn cluster_without_any_files_can_be_backed_up_by_root(tools: &Tools) -> Result<(), String> {
+    let members =
+        Members::start_with_flags(tools.member_binaries(3), &["--bcrypt-cost=4".to_owned()]).await?;
+    for line in ["put kept 1", "user add root:pw", "user grant-role root root", "auth enable"] {
+        members.etcdctl(tools, 0, &Vec::from_iter(line.split(' '))).await?;
+    }
+
+    members.0.iter().try_for_each(take_files)?;
+    for server in &members.0 {
+        wait_until_noticed(server).await?;
+    }
+    eventually("root saves a backup", async || check_refusal_and_backup(tools, &members.0[0], &[ROOT]).await)
+        .await
+}
+
+async fn member_without_files_acknowledges_nothing_and_stops_beside_a_quorum(
+    tools: &Tools,
+) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    members.0[2].stop().await?;
+    take_files(&members.0[0])?;
+    wait_until_noticed(&members.0[0]).await?;
+
+    let put = members.etcdctl(tools, 1, &["put", "k", "v", "--command-timeout=2s"]).await;
+    expect(put.is_err(), "a write that is on one disk was acknowledged")?;
+    expect(members.0[0].try_exit_status()?.is_none(), "it has stopped without a quorum of others")?;
+
+    members.0[2].launch().await?;
+    eventually("the others serve", async || members.etcdctl(tools, 1, &["put", "k", "v"]).await).await?;
+    let first = &mut members.0[0];
+    expect(first.wait_for_exit().await?.code() == Some(1), &first.log_end())?;
+    let is_explained = first.has_logged("etcdctl member replace") && !first.has_logged("failed to start");
+    expect(is_explained, &first.log_end())
+}
+
+/// `systemd-tmpfiles` skips a directory that it can't lock.
+async fn directories_are_locked_against_the_cleaner_of_tmp(tools: &Tools) -> Result<(), String> {
+    let server = Server::start(&tools.ours, &[]).await?;
+    for name in ["member", "member/wal", "member/kv", "member/snap"] {
+        eventually("the directory is locked", async || {
+            let directory = File::open(server.data_dir().join(name)).map_err(|error| error.to_string())?;
+            expect(flock(directory, FlockOperation::NonBlockingLockExclusive).is_err(), name)
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+async fn doctor_names_no_tool_for_loose_segments(tools: &Tools) -> Result<(), String> {
+    let server = Server::start(&tools.ours, &[]).await?;
+    let aside = server.data_dir().join("member/kv.set-aside.20260131T235959Z");
+    fs::create_dir(&aside).map_err(|error| error.to_string())?;
+
+    for (file, advice) in [("1-1.seg", "no tool reads them"), ("MANIFEST", "etcdutl snapshot status")] {
+        fs::write(aside.join(file), "data").map_err(|error| error.to_string())?;
+        eventually("the advice fits", async || {
+            let findings = doctor(tools, &server)?;
+            expect(findings.contains(advice), &findings)
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// Removes a member's files. They are moved first, so that the member creates none during the removal.
+fn take_files(server: &Server) -> Result<(), String> {
+    let moved = server.directory().join("moved");
+    let removed =
+        fs::rename(server.data_dir().join("member"), &moved).and_then(|()| fs::remove_dir_all(moved));
+    removed.map_err(|error| error.to_string())
+}
+
+async fn wait_until_noticed(server: &Server) -> Result<(), String> {
+    let is_logged = async || expect(server.has_logged("are gone; it refuses writes"), &server.log_end());
+    eventually("the member notices the loss", is_logged).await
+}
+
+/// Checks that a put is refused, and that a backup has the one key from before the loss.
+async fn check_refusal_and_backup(tools: &Tools, server: &Server, flags: &[&str]) -> Result<(), String> {
+    let put = etcdctl(tools, server.address(), &[&["put", "late", "1"], flags].concat()).await;
+    expect(put.as_ref().is_err_and(|error| error.contains("are gone")), &format!("{put:?}"))?;
+
+    let backup = server.directory().join("backup.db").display().to_string();
+    etcdctl(tools, server.address(), &[&["snapshot", "save", &backup], flags].concat()).await?;
+    let status = run(&tools.etcdutl, &["snapshot", "status", &backup, "-w", "json"])?;
+    expect(status.contains(r#""totalKey":1,"#), &status)
+}
+
+/// Returns the findings of `etcdctl doctor`, whatever its exit status.
+fn doctor(tools: &Tools, server: &Server) -> Result<String, String> {
+    let endpoint = format!("--endpoints={}", server.address());
+    let output = Command::new(&tools.etcdctl).args([&endpoint, "doctor", "-w", "json"]).output();
+    Ok(String::from_utf8_lossy(&output.map_err(|error| error.to_string())?.stdout).into_owned())
+}
