@@ -59,6 +59,13 @@ pub(crate) async fn try_renew(node: &Replica, id: LeaseId) -> Result<i64, Attemp
 pub async fn renew_here(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
     // A renewal does not wait for apply, because the lease could expire meanwhile.
     check_leadership(node, node.reads().confirm_leader().await)?;
+
+    // The exception is a revocation of this lease. Only apply shows whether its user was permitted to revoke.
+    let committed = node.status.raft().committed;
+    if let Some(index) = node.status.unapplied_revocation(id, committed) {
+        node.status.wait_applied(index).await;
+    }
+
     loop {
         let applied = node.status.applied();
         let renewed = node.leases().renew(id);
@@ -77,9 +84,8 @@ pub async fn renew_here(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
                 node.metrics.debugging_lease_renewed_total.inc();
                 return Ok(renewed.ttl_secs);
             }
-            Err(RenewError::NotFound) if node.status.applied() < node.status.raft().committed => {
-                catch_up(node).await?;
-            }
+            // The grant may be among the entries that were committed when the renewal arrived.
+            Err(RenewError::NotFound) if applied < committed => catch_up(node).await?,
             Err(RenewError::NotFound) => return Err(ErrorKind::LeaseNotFound),
             Err(error @ RenewError::NotPrimary) => return Err(error.into()),
             // The lease is being revoked. Check again when more entries are applied.

@@ -143,7 +143,11 @@ async fn send_singles(replica: Arc<Replica>, mut queue: mpsc::Receiver<Renewal>)
 /// `None` if this member is not the leader.
 async fn renew_batch_here(replica: &Replica, ids: Vec<i64>) -> Option<Vec<Option<i64>>> {
     check_leadership(replica, replica.reads().confirm_leader().await).ok()?;
+    let committed = replica.status.raft().committed;
     let renew = |id| {
+        if replica.status.unapplied_revocation(LeaseId(id), committed).is_some() {
+            return None;
+        }
         // Skip a lease with a checkpoint, because the checkpoint has to be cleared through the log first.
         let renewed = replica.leases().renew(LeaseId(id)).ok().filter(|renewed| !renewed.clear_checkpoint)?;
         replica.metrics.debugging_lease_renewed_total.inc();

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use auth::Principal;
-use bytes::Bytes;
 use call_middleware::access::{self, Access, CallHead};
 use call_middleware::admission::fair_pool::{Requester, TurnKind};
 use call_middleware::admission::{Admission, write_coalescing};
@@ -24,8 +23,9 @@ use replica::{Proposer, Replica};
 use state_machine::{Outcome, check};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
-use types::{ErrorKind, KeyRange, LeaseId};
+use types::{ErrorKind, LeaseId};
 
+use crate::lease_permissions::LeasePermissions;
 use crate::require_leader::RequireLeader;
 use crate::responses::{count_failure, unexpected_outcome};
 
@@ -38,6 +38,7 @@ pub(crate) struct Leases {
     pub access: Arc<Access>,
     pub admission: Arc<Admission>,
     pub renewals: Arc<Renewals>,
+    pub permissions: Arc<LeasePermissions>,
 }
 
 #[tonic::async_trait]
@@ -96,19 +97,21 @@ impl lease_server::Lease for Leases {
     ) -> Reply<Self::LeaseKeepAliveStream> {
         let (head, requests) = access::split(request);
         self.access.admit(&head)?;
-        let caller = Arc::new((self.access.clone(), self.renewals.clone(), head));
-        let (_, _, head) = &*caller.clone();
-        let responses = requests.map(move |request| {
-            let caller = caller.clone();
-            async move {
-                let (access, renewals, head) = &*caller;
-                let request =
-                    request.inspect_err(|error| count_failure(&access.replica, "lease-keepalive", error))?;
-                keep_alive(access, renewals, head, request.id).await
-            }
+
+        let call = Arc::new(KeepAliveCall {
+            replica: self.replica.clone(),
+            renewals: self.renewals.clone(),
+            permissions: self.permissions.clone(),
+            head,
         });
-        let responses = responses.buffered(PIPELINED_RENEWALS_MAX);
-        Ok(Response::new(Box::pin(RequireLeader::new(&self.replica, head, responses))))
+        let renewals = requests.map({
+            let call = call.clone();
+            move |request| call.clone().keep_alive(request)
+        });
+
+        // Renewals run concurrently, so that they can share a batch. Their responses keep their order.
+        let responses = renewals.buffered(PIPELINED_RENEWALS_MAX);
+        Ok(Response::new(Box::pin(RequireLeader::new(&self.replica, &call.head, responses))))
     }
 
     async fn lease_time_to_live(
@@ -118,12 +121,12 @@ impl lease_server::Lease for Leases {
         let (head, request) = access::split(request);
         self.access.admit(&head)?;
         if request.keys && self.replica.status.auth_enabled() {
-            self.replica.reads().barrier().await.map_err(status)?;
+            self.permissions.try_to_catch_up(LeaseId(request.id)).await;
         }
         let identity = self.access.require_user(&head).await.map_err(status)?;
         let response = leader_requests::time_to_live(&self.replica, request).await.map_err(status)?;
         // Check the keys in the leader's response, because this member may lag and not know all of them.
-        may_see(&self.access, &identity, &response.keys).map_err(status)?;
+        self.permissions.may_see(&identity, &response.keys).map_err(status)?;
         Ok(Response::new(LeaseTimeToLiveResponse { header: Some(self.replica.header(0)), ..response }))
     }
 
@@ -132,7 +135,7 @@ impl lease_server::Lease for Leases {
         self.access.admit(&head)?;
         let identity = self.access.require_user(&head).await.map_err(status)?;
         let leases = self.replica.leases().view().list();
-        may_list(&self.access, &identity, &leases).map_err(status)?;
+        self.permissions.may_list(&identity, &leases).map_err(status)?;
         let leases = leases.into_iter().map(|id| LeaseStatus { id: id.0 }).collect();
         Ok(Response::new(LeaseLeasesResponse { header: Some(self.replica.header(0)), leases }))
     }
@@ -154,61 +157,36 @@ async fn propose_grant(
     .await
 }
 
-/// Checks that the caller may write all keys of a lease, which is the condition for renewing it.
-///
-/// A follower first waits for a read index, because it may lag arbitrarily and miss the latest keys and
-/// permissions. The leader waits only if its local check fails, because the lease could expire during a wait
-/// for slow applies.
-async fn may_renew(access: &Access, head: &CallHead, id: LeaseId) -> Result<(), ErrorKind> {
-    if !access.replica.status.auth_enabled()
-        || access.replica.status.raft().leads && may_write_keys(access, head, id).await.is_ok()
-    {
-        return Ok(());
+/// The state that the renewals of one keep-alive stream share.
+struct KeepAliveCall {
+    replica: Arc<Replica>,
+    renewals: Arc<Renewals>,
+    permissions: Arc<LeasePermissions>,
+    head: CallHead,
+}
+
+impl KeepAliveCall {
+    /// Renews a lease once. If the lease does not exist or has expired, the response has TTL 0 and the stream
+    /// continues.
+    async fn keep_alive(
+        self: Arc<Self>,
+        request: Result<LeaseKeepAliveRequest, Status>,
+    ) -> Result<LeaseKeepAliveResponse, Status> {
+        let LeaseKeepAliveRequest { id } =
+            request.inspect_err(|error| count_failure(&self.replica, "lease-keepalive", error))?;
+        let _span = traces::begin_span(&self.head, "lease_renew", || [("id", Value::IntValue(id))]);
+        write_coalescing::count_read();
+
+        self.permissions.may_renew(&self.head, LeaseId(id)).await.map_err(status)?;
+
+        // Take the header first. A later one could report a successful renewal with a revision at which the
+        // lease is already revoked.
+        let header = self.replica.header(0);
+        let ttl = match self.renewals.renew(LeaseId(id)).await {
+            Ok(ttl) => ttl,
+            Err(ErrorKind::LeaseNotFound) => 0,
+            Err(error) => return Err(status(error)),
+        };
+        Ok(LeaseKeepAliveResponse { header: Some(header), id, ttl })
     }
-    access.replica.reads().barrier().await?;
-    may_write_keys(access, head, id).await
-}
-
-async fn may_write_keys(access: &Access, head: &CallHead, id: LeaseId) -> Result<(), ErrorKind> {
-    let identity = access.require_user(head).await?;
-    access.replica.leases().caller(&access.replica.status.auth(), &identity).may_write_keys_of(id)?;
-    access.check_auth_revision(&identity)
-}
-
-/// Checks that the caller may read these keys of a lease.
-fn may_see(access: &Access, identity: &Principal, keys: &[Bytes]) -> Result<(), ErrorKind> {
-    for key in keys {
-        access.may_read(identity, &KeyRange::One(key.clone()))?;
-    }
-    if keys.is_empty() { Ok(()) } else { access.check_auth_revision(identity) }
-}
-
-/// Checks that the caller may read all keys of these leases, which is the condition for listing them.
-fn may_list(access: &Access, identity: &Principal, leases: &[LeaseId]) -> Result<(), ErrorKind> {
-    if !access.replica.status.auth_enabled() {
-        return Ok(());
-    }
-    let auth = access.replica.status.auth();
-    let caller = access.replica.leases().caller(&auth, identity);
-    leases.iter().try_for_each(|id| caller.may_read_keys_of(*id))?;
-    access.check_auth_revision(identity)
-}
-
-/// Renews a lease once. If the lease does not exist or has expired, the response has TTL 0 and the stream
-/// continues.
-async fn keep_alive(
-    access: &Access,
-    renewals: &Renewals,
-    head: &CallHead,
-    id: i64,
-) -> Result<LeaseKeepAliveResponse, Status> {
-    let _span = traces::begin_span(head, "lease_renew", || [("id", Value::IntValue(id))]);
-    write_coalescing::count_read();
-    may_renew(access, head, LeaseId(id)).await.map_err(status)?;
-    let ttl = match renewals.renew(LeaseId(id)).await {
-        Ok(ttl) => ttl,
-        Err(ErrorKind::LeaseNotFound) => 0,
-        Err(error) => return Err(status(error)),
-    };
-    Ok(LeaseKeepAliveResponse { header: Some(access.replica.header(0)), id, ttl })
 }

@@ -14,6 +14,7 @@ mod health;
 mod job_progress;
 mod kv;
 mod lease;
+mod lease_permissions;
 mod lock;
 mod lock_steps;
 mod maintenance;

@@ -55,6 +55,7 @@ use crate::election::Election;
 use crate::health::Health;
 use crate::kv::{ChangeLimits, Kv};
 use crate::lease::Leases;
+use crate::lease_permissions::LeasePermissions;
 use crate::lock::Lock;
 use crate::lock_steps::LockSteps;
 use crate::maintenance::Maintenance;
@@ -118,6 +119,7 @@ impl Services {
             access: access(),
             admission: parts.admission,
             renewals: parts.renewals,
+            permissions: Arc::new(LeasePermissions::new(access())),
         });
         let watches = Arc::new(Watches { replica: replica(), access: access() });
         let auth = Arc::new(Auth {

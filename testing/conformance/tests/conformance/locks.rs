@@ -11,6 +11,7 @@ use std::time::Duration;
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::grpc_client::channel;
+use conformance::login::User;
 use conformance::trial::{self, Trial, number};
 use futures_util::future::{select, try_join_all};
 use grpc::etcdserverpb::kv_client::KvClient;
@@ -28,8 +29,11 @@ use testkit::eventually;
 use testkit::tools::Tools;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tonic::Status;
-use tonic::transport::Channel;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::interceptor::{InterceptedService, Interceptor};
+use tonic::{Request, Status};
+
+use crate::permissions::with_users;
 
 /// The timeout of the whole test, in case a call hangs.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -39,11 +43,28 @@ const TTL_SECS: i64 = 3600;
 const NAME: &str = "prize";
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let trial = |name, service| Trial::new(name, move |tools: &Tools| run(tools, service));
+    let trial =
+        |name, service, has_auth| Trial::new(name, move |tools: &Tools| run(tools, service, has_auth));
     vec![
-        trial("lock_has_one_holder_while_waiting_callers_fail", Service::Lock),
-        trial("election_has_one_leader_while_candidates_fail", Service::Election),
+        trial("lock_has_one_holder_while_waiting_callers_fail", Service::Lock, false),
+        trial("lock_has_one_holder_while_waiting_callers_fail_with_auth", Service::Lock, true),
+        trial("election_has_one_leader_while_candidates_fail", Service::Election, false),
     ]
+}
+
+type Channel = InterceptedService<tonic::transport::Channel, Token>;
+
+/// Adds the token, if there is one, to every call.
+#[derive(Clone)]
+struct Token(Option<AsciiMetadataValue>);
+
+impl Interceptor for Token {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(token) = &self.0 {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        Ok(request)
+    }
 }
 
 /// The lock or election that the callers compete for.
@@ -92,15 +113,26 @@ struct Test {
     acquisitions: watch::Sender<usize>,
 }
 
-fn run(tools: &Tools, service: Service) -> Result<(), String> {
+fn run(tools: &Tools, service: Service, has_auth: bool) -> Result<(), String> {
     let seed = number("KEELSON_LOCKS_SEED", 1) as u64;
     let rounds = number("KEELSON_LOCKS_ROUNDS", 10);
     trial::runtime()?.block_on(async {
         let binary = tools.ours.as_path();
-        let cluster = Cluster::start(Network::relayed()?, &[binary; 3], &[]).await?;
+        let root = User::root();
+        let cluster = if has_auth {
+            let cluster = with_users(&[binary; 3]).await?;
+            let log_in = async || root.log_in(channel(cluster.address(0))).await.map_err(|it| it.to_string());
+            eventually("root logs in", log_in).await?;
+            cluster
+        } else {
+            Cluster::start(Network::relayed()?, &[binary; 3], &[]).await?
+        };
+        let token = Token(root.request(()).metadata().get("token").cloned());
+        let connect = |address| Channel::new(channel(address), token.clone());
+
         let test = Test {
             service,
-            members: cluster.addresses().into_iter().map(channel).collect(),
+            members: cluster.addresses().into_iter().map(connect).collect(),
             holder: Cell::new(None),
             acquisitions: watch::Sender::new(0),
         };

@@ -22,8 +22,12 @@ use proto::etcdserverpb::*;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
+use testkit::eventually;
 use testkit::tools::Tools;
 use tonic::{Code, Status};
+
+use crate::cluster::slow_disk::AdjustableDisk;
+use crate::damage::expect;
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
@@ -39,6 +43,12 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("lease_renewal_on_a_lagging_member_checks_new_keys", |tools| {
             trial::runtime()?.block_on(check_renewal_on_lagging_member(tools))
         }),
+        Trial::new("lease_renewal_needs_no_disk_of_its_follower", |tools| {
+            trial::runtime()?.block_on(check_renewal_with_hanging_disk(tools))
+        }),
+        Trial::new("lease_renewal_with_the_jwt_of_root_outlasts_a_change_of_roles", |tools| {
+            trial::runtime()?.block_on(check_renewal_with_old_jwt(tools))
+        }),
     ]
 }
 
@@ -53,6 +63,9 @@ const KEYS: [&str; 8] = ["a", "b", "c", "d", "d/1", "e", "f", "g"];
 
 /// A key that all users may write. It is before all others.
 const SHARED_KEY: &str = "0";
+
+/// Longer than a test runs.
+const LEASE_TTL_SECS: i64 = 3600;
 
 /// With this flag, logins are fast.
 const FLAGS: [&str; 1] = ["--bcrypt-cost=4"];
@@ -124,6 +137,71 @@ pub(crate) async fn check_renewal_on_lagging_member(tools: &Tools) -> Result<(),
     }
 }
 
+async fn check_renewal_with_hanging_disk(tools: &Tools) -> Result<(), String> {
+    const FOLLOWER: usize = 2;
+    let text = |status: Status| status.to_string();
+    let disk = AdjustableDisk::new(tools)?;
+    let cluster = with_users(&[&tools.ours, &tools.ours, &disk.binary]).await?;
+    cluster.move_leader(0).await?;
+    let id = eventually("a lease is granted", async || grant_lease(&cluster).await).await?;
+
+    // A login needs the disk.
+    let users = [User::root(), User::new(USERS[0], "pw")];
+    for user in &users {
+        let log_in = async || user.log_in(channel(cluster.address(FOLLOWER))).await.map_err(text);
+        eventually("the user logs in", log_in).await?;
+    }
+
+    disk.set_delay(u32::MAX)?;
+    eventually("the follower lags", async || {
+        let put = PutRequest { key: SHARED_KEY.into(), lease: id, ..PutRequest::default() };
+        cluster.call(0, put, async |at, put| KvClient::new(at).put(put).await).await.map_err(text)?;
+        expect(cluster.server(FOLLOWER).has_logged("raft log does not finish"), "its disk works")
+    })
+    .await?;
+
+    for user in &users {
+        let renewal = async || renew(&cluster, FOLLOWER, user, id).await.map_err(text);
+        assert_eq!(eventually("the lease is renewed", renewal).await?, LEASE_TTL_SECS);
+
+        let inspection = async || {
+            let request = user.request(LeaseTimeToLiveRequest { id, keys: true });
+            let mut leases = LeaseClient::new(channel(cluster.address(FOLLOWER)));
+            with_timeout(leases.lease_time_to_live(request)).await.map_err(text)
+        };
+        assert_eq!(eventually("the lease is inspected", inspection).await?.keys, [SHARED_KEY]);
+    }
+    Ok(())
+}
+
+async fn check_renewal_with_old_jwt(tools: &Tools) -> Result<(), String> {
+    let text = |status: Status| status.to_string();
+    let mut cluster = with_users(&[&tools.ours]).await?;
+    let key = cluster.server(0).directory().join("jwt.key");
+    std::fs::write(&key, [b'k'; 32]).map_err(|error| error.to_string())?;
+    cluster.stop(0).await?;
+    cluster.server_mut(0).add_flag(format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display()));
+    cluster.launch(0).await?;
+
+    let id = grant_lease(&cluster).await?;
+    let root = User::root();
+    root.log_in(channel(cluster.address(0))).await.map_err(text)?;
+    grant(&cluster, 0, ROLES[0], permission(Type::Read, "new", "")).await.map_err(text)?;
+
+    // `renew` would hide a refusal, because it logs in again.
+    let request = root.request(tokio_stream::once(LeaseKeepAliveRequest { id }));
+    let responses = LeaseClient::new(channel(cluster.address(0))).lease_keep_alive(request).await;
+    let response = responses.map_err(text)?.into_inner().message().await.map_err(text)?;
+    assert_eq!(response.map(|response| response.ttl), Some(LEASE_TTL_SECS));
+    Ok(())
+}
+
+async fn grant_lease(cluster: &Cluster) -> Result<i64, String> {
+    let lease = LeaseGrantRequest { id: 0, ttl: LEASE_TTL_SECS };
+    let granted = cluster.call(0, lease, async |at, lease| LeaseClient::new(at).lease_grant(lease).await);
+    granted.await.map(|lease| lease.id).map_err(|status| status.to_string())
+}
+
 async fn renew(cluster: &Cluster, number: usize, user: &User, id: i64) -> Result<i64, Status> {
     let renewal = LeaseKeepAliveRequest { id };
     let renewed = user.call(channel(cluster.address(number)), renewal, async |at, request| {
@@ -138,7 +216,7 @@ async fn renew(cluster: &Cluster, number: usize, user: &User, id: i64) -> Result
 
 /// Starts a cluster with authentication enabled. The first two users have the first role, the last two the
 /// second.
-async fn with_users(binaries: &[&Path]) -> Result<Cluster, String> {
+pub(crate) async fn with_users(binaries: &[&Path]) -> Result<Cluster, String> {
     let flags = FLAGS.map(str::to_owned);
     let cluster = Cluster::start(Network::relayed()?, binaries, &flags).await?;
     cluster.leader().await?;

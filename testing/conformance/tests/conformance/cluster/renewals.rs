@@ -9,11 +9,13 @@ use conformance::grpc_client::channel;
 use conformance::trial::{self, Trial};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use grpc::etcdserverpb::lease_client::LeaseClient;
-use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
+use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest};
 use testkit::tools::Tools;
 use testkit::{eventually, http};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
+
+use super::slow_disk::AdjustableDisk;
 
 const FIRST_LEADER: usize = 0;
 /// The member that the client uses.
@@ -26,7 +28,7 @@ const TTL_SECS_MIN: i64 = 600;
 /// More than a stream has in progress at a time.
 const RENEWALS: i64 = 600;
 
-pub(crate) fn trials() -> [Trial; 3] {
+pub(crate) fn trials() -> [Trial; 4] {
     let across_leaders = |name, is_etcd| {
         let work =
             move |tools: &Tools| trial::runtime()?.block_on(renew_across_leaders(binaries(tools, is_etcd)));
@@ -37,6 +39,9 @@ pub(crate) fn trials() -> [Trial; 3] {
         across_leaders("pipelined_lease_renewals_keep_their_order_with_an_etcd_leader", true),
         Trial::new("deposed_leader_confirms_no_batch_of_lease_renewals", |tools| {
             trial::runtime()?.block_on(renew_at_deposed_leader(&tools.ours))
+        }),
+        Trial::new("lease_renewal_fails_after_a_follower_has_acknowledged_the_revocation", |tools| {
+            trial::runtime()?.block_on(renew_after_revocation(tools))
         }),
     ]
 }
@@ -104,6 +109,30 @@ async fn renew_at_deposed_leader(binary: &Path) -> Result<(), String> {
     cluster.leader_of(&[FOLLOWER, THIRD]).await?;
     cluster.thaw(FIRST_LEADER)?;
     assert_eq!(batch().await?, "not a primary lessor\n");
+    Ok(())
+}
+
+/// The leader has the slowest disk, so it is the last member to apply each revocation.
+async fn renew_after_revocation(tools: &Tools) -> Result<(), String> {
+    let disk = AdjustableDisk::new(tools)?;
+    let cluster = start([&disk.binary, &tools.ours, &tools.ours]).await?;
+    disk.set_delay(200)?;
+
+    for (id, member) in (1..=LEASES).zip([FOLLOWER, FIRST_LEADER, THIRD].into_iter().cycle()) {
+        eventually("the lease is revoked", async || {
+            let mut leases = LeaseClient::new(channel(cluster.address(FOLLOWER)));
+            match leases.lease_revoke(LeaseRevokeRequest { id }).await {
+                Err(status) if status.code() != Code::NotFound => Err(status.to_string()),
+                _ => Ok(()),
+            }
+        })
+        .await?;
+
+        let responses = eventually("the renewal has a response", async || {
+            renew(channel(cluster.address(member)), vec![id]).await.map_err(|status| status.to_string())
+        });
+        assert_eq!(responses.await?, [(id, 0)]);
+    }
     Ok(())
 }
 

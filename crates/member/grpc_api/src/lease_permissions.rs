@@ -1,0 +1,104 @@
+//! Who may renew and inspect a lease. That depends on the keys that are attached to it.
+//!
+//! A member that lags may lack the latest keys and permissions. etcd ignores that. Keelson tries to catch up
+//! first, but only briefly: a lease must not expire because the disk of one follower is slow.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use auth::Principal;
+use bytes::Bytes;
+use call_middleware::access::{Access, CallHead};
+use types::{ErrorKind, KeyRange, LeaseId};
+
+/// A check waits for current data for at most the lease's TTL divided by this number.
+const WAITS_PER_TTL: u32 = 20;
+/// The bounds of that wait. The upper one is below the usual timeout of clients, which is five seconds.
+const WAIT_MIN: Duration = Duration::from_millis(50);
+const WAIT_MAX: Duration = Duration::from_secs(3);
+/// After a wait has timed out, no check waits for this long. Otherwise the waits would limit how many leases
+/// one stream can keep alive.
+const WAIT_PAUSE_MS: u64 = 10_000;
+
+pub(crate) struct LeasePermissions {
+    access: Arc<Access>,
+    /// The time from which checks wait for current data again.
+    waits_from_ms: AtomicU64,
+}
+
+impl LeasePermissions {
+    pub(crate) fn new(access: Arc<Access>) -> Self {
+        LeasePermissions { access, waits_from_ms: AtomicU64::new(0) }
+    }
+
+    /// Checks that the caller may write all keys of a lease, which is the condition for renewing it.
+    pub(crate) async fn may_renew(&self, head: &CallHead, id: LeaseId) -> Result<(), ErrorKind> {
+        let replica = &self.access.replica;
+        if !replica.status.auth_enabled() {
+            return Ok(());
+        }
+
+        // Root needs no current data, because it may write any key.
+        let is_root = |identity| replica.status.auth().require_root(&identity).is_ok();
+        if !replica.status.raft().leads && !self.access.identify(head).await.is_ok_and(is_root) {
+            self.try_to_catch_up(id).await;
+        }
+        if self.may_write_keys(head, id).await.is_ok() {
+            return Ok(());
+        }
+
+        // Refuse only on current data, because the permission may just have been granted.
+        replica.reads().barrier().await?;
+        self.may_write_keys(head, id).await
+    }
+
+    /// Waits until this member has applied all acknowledged writes, unless that takes too long for the lease.
+    pub(crate) async fn try_to_catch_up(&self, id: LeaseId) {
+        let replica = &self.access.replica;
+        if replica.now_ms() < self.waits_from_ms.load(Relaxed) {
+            return;
+        }
+
+        let ttl_secs = replica.leases().view().get(id).map_or(0, |lease| lease.ttl_secs.unsigned_abs());
+        let wait = (Duration::from_secs(ttl_secs) / WAITS_PER_TTL).clamp(WAIT_MIN, WAIT_MAX);
+
+        // An error of the barrier, as during an election, must not fail the request either.
+        if tokio::time::timeout(wait, replica.reads().barrier()).await.is_err() {
+            self.waits_from_ms.store(replica.now_ms() + WAIT_PAUSE_MS, Relaxed);
+        }
+    }
+
+    /// The auth revision of a JWT matters only where a key is checked, as in etcd. So a change of other users
+    /// does not end root's stream, and a lagging member accepts a token that is newer than its data.
+    async fn may_write_keys(&self, head: &CallHead, id: LeaseId) -> Result<(), ErrorKind> {
+        let replica = &self.access.replica;
+        let identity = self.access.require_user(head).await?;
+        replica.leases().caller(&replica.status.auth(), &identity).may_write_keys_of(id)
+    }
+
+    /// Checks that the caller may read these keys of a lease.
+    pub(crate) fn may_see(&self, identity: &Principal, keys: &[Bytes]) -> Result<(), ErrorKind> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+
+        for key in keys {
+            self.access.may_read(identity, &KeyRange::One(key.clone()))?;
+        }
+        self.access.check_auth_revision(identity)
+    }
+
+    /// Checks that the caller may read all keys of these leases, which is the condition for listing them.
+    pub(crate) fn may_list(&self, identity: &Principal, leases: &[LeaseId]) -> Result<(), ErrorKind> {
+        let replica = &self.access.replica;
+        if !replica.status.auth_enabled() {
+            return Ok(());
+        }
+
+        let auth = replica.status.auth();
+        let caller = replica.leases().caller(&auth, identity);
+        leases.iter().try_for_each(|id| caller.may_read_keys_of(*id))?;
+        self.access.check_auth_revision(identity)
+    }
+}
