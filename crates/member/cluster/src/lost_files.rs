@@ -49,7 +49,11 @@ pub fn wait_to_stop(replica: &Arc<Replica>) -> BoxFuture<'_, Unfit> {
         let transfer = replica.raft_group().transfer_leader_on_shutdown();
         let _ = tokio::time::timeout(CHECK_INTERVAL, transfer).await;
         replica.status.file_loss.accept_only(BTreeSet::new());
-        tracing::error!(path = %path.display(), cure = CURE, "files of this member are gone; it refuses writes");
+        tracing::error!(
+            path = %path.display(),
+            cure = CURE,
+            "files of this member are gone; it refuses writes"
+        );
 
         wait_for_quorum_with_files(replica).await;
         Unfit::FilesLost(path)

@@ -152,8 +152,8 @@ impl SharedStatus {
         raft.lone_leader && raft.committed <= self.applied()
     }
 
-    /// Tracks revocations of leases, and the last entry that may create data. `entries` overwrite the log from
-    /// their first index on. Only the raft loop may call this.
+    /// Tracks revocations of leases, and the last entry that may create data. `entries` overwrite the log
+    /// from their first index on. Only the raft loop may call this.
     pub(crate) fn record_entries(&self, entries: &[Entry]) {
         self.revocations.record(entries, self.applied());
 
