@@ -273,15 +273,16 @@ impl fmt::Display for IdRefusal {
             Reason::DataLost(id) => write!(
                 f,
                 "member {id} has already been bootstrapped, but its data is missing, including its votes and \
-                 acknowledged entries. When a majority of the members is running, replace it: `etcdctl \
-                 member remove {id}`, {add}"
+                 acknowledged entries. When a majority of the members is running, run `etcdctl member \
+                 replace {id}` at one of them, and start this member as that command prints. With etcd's \
+                 etcdctl, the steps are `etcdctl member remove {id}`, {add}"
             ),
             Reason::BootstrappedAgain(id) => write!(
                 f,
                 "member {id} has already been bootstrapped: its data directory would start a new cluster, \
                  but cluster {cluster_id} is already running. To restore a backup, stop all members and \
-                 restore it on each of them. To replace only this member: `etcdctl member remove {id}`, \
-                 {add}"
+                 restore it on each of them. To replace only this member, run `etcdctl member replace {id}` \
+                 at another one. With etcd's etcdctl, the steps are `etcdctl member remove {id}`, {add}"
             ),
             Reason::Removed(Some(now)) => write!(
                 f,
@@ -303,7 +304,10 @@ impl fmt::Display for IdRefusal {
             Reason::RunsAlready(urls, owner) => {
                 let cure = match owner {
                     Some(owner) => {
-                        format!("Replace the member of this machine: `etcdctl member remove {owner}`,")
+                        format!(
+                            "Replace the member of this machine with `etcdctl member replace {owner}`. With \
+                             etcd's etcdctl, the steps are `etcdctl member remove {owner}`,"
+                        )
                     }
                     None => format!(
                         "If the member has moved here, stop the other process and update the URL: `etcdctl \
@@ -517,6 +521,7 @@ mod tests {
             refusal(Reason::BootstrappedAgain(C)),
             refusal(Reason::RunsAlready(url().into(), Some(MemberId(4)))),
         ] {
+            assert!(text.contains("`etcdctl member replace "), "{text}");
             assert!(text.contains("`etcdctl member remove "), "{text}");
             assert!(text.contains("`etcdctl member add c --peer-urls=http://c`"), "{text}");
             assert!(text.contains("--initial-cluster-state=existing"), "{text}");

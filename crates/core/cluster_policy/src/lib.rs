@@ -6,6 +6,7 @@
 //! | [`id_check`] | whether a member may take part in raft under its ID |
 //! | [`lineage`], [`meeting`] | which lineage a member has, and what it does when it meets another one |
 //! | [`rejoin`], [`replacement`] | whether a member without data joins, waits or is replaced, and how |
+//! | [`removal`] | whether a member with data was removed, and may move that data aside |
 //! | [`promotion`] | when a learner becomes a voter |
 //! | [`state_hash`], [`comparison`] | whether the members have the same data |
 //! | [`comparison_schedule`] | when their contents are compared |
@@ -20,7 +21,10 @@ pub mod id_check;
 pub mod lineage;
 pub mod meeting;
 pub mod promotion;
+#[cfg(test)]
+mod properties;
 pub mod quota;
 pub mod rejoin;
+pub mod removal;
 pub mod replacement;
 pub mod state_hash;

@@ -4,10 +4,12 @@
 //! because no clock, origin or revision can show which side the operator wants. The rule is:
 //!
 //! 1. A member without data **yields**: it gives up its own cluster for one that lists it as a member.
-//! 2. A sole voter with data **halts** if the other cluster has a quorum and lists its name and its peer URL.
+//! 2. A sole voter with data **halts** if the other cluster has a quorum, and the member has taken part in
+//!    it or was added to it. It is not enough to be listed, because any `--initial-cluster` can do that.
 //!
 //! So a reused address alone never stops a member that has data, and a cluster with data and several voters
-//! is never stopped.
+//! is never stopped. A single member of such a cluster halts only if it can't follow its own quorum
+//! ([`reaction_to_refused`]).
 
 use types::{ClusterId, MemberId};
 
@@ -58,6 +60,13 @@ impl Called<'_> {
         };
         let is_same_token = report.cluster_id == self.cluster_id || listed.id == self.id;
         if self.is_written {
+            // An added member gets a new ID and no name. Any other entry that has never started comes from
+            // the flags of a bootstrap, in which this member had no part.
+            let was_added = listed.name.is_empty() && listed.id != self.id;
+            if !report.has_taken_part(listed) && !was_added {
+                return Reaction::Report;
+            }
+
             // A halted member stays halted as long as the caller lists it. Otherwise it would serve again
             // during an election in the other cluster, or while it is being replaced there.
             let is_named = report.is_current && (is_same_token || !listed.name.is_empty());
@@ -77,6 +86,15 @@ impl Called<'_> {
             Reaction::Report
         }
     }
+}
+
+/// Decides how a member reacts to a caller whose state it has refused, because their data differs.
+///
+/// If the caller has a quorum, and the member has no other leader, the member can't catch up and every
+/// request to it would time out. It halts, so that clients use the quorum. It keeps its data, because nothing
+/// shows which side is right.
+pub fn reaction_to_refused(report: &PeerReport, has_accepted_leader: bool) -> Reaction {
+    if report.is_current && !has_accepted_leader { Reaction::Halt } else { Reaction::Report }
 }
 
 #[cfg(test)]

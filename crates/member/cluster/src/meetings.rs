@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::PeerReport;
 use cluster_policy::lineage::{Lineage, LineageIdentity, Origin, Summary};
-use cluster_policy::meeting::{Called, Reaction};
+use cluster_policy::meeting::{Called, Reaction, reaction_to_refused};
 use futures_util::future::LocalBoxFuture;
 use replica::Replica;
 use replica::lineages::{Contact, Meeting};
@@ -109,10 +109,12 @@ async fn wait_for_new_caller(replica: &Replica, known: &[Contact]) {
 /// Decides how to react to one caller. Returns `None` for a member of another cluster that calls only because
 /// it has an outdated address.
 async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<PeerReport>)> {
-    let (is_written, is_sole_voter) = (replica.lineages.summary().is_written, replica.lineages.is_alone());
+    let is_alone_with_data = replica.lineages.summary().is_written && replica.lineages.is_alone();
+    let is_refused = !other.is_of_other_cluster && replica.lineages.has_refused(other.id);
+
     // Request an up-to-date report only if the reaction depends on it. A caller without a quorum would take
     // seconds to respond.
-    let wants_current = other.is_of_other_cluster || is_written && is_sole_voter;
+    let wants_current = other.is_of_other_cluster || is_alone_with_data || is_refused;
     let query = ReportQuery::of(replica, REQUEST_TIMEOUT, wants_current);
     let report = query.send(&other.urls).await.reports.pop();
     let members = replica.members();
@@ -131,19 +133,30 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
         let has_url = member.peer_urls.iter().any(|url| other.urls.contains(url));
         member.id != replica.id && (member.id == other.id || has_url)
     });
-    let reaction =
-        report.as_ref().map_or(Reaction::Report, |it| called.reaction(it, is_other_written, is_member));
+    let has_accepted_leader = replica.leader().is_some_and(|id| !replica.lineages.has_refused(id));
+    let reaction = match &report {
+        Some(report) if is_refused => reaction_to_refused(report, has_accepted_leader),
+        Some(report) => called.reaction(report, is_other_written, is_member),
+        None => Reaction::Report,
+    };
     if reaction != Reaction::Report {
         replica.status.set_halted(true);
     }
-    if let Some(report) = report.as_ref().filter(|_| reaction == Reaction::Halt) {
-        // A sole voter calls no other member, so without this call the other cluster would never learn of the
-        // conflict.
-        replica.peers.transport().introduce(&report.url, STARTING_TIMEOUT).await;
-    }
-    let is_gone = report.as_ref().is_some_and(|report| called.is_of_own_member(report));
+
     let listed = report.as_ref().and_then(PeerReport::at_own_urls);
     let lists_this = listed.is_some_and(|it| it.id == replica.id || it.name == called.name);
+    let is_gone = report.as_ref().is_some_and(|report| called.is_of_own_member(report));
+
+    // A sole voter calls no other member, so without this call the other cluster would never learn of the
+    // conflict.
+    if let Some(report) = &report
+        && is_alone_with_data
+        && !is_gone
+        && (reaction == Reaction::Halt || report.is_current && lists_this)
+    {
+        replica.peers.transport().introduce(&report.url, STARTING_TIMEOUT).await;
+    }
+
     let matters =
         !other.is_of_other_cluster || (is_member || lists_this) && !is_gone || reaction != Reaction::Report;
     let listed_id = listed.map(|it| it.id).filter(|_| called.is_sole_voter);

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use cluster_policy::id_check::{LocalData, PeerReport, confirm};
-use data_dir::{LoggedCluster, Storage, removal};
+use cluster_policy::removal::{StoredMember, is_place_vacant};
+use data_dir::{LineageFiles, LoggedCluster, Storage, removal};
 use disk::{Disk, RealDisk};
 use futures_util::future::LocalBoxFuture;
 use initial_cluster::has_peer_urls;
@@ -47,15 +48,19 @@ pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError
     let (Some(timeout), true) = (context.config.join_timeout, Storage::is_initialized(&*disk, &dir)?) else {
         return Ok(());
     };
-    let (began, logged) = (Instant::now(), LazyCell::new(|| LoggedCluster::read(&disk, &dir)));
-    let has_removed = |report: &PeerReport| {
-        report.at_own_urls().is_none_or(|it| !report.has_taken_part(it))
-            && logged.as_ref().is_ok_and(|logged| {
-                logged.cluster_id == report.cluster_id && report.members.iter().all(|it| it.id != logged.id)
-            })
-    };
+
+    // Reading the log takes long, so a normal start does not do it here.
+    let stored = LazyCell::new(|| {
+        let logged = LoggedCluster::read(&disk, &dir).ok()?;
+        let lineage = LineageFiles::new(disk.clone(), &dir).of_store();
+        Some(StoredMember { id: logged.id, cluster_id: logged.cluster_id, lineage })
+    });
+    let has_removed =
+        |report: &PeerReport| is_place_vacant(report) && stored.is_some_and(|it| it.is_removed_in(report));
+
     // The first round does not wait for a quorum, so that a normal start stays quick. If it shows a removal,
     // later rounds confirm that with up-to-date reports.
+    let began = Instant::now();
     let mut wants_current = false;
     loop {
         let query = ReportQuery::before_start(context, SUCCESSOR_TIMEOUT, wants_current);

@@ -136,7 +136,11 @@ pub enum LoadError {
     #[error(transparent)]
     Sync(#[from] SyncError),
     /// The new content was refused, because it is older than the store's current content.
-    #[error("the new content ends at revision {revision}, but the store is already at {current}")]
+    #[error(
+        "the new content ends at revision {revision}, but the store is already at {current}, so this \
+         member's data differs from its leader's. To continue with the leader's data, move this data \
+         directory away, and run `etcdctl member replace NAME` at another member"
+    )]
     Older { revision: i64, current: i64 },
     /// A change that the sending member lists as live (not compacted) was neither received nor found in the
     /// store.

@@ -59,6 +59,9 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("confined_member_restarts_with_its_jwt_key_and_unix_socket", |tools| {
             trial::runtime()?.block_on(restart_under_confinement(tools))
         }),
+        Trial::new("member_that_joins_by_a_snapshot_waits_for_no_timeout", |tools| {
+            trial::runtime()?.block_on(join_by_a_snapshot(tools))
+        }),
         Trial::new("join_timeout_lets_a_member_start_before_it_is_added", |tools| {
             trial::runtime()?.block_on(start_before_the_addition(tools))
         }),
@@ -241,6 +244,27 @@ async fn expect_error(server: &mut Server, error: &str) -> Result<(), String> {
     let (status, log) = (server.wait_for_exit().await?, server.log_end());
     let last = log.lines().last().unwrap_or_default();
     expect(status.code() == Some(1) && last.contains(error), &log)
+}
+
+/// A restored cluster sends each new member a snapshot, which can cover that member's own publication.
+async fn join_by_a_snapshot(tools: &Tools) -> Result<(), String> {
+    let tools = &tools.with_our_tools();
+    let mut members = Members::start([tools.ours.as_path()]).await?;
+    let backup = members.0[0].directory().join("backup.db").display().to_string();
+    members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
+    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
+    wipe(&mut members.0[0])?;
+    members.restore(tools, 0, &backup, &[])?;
+    members.launch().await?;
+
+    // This makes the timeout of requests so long that a busy machine does not reach it.
+    let mut new = joiner(tools, &members.0[0])?;
+    new.add_flag("--election-timeout=50000".to_owned());
+    add_learner(tools, &members.0[0], &new.peer_url()).await?;
+    new.spawn()?;
+    eventually("the member serves", async || expect(new.has_logged("ready to serve"), &new.log_end()))
+        .await?;
+    expect(new.has_logged("applied snapshot") && !new.has_logged("request timed out"), &new.log_end())
 }
 
 async fn start_before_the_addition(tools: &Tools) -> Result<(), String> {

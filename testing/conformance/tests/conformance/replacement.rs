@@ -27,6 +27,9 @@ pub(crate) fn trials() -> Vec<Trial> {
     trials.push(Trial::new("doctor_advice_for_lost_members_works", |tools| {
         trial::runtime()?.block_on(follow_advice(tools))
     }));
+    trials.push(Trial::new("member_that_may_not_replace_itself_prints_a_command_that_works", |tools| {
+        trial::runtime()?.block_on(replace_as_the_error_says(tools))
+    }));
     trials.push(Trial::new("promotion_finds_a_learner_that_was_just_added", |tools| {
         trial::runtime()?.block_on(promote_at_once(tools))
     }));
@@ -284,6 +287,34 @@ async fn advised(tools: &Tools, server: &Server, tool: &str) -> Result<String, S
         command.map(|(_, arguments)| arguments.to_owned()).ok_or(text)
     })
     .await
+}
+
+/// The packages and the guides turn the automatic replacement off.
+async fn replace_as_the_error_says(tools: &Tools) -> Result<(), String> {
+    let tools = &tools.with_our_tools();
+    let flags = ["--auto-replace-delay=0s".to_owned()];
+    let mut members = Members::start_with_flags(binaries(tools, 3), &flags).await?;
+    wipe(&mut members.0[LAST])?;
+    eventually("a write", async || members.etcdctl(tools, 0, &["put", "before", "kept"]).await).await?;
+
+    members.0[LAST].spawn()?;
+    members.0[LAST].wait_for_exit().await?;
+    let error = members.0[LAST].log_lines().pop().unwrap_or_default();
+    let command = error.split('`').nth(1).ok_or(error.as_str())?;
+    contains(command, &["etcdctl member replace "])?;
+
+    // The command waits for the start of the new member, whose flags stay as they are.
+    let words: Vec<_> = command.split(' ').skip(1).collect();
+    let address = members.0[0].address();
+    let start = async {
+        let is_added =
+            async || contains(&members.etcdctl(tools, 0, &["member", "list"]).await?, &["unstarted"]);
+        eventually("the member is added again", is_added).await?;
+        members.0[LAST].launch().await
+    };
+    tokio::try_join!(etcdctl(tools, address, &words), start)?;
+    let read = async || contains(&members.etcdctl(tools, LAST, &["get", "before"]).await?, &["kept"]);
+    eventually("the member has the data", read).await
 }
 
 /// Runs the commands that doctor prints: first with one member lost, then with two.
