@@ -6,6 +6,8 @@
 //! Members in Go can't tell lineages apart. So beside them, all mistakes hit the same minority, or a single
 //! member, and a victim runs Keelson from its first mistake on. A cluster that is migrated as a whole has no
 //! such limit.
+//!
+//! Some seeds have a single mistake of another kind: the operator resizes the cluster by editing flags.
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -71,10 +73,17 @@ const MISTAKES: [Mistake; 19] = [
 
 const SIZES: [usize; 8] = [1, 2, 3, 3, 3, 3, 4, 5];
 
+/// The last of each run of so many seeds resizes the cluster by editing flags.
+const RESIZE_PERIOD: u64 = 8;
+
 impl Plan {
     /// `with_go` permits steps that need Go's etcd.
     pub(crate) fn new(seed: u64, with_go: bool) -> Self {
         let mut planner = Planner::new(seed, with_go);
+        if seed % RESIZE_PERIOD == RESIZE_PERIOD - 1 && planner.all.len() > 1 {
+            return planner.resize_by_flags();
+        }
+
         let in_go = planner.in_go.clone();
         let has_short_log = planner.random.random_bool(0.4);
         let has_outside_files = planner.random.random_bool(0.3);
@@ -189,6 +198,74 @@ impl Planner {
         }
         self.steps.extend(copied.into_iter().map(Step::KeepCopy));
         self.steps.push(Step::Pause);
+    }
+
+    /// Whatever the other machines do, the members that have kept their data must serve in the end.
+    fn resize_by_flags(mut self) -> Plan {
+        let all = self.all.clone();
+        let count = if self.random.random_bool(0.5) { 1 } else { self.random.random_range(1..all.len()) };
+        let (staying, others) = all.split_at(count);
+        let grows = self.random.random_bool(0.5);
+
+        let bootstrap_members = if grows { staying } else { &all };
+        self.steps.extend([Step::Bootstrap(bootstrap_members.to_vec()), Step::Pause, Step::SaveBackup]);
+        let first_mistake = self.steps.len();
+
+        if grows {
+            self.grow_by_flags(staying, others);
+        } else {
+            self.shrink_by_flags(staying, others);
+        }
+
+        // Members without data may bootstrap a cluster before they meet those with data.
+        if self.random.random_bool(0.4) {
+            self.stop(staying);
+            self.steps.extend([Step::Start(others.to_vec()), Step::Pause, Step::Pause, Step::Pause]);
+        }
+        self.steps.extend([Step::Start(all.clone()), Step::Observe, Step::Observe]);
+        self.steps.push(Step::AwaitServing(staying.to_vec()));
+
+        Plan {
+            size: all.len(),
+            in_go: Vec::new(),
+            has_short_log: false,
+            has_outside_files: false,
+            steps: self.steps,
+            first_mistake,
+        }
+    }
+
+    /// The new members list all members, and `member add` is forgotten.
+    fn grow_by_flags(&mut self, old: &[Member], new: &[Member]) {
+        let all = self.all.clone();
+        self.set_initial_cluster(new, &all);
+        if self.random.random_bool(0.2) {
+            self.steps.extend(new.iter().map(|member| Step::SetState(*member, ClusterState::Existing)));
+        }
+        if self.random.random_bool(0.5) {
+            self.stop(old);
+            self.set_initial_cluster(old, &all);
+        }
+    }
+
+    /// The staying members list only themselves, and `member remove` is forgotten. A single one then has no
+    /// quorum, so the operator makes it a cluster of one and wipes the others, which keep their flags.
+    fn shrink_by_flags(&mut self, staying: &[Member], dropped: &[Member]) {
+        self.stop(&self.all.clone());
+        self.set_initial_cluster(staying, staying);
+        self.steps.extend([Step::Start(staying.to_vec()), Step::Pause, Step::Pause]);
+
+        if let [single] = *staying {
+            self.stop(staying);
+            let recover =
+                if self.random.random_bool(0.5) { Step::ForceNewCluster } else { Step::RestoreAlone };
+            self.steps.extend([recover(single), Step::Start(vec![single]), Step::AwaitServing(vec![single])]);
+            self.steps.extend(dropped.iter().copied().map(Step::Wipe));
+        }
+    }
+
+    fn set_initial_cluster(&mut self, members: &[Member], listed: &[Member]) {
+        self.steps.extend(members.iter().map(|member| Step::SetInitialCluster(*member, listed.to_vec())));
     }
 
     fn migrate_all(&mut self) {
@@ -421,7 +498,7 @@ mod tests {
     fn mistakes_of_a_hundred_seeds_have_every_step_and_size() {
         let plans: Vec<_> = (0..100).map(|seed| Plan::new(seed, true)).collect();
         let steps = plans.iter().flat_map(|plan| &plan.steps);
-        assert_eq!(steps.map(std::mem::discriminant).collect::<HashSet<_>>().len(), 34);
+        assert_eq!(steps.map(std::mem::discriminant).collect::<HashSet<_>>().len(), 35);
         let sizes: BTreeSet<_> = plans.iter().map(|plan| plan.size).collect();
         assert_eq!(sizes, (1..=5).collect());
     }

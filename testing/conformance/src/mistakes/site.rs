@@ -163,6 +163,11 @@ impl Site {
                 checks::check_endpoints(self).await;
             }
             Step::SetState(member, state) => self[member].settings.state = state,
+            Step::SetInitialCluster(member, ref listed) => {
+                self[member].settings.initial_cluster = self.initial_cluster(listed);
+                // Another list gives another cluster ID.
+                self.ledger.borrow_mut().disown();
+            }
             Step::UseKeelson(member) => self[member].settings.is_go = self.is_go_only,
             Step::UseGo(member) => self[member].settings.is_go = true,
             Step::Wipe(member) => self.wipe(member)?,

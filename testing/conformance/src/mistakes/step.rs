@@ -39,6 +39,8 @@ pub(crate) enum Step {
     /// Lets clients write and read for so long that all lineages meet, and checks members and disks.
     Observe,
     SetState(Member, ClusterState),
+    /// Lists these members in a member's `--initial-cluster`, without `member add` or `member remove`.
+    SetInitialCluster(Member, Vec<Member>),
     UseKeelson(Member),
     UseGo(Member),
     Wipe(Member),
@@ -156,6 +158,9 @@ impl fmt::Display for Step {
             Step::Pause => write!(f, "wait"),
             Step::Observe => write!(f, "wait, and check members and disks"),
             Step::SetState(member, state) => write!(f, "set --initial-cluster-state={state} for {member}"),
+            Step::SetInitialCluster(member, listed) => {
+                write!(f, "list {} in --initial-cluster of {member}", names(listed))
+            }
             Step::UseKeelson(member) => write!(f, "install Keelson on {member}"),
             Step::UseGo(member) => write!(f, "install Go's etcd on {member}"),
             Step::Wipe(member) => write!(f, "wipe {member}"),
