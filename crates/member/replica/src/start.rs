@@ -22,13 +22,21 @@ pub use threads::Running;
 
 /// Opens the data directory and starts the loops.
 pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, StartError> {
-    let (started, channels) = (Instant::now(), Channels::default());
+    let started = Instant::now();
+    let channels = Channels::default();
     let (data, for_loops) = data::open(&config, options.bootstrap.as_ref())?;
+
+    // The lineage is derived from the log as it was found, so this precedes raft, which appends to the log.
     let (lineages, unconfirmed) =
         lineage::determine(&config, &options, &data, for_loops.machine.membership())?;
+
+    // The loops reach each other through the replica, so it is complete before the first thread starts.
     let (replica, watch_loop) =
         handle::create(config, &options, data, &for_loops, lineages, &channels, started)?;
     let running = threads::run(replica, channels, for_loops, watch_loop, options.tokens, unconfirmed)?;
+
+    // A member that may have lost its data must not vote under its old ID. It stays out of raft until a peer
+    // has confirmed the ID.
     if running.unconfirmed.is_none() {
         running.replica.take_part();
     }

@@ -114,6 +114,7 @@ pub(crate) fn run_boxed<'a>(
             if let Some(log) = &process.audit_log {
                 log.flush(FLUSH_TIMEOUT);
             }
+
             fetch = match next? {
                 Next::Exit => return Ok(()),
                 Next::Restart => None,
@@ -160,20 +161,29 @@ struct Process<'a> {
 impl<'a> Process<'a> {
     /// Binds the ports, reads the token keys, and restricts the process to its own files.
     fn start(mut config: Config, ready: Ready<'a>, stop: Stop<'a>) -> Result<Self, RunError> {
+        // Open the audit log while the process may still open any file. The listeners need the certificates.
         let audit_log =
             config.audit_log.as_ref().map(QueuedLog::open).transpose().map_err(RunError::AuditLog)?;
         make_auto_tls_certificates(&mut config)?;
+
         let has_data = has_data(&config)?;
         // As in etcd, ignore `--force-new-cluster` without data. It would create an empty cluster with the
         // real cluster's ID, which could displace the real one.
         config.force_new_cluster &= has_data;
+
         config.log_start(has_data);
         config.memory_limit = crate::memory::read_limit();
         monitoring::warn_about_open_peer_port(&config);
+
+        // Bind before the member's data is opened, so that a port in use stops a start that has changed none
+        // of it.
         let listeners = Listeners::bind(&config)?;
         if config.is_embedded {
             config.advertise_client_urls = listeners.client.iter().map(|it| it.bound_http_url()).collect();
         }
+
+        // Confinement can't be undone, and covers only this thread and those that start later. So it comes
+        // after reading the token keys, and before the audit log's thread and those of the member.
         let tokens = TokenProvider::new(&config)?;
         if config.enable_pprof {
             diagnostics::set_profiler_directory(&config.member_dir());
@@ -182,6 +192,7 @@ impl<'a> Process<'a> {
         if let Some(log) = &audit_log {
             log.start().map_err(RunError::Threads)?;
         }
+
         let tls = peer_client(&config.peer_tls)?;
         let source_ip = config.peer_source_ip();
         if config.feature_gates.enabled(Gate::SetMemberLocalAddr) {
@@ -189,12 +200,14 @@ impl<'a> Process<'a> {
             tracing::info!(LocalAddr = address, "setting member local address");
         }
         let connector = Connector::new(tls.clone(), PEER_CONNECT_TIMEOUT).with_source_ip(source_ip);
-        if let (true, Some(Discovery::Service(register))) = (has_data, &config.discovery) {
+
+        if has_data && let Some(Discovery::Service(register)) = &config.discovery {
             tracing::warn!(
                 "discovery-token" = register.token,
                 "discovery token is ignored since cluster already initialized; valid logs are found"
             );
         }
+
         Ok(Process {
             config: Arc::new(config),
             listeners,

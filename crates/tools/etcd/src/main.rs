@@ -66,6 +66,7 @@ fn main() -> ExitCode {
         // Install a no-op handler instead of `SIG_IGN`, which child processes would inherit.
         let _ = signal_hook::flag::register(signal.as_raw(), Arc::default());
     }
+
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     let mut args: Vec<_> = std::env::args_os().map(lossy).collect();
     let env: Vec<_> = std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value))).collect();
@@ -82,6 +83,8 @@ fn main() -> ExitCode {
     if proxies::are_requested(&args) {
         return proxies::run(&args);
     }
+
+    // This precedes parsing, because the configuration file may be a pipe, which can be read only once.
     allocator::execute_again_if_memory_is_small();
     match flags::parse(args.get(1..).unwrap_or_default(), &env, flags::read_file) {
         Ok(Invocation::Help) => {
@@ -105,7 +108,8 @@ fn main() -> ExitCode {
 /// Returns the output of `--version`. The first four lines have etcd's format, because scripts and kubeadm
 /// parse them.
 fn version() -> String {
-    let (os, arch) = (std::env::consts::OS, go_arch());
+    let os = std::env::consts::OS;
+    let arch = go_arch();
     format!(
         "etcd Version: {VERSION}\nGit SHA: {GIT_SHA}\nGo Version: {RUNTIME}\nGo OS/Arch: {os}/{arch}\n\
          Keelson Version: {KEELSON_VERSION}\n"
@@ -204,23 +208,35 @@ fn has_data(config: &Config) -> bool {
     }
 }
 
+/// Installs the log that the flags describe. If that fails, installs one on stderr, so that the caller can
+/// report the problem.
+fn start_log(settings: &Settings) -> Result<LogSetup, String> {
+    let started = LogSetup::new(&config::log_options(&settings.flags)).and_then(|plan| {
+        plan.open()?.start();
+        Ok(plan)
+    });
+    started.map_err(|problem| {
+        Log::fallback().start();
+        config::explain_problem(settings, &problem)
+    })
+}
+
+/// Checks the settings, runs the server, and reports how it has ended.
 fn serve(settings: &Settings, args: &[String]) -> ExitCode {
-    let opened =
-        LogSetup::new(&config::log_options(&settings.flags)).and_then(|plan| Ok((plan.open()?, plan)));
-    let (log, plan) = match opened {
-        Ok((log, plan)) => (log, Ok(plan)),
-        Err(problem) => (Log::fallback(), Err(problem)),
-    };
-    log.start();
+    // The log comes first, because every later step reports its problems there.
+    let started = start_log(settings);
     log_invocation(&settings.notes, args);
-    let plan = match plan {
+    let plan = match started {
         Ok(plan) => plan,
-        Err(problem) => return failed_to_verify(&config::explain_problem(settings, &problem)),
+        Err(problem) => return failed_to_verify(&problem),
     };
     plan.advise();
+
     if let Err(problem) = failpoint::start() {
         return failed_to_verify(&problem);
     }
+
+    // Check all settings before a port is bound or the data directory is changed.
     let mut config = match config::build(settings, default_host) {
         Ok(config) => config,
         Err(invalid) => {
@@ -236,6 +252,8 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
     if let Err(problem) = check_start(settings, &config) {
         return failed_to_verify(&problem);
     }
+
+    // The password may be in a file, which the server could not read after confining itself.
     config.root_password = match root_password::from_environment(&config, has_data(&config)) {
         Ok(password) => password,
         // Log at level `fatal`: etcd would start with this environment, so a script may be waiting for either
@@ -247,19 +265,27 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
     };
     config.is_root_password_invalid = config.root_password.is_none() && root_password::is_configured();
     config.leaves_root_to_script = root_password::is_for_script();
+
     config::advise(settings, &config);
+
+    // Only a first start compares the advertised names with `--initial-cluster`, which may need the DNS.
     if !has_data(&config) {
         host_names::wait_until_known(&config);
     }
+
+    // The server takes the configuration, so keep what is needed to explain a failure.
     let discovery = config.discovery.clone();
     let member = config.member_dir();
     let directories = [config.wal_path(), member.join("kv"), member.join("snap"), member];
+
+    // This runtime starts no thread. Landlock restricts only the calling thread and those that start later.
     let mut has_served = false;
     let ended = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(RunError::Threads)
         .and_then(|runtime| tasks::block_on(&runtime, run(config, &mut has_served)));
+
     match ended {
         Ok(None) => ExitCode::SUCCESS,
         Ok(Some(signal)) => end_by_signal(signal),
@@ -308,6 +334,7 @@ fn report_start_failure(
 async fn run(config: Config, has_served: &mut bool) -> Result<Option<SignalKind>, RunError> {
     let systemd = Systemd::new(|name| std::env::var(name).ok(), process::id());
     tasks::spawn(systemd.clone().notify_watchdog());
+
     let mut caught = None;
     let stop = async {
         let (kind, name) = stop_signal().await;
@@ -319,6 +346,7 @@ async fn run(config: Config, has_served: &mut bool) -> Result<Option<SignalKind>
         *has_served = true;
         systemd.ready();
     };
+
     server::run(config, ready, stop).await?;
     Ok(caught)
 }

@@ -74,6 +74,7 @@ pub(crate) fn open(
     if config.is_embedded {
         storage_options.log_segment_bytes = EMBEDDED_LOG_SEGMENT_BYTES;
     }
+
     let Storage { disk, id, cluster_id, wal, snaps, store, received, recovered, restored } =
         Storage::open(disk, &dir, storage_options, bootstrap, SystemTime::now())?;
     if config.archive.is_some() {
@@ -81,6 +82,7 @@ pub(crate) fn open(
         // the archive already has.
         store.hold(0, 0);
     }
+
     let restored_digest = state_transfer::restored_digest(&recovered.tables);
     let mvcc = recovered.mvcc;
     let state_options = state_options_of(config);
@@ -89,6 +91,7 @@ pub(crate) fn open(
     let keys = count_keys(&mvcc).map_err(LoadStateError::from)?;
     let status = Arc::new(SharedStatus::default());
     status.set_applied(commit.applied_index);
+
     let for_loops = LoopData {
         wal,
         snaps,
@@ -102,6 +105,7 @@ pub(crate) fn open(
         conf_state: restored.conf_state.clone(),
         snapshot_index: restored.snapshot.index,
     };
+
     let lessor = Arc::new(Mutex::new(lessor));
     let shared = SharedData {
         id,

@@ -43,6 +43,7 @@ pub(crate) fn create(
     let metrics = options.metrics.clone();
     let ids = Arc::new(RequestIds::new(random_seed()));
     let pending = PendingRequests::new(options.runtimes);
+
     let header = watch::HeaderFields {
         cluster_id: data.cluster_id.0,
         member_id: id.0,
@@ -70,6 +71,7 @@ pub(crate) fn create(
     });
     let peers = peers(&config, options, &data, &lineages, snapshots);
 
+    // Raft comes after the watch hub and the peers, because its outputs go to them.
     let restored = data.restored;
     let commit_at_start = restored.hard_state.commit;
     let outputs = Outputs {
@@ -172,6 +174,7 @@ fn peers(
         data.received.clone(),
         data.store.clone(),
     ));
+
     let transport_config = peer::Config {
         id: data.id,
         cluster_id: data.cluster_id,
@@ -184,9 +187,10 @@ fn peers(
         write_timeout: config.raft_write_timeout,
         disk: data.disk.clone(),
     };
-    let (runtime, metrics) =
-        (&options.peer_runtime, Arc::new(NetworkMetrics::new(options.metrics.clone(), data.id)));
+    let runtime = &options.peer_runtime;
+    let metrics = Arc::new(NetworkMetrics::new(options.metrics.clone(), data.id));
     let transport = Transport::new(transport_config, runtime.clone(), receiver.clone(), metrics);
+
     let peers = Peers::new(data.id, transport, options.client.clone(), snapshots, receiver, runtime.clone());
     if let Some(bootstrap) = &options.bootstrap {
         peers.add_members(&bootstrap.members);

@@ -27,10 +27,13 @@ pub(crate) fn determine(
 ) -> Result<(Arc<Lineages>, Option<UnconfirmedMember>), StartError> {
     let SharedData { disk, dir, restored, commit, status, mvcc, lessor, .. } = data;
     let files = LineageFiles::new(disk.clone(), dir);
+
+    // A member that joins takes its cluster's identity. It is saved first, because the facts read it back.
     let joined = options.bootstrap.as_ref().map(|it| it.lineage);
     if let Some(lineage) = joined.and_then(LineageIdentity::lineage) {
         files.save(&lineage).map_err(StorageError::Lineage)?;
     }
+
     let facts = LineageFacts {
         id: data.id,
         restored,
@@ -41,14 +44,20 @@ pub(crate) fn determine(
         recorded: files.bootstrap_record(),
         joined,
     };
-    let (lineage, record) = (facts.identity(), facts.bootstrap_record());
+    let lineage = facts.identity();
+
+    // After an election, the log no longer shows that the member is bootstrapping. The record tells that to
+    // the next start.
+    let record = facts.bootstrap_record();
     if facts.stored.is_none() {
         files.save_bootstrap_record(record).map_err(StorageError::Lineage)?;
     }
+
     let unconfirmed = facts.unconfirmed_data(config).map(|local| UnconfirmedMember {
         progress: facts.progress(),
         ..unconfirmed_member(config, data.id, data.cluster_id, local)
     });
+
     let sources = lineages::LineageSources {
         files,
         status: status.clone(),
@@ -145,6 +154,9 @@ impl LineageFacts<'_> {
         if config.force_new_cluster {
             return None;
         }
+
+        // A member that is still bootstrapping or joining looks the same as one that has lost its data. Only
+        // its peers know whether its ID was used before, and a cluster of one has no peers to ask.
         let first_log = bootstrap_member_count(self.restored)
             .map(|member_count| BootstrapRecord { origin: self.origin(), member_count });
         if let Some(BootstrapRecord { origin, member_count }) = first_log.or(self.bootstrap_record()) {
@@ -155,6 +167,9 @@ impl LineageFacts<'_> {
                 _ => Some(LocalData::New),
             };
         }
+
+        // Peer URLs that differ from the recorded ones may mean that this is a copy of another member's
+        // directory.
         let mut members: Vec<_> = self.membership.members().cloned().collect();
         if self.membership.get(self.id).is_none() {
             // After a crash, the addition of this member may be in the log but not yet in the store.

@@ -55,6 +55,8 @@ pub(crate) fn run(
     unconfirmed: Option<UnconfirmedMember>,
 ) -> Result<Running, StartError> {
     channels.maintenance.push_unbounded(MaintenanceTask::PrepareLog);
+
+    // The apply loop comes first, because the log loop applies short batches through it.
     let applier = Applier {
         replica: replica.clone(),
         machine: data.machine,
@@ -70,6 +72,7 @@ pub(crate) fn run(
         failure: channels.failure.clone(),
     };
     let apply = Arc::new(ApplyLoop::new(channels.committed.clone(), applier));
+
     let maintenance = MaintenanceLoop {
         replica: replica.clone(),
         queue: channels.maintenance.clone(),
@@ -82,6 +85,7 @@ pub(crate) fn run(
         index_compacted: replica.compactions.finished(),
         failure: channels.failure.clone(),
     };
+
     let log = LogLoop {
         replica: replica.clone(),
         queue: channels.log.clone(),

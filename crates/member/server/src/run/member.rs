@@ -77,12 +77,15 @@ impl Shell {
             ConnectionRuntimes::start(count, spare, write_coalescing::pause_if_due).map_err(RunError::Threads)
         };
         let runtimes = Arc::new(start_runtimes(cores, large_reads::threads(cores))?);
+
         let tracer = config.tracing.as_ref().map(|settings| {
             let (tracer, exporter) = Tracer::new(settings, random_seed());
             runtimes.spawn(exporter.run());
             tracer
         });
-        let (metrics, waiting) = (Arc::new(Metrics::new(config)), Waiting::default());
+
+        let metrics = Arc::new(Metrics::new(config));
+        let waiting = Waiting::default();
         let audit_log = process.audit_log.clone();
         Ok(Shell {
             early: EarlyEndpoints::new(waiting.clone(), metrics.clone()),
@@ -109,8 +112,11 @@ impl Shell {
 /// Runs the member once. If `fetch` is set, first fetches a replacement store from another member.
 pub(super) async fn run(process: &mut Process<'_>, fetch: Option<FetchStore>) -> Result<Next, RunError> {
     let shell = Shell::new(process)?;
+
+    // The metrics port is served during all phases, so that probes can tell a slow start from a dead process.
     let metrics_ports = shell.ports(&shell.runtimes);
     metrics_ports.serve_metrics(&mut process.listeners.clone(), &Router::early(shell.early.clone()));
+
     let next = run_phases(process, &shell, fetch).await;
     metrics_ports.stop().await;
     next
@@ -121,11 +127,15 @@ async fn run_phases(
     shell: &Shell,
     fetch: Option<FetchStore>,
 ) -> Result<Next, RunError> {
+    // This may move a removed member's data aside, so it precedes the question whether there is data.
     tokio::select! {
         made = preflight::make_room_for_successor(&shell.context) => made?,
         () = &mut process.stop => return Ok(Next::Exit),
     }
     let had_data = has_data(&process.config)?;
+
+    // Preparing may wait for other members, which may be waiting for this one too. So the peer port tells
+    // them why this member waits, until `serve` needs that port.
     let waiting_ports = shell.ports(&shell.peer_runtimes);
     let bootstrap = tokio::select! {
         prepared = prepare(&shell.context, had_data, fetch.as_ref()) => prepared?,
@@ -133,17 +143,22 @@ async fn run_phases(
         () = &mut process.stop => return Ok(Next::Exit),
     };
     waiting_ports.stop().await;
+
+    // A store that was just fetched is not fetched again, which could repeat forever. And with
+    // `--force-new-cluster`, the operator has chosen this data over that of the other members.
+    let may_fetch = fetch.is_none() && !process.config.force_new_cluster;
     let (running, parts) = match open(process, shell, bootstrap) {
-        Err(RunError::Start(error))
-            if error.needs_another_store() && fetch.is_none() && !process.config.force_new_cluster =>
-        {
+        Err(RunError::Start(error)) if error.needs_another_store() && may_fetch => {
             return Ok(Next::Fetch(FetchStore::Unusable(error.to_string())));
         }
         opened => opened?,
     };
     if fetch.is_some() {
+        // The running state hashes do not cover a fetched store.
         parts.replica.comparisons.make_due();
     }
+
+    // The loops stop before `conclude`, which must know about the last write and may move the files.
     let end = serve(process, shell, &running, &parts, had_data).await;
     running.stop();
     conclude(&parts.replica, end)
@@ -158,15 +173,18 @@ async fn prepare(
 ) -> Result<Option<Bootstrap>, RunError> {
     if !has_data {
         empty_data_dir::check(&context.config)?;
+        // A volume may be mounted late. The member must not go on as a new one once its data appears.
         return tokio::select! {
             bootstrap = bootstrap::begin(context) => Ok(Some(bootstrap?)),
             error = empty_data_dir::wait_for_data(&context.config) => Err(error.into()),
         };
     }
+
     let Some(why) = fetch else {
         preflight::check(context).await?;
         return Ok(None);
     };
+
     match (refetch::fetch_store(context, why).await, why) {
         (Ok(()), _) => {}
         (Err(error), FetchStore::Ordered(_)) => {
@@ -198,8 +216,10 @@ fn open(
     shell: &Shell,
     bootstrap: Option<Bootstrap>,
 ) -> Result<(Running, MemberParts), RunError> {
-    let (runtimes, waiting) = (&shell.runtimes, &shell.context.waiting);
+    let runtimes = &shell.runtimes;
+    let waiting = &shell.context.waiting;
     waiting.set(OPENING);
+
     let tokens = process.tokens.without_sessions(&process.config);
     let large_reads = LargeReads::start(runtimes.count()).map_err(RunError::Threads)?;
     let options = StartOptions {
@@ -213,6 +233,7 @@ fn open(
     };
     let running = start(process.config.clone(), options)?;
     running.replica.set_memory_limit(process.config.memory_limit);
+
     let parts = MemberParts::new(
         running.replica.clone(),
         runtimes.handle(0),
@@ -222,6 +243,9 @@ fn open(
         process.audit_log.clone(),
     );
     waiting.set(CATCHING_UP);
+
+    // These tasks carry results and events from the loops to each runtime. The member's own first proposal
+    // already needs them.
     for number in 0..runtimes.count() {
         runtimes.spawn_on(number, parts.replica.proposals().pending().deliver_results(number));
         runtimes.spawn_on(number, write_coalescing::enable(parts.replica.proposals().pending()));
@@ -229,6 +253,7 @@ fn open(
     }
     let replica = running.replica.clone();
     runtimes.spawn(async move { replica.proposals().expire().await });
+
     Ok((running, parts))
 }
 
@@ -240,6 +265,7 @@ async fn serve(
     parts: &MemberParts,
     had_data: bool,
 ) -> End {
+    // Data from an earlier run is checked before the peer port or the client port serves it.
     if had_data && let Err(reason) = first_user::check(&parts.first_user) {
         return End::Unfit(reason.into());
     }
@@ -248,6 +274,8 @@ async fn serve(
     if had_data && let Err(end) = check_data(&parts.replica, id_check.as_mut()).await {
         return end;
     }
+
+    // Peers are served before clients, because the member needs them to elect a leader and to catch up.
     let mut listeners = process.listeners.clone();
     let endpoints = |port| {
         HttpEndpoints::new(port, parts.member_status.clone(), shell.metrics.clone(), &parts.replica.config)
@@ -262,7 +290,8 @@ async fn serve(
     spawn_periodic_tasks(shell, parts);
     monitoring::console_address::log(&parts.replica.config);
 
-    let (status, config) = (&parts.replica.status, &parts.replica.config);
+    let status = &parts.replica.status;
+    let config = &parts.replica.config;
     let new_ports =
         || Ports::new(shell.runtimes.clone(), ports::limits(config), parts.insight.client_loads.clone());
     let telemetry = Telemetry {
@@ -270,7 +299,9 @@ async fn serve(
         tracer: shell.tracer.clone(),
         audit: parts.audit.clone(),
     };
-    let (mut client_ports, is_ready) = (new_ports(), SetOnce::new());
+    let mut client_ports = new_ports();
+    let is_ready = SetOnce::new();
+
     // Close all client connections whenever the member goes out of service or returns to service, because
     // clients choose a member by the state of their connections.
     let serve_clients = async {
@@ -281,7 +312,8 @@ async fn serve(
                     is_ready.wait().await;
                 }
                 let services = Metered::new(parts.services.clone(), telemetry.clone());
-                let (mut listeners, endpoints) = (listeners.clone(), endpoints(Port::Client));
+                let mut listeners = listeners.clone();
+                let endpoints = endpoints(Port::Client);
                 client_ports.serve_clients(&mut listeners, services, endpoints, config, reason.is_some());
                 pending().await
             };
@@ -293,6 +325,7 @@ async fn serve(
             std::mem::replace(&mut client_ports, new_ports()).stop().await;
         }
     };
+
     let stopped = async {
         (&mut process.stop).await;
         // Remember the stop signal with a future that is ready at once. Otherwise the signal would be lost if
@@ -302,22 +335,31 @@ async fn serve(
             scale_down::linger(&parts.replica, &shell.context).await;
         }
     };
+
+    // Getting ready may take forever without a quorum, so the member can end at any point of it.
     let end = tokio::select! {
         never = get_ready(shell, parts, &is_ready, &mut process.ready) => match never {},
         never = serve_clients => never,
         () = stopped => End::Stopped,
         end = wait_for_end(running, parts, id_check) => end,
     };
+
+    // Hand over the leadership while the peer port is open, so that the others need not wait for an election
+    // timeout.
     if matches!(end, End::Stopped | End::Ordered(_)) && !status.is_removed() {
         parts.replica.raft_group().transfer_leader_on_shutdown().await;
     }
 
+    // Clients are disconnected first. The sockets stay bound unless the member was stopped, because it may
+    // restart.
     tracing::info!(name = %config.name, "data-dir" = %config.data_dir.display(), "closing etcd server");
     drop(listeners);
     if matches!(end, End::Stopped) {
         process.listeners.close();
     }
     client_ports.stop().await;
+
+    // Now that no client of this member writes, record the last spans, times and changes.
     if let Some(tracer) = &shell.tracer {
         // Spans that are not sent within the timeout are lost.
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, tracer.flush()).await;
@@ -326,6 +368,8 @@ async fn serve(
     if let Some(archiver) = &parts.archiver {
         archiver.stop();
     }
+
+    // Peers are disconnected last, because the clients' last writes needed them to commit.
     parts.replica.peers.stop();
     peer_ports.stop().await;
     end
@@ -338,12 +382,14 @@ async fn check_data(replica: &Arc<Replica>, id_check: Option<&mut IdCheck<'_>>) 
     {
         return Err(End::Refused(refusal, check.urls()));
     }
+
     if replica.config.feature_gates.enabled(Gate::InitialCorruptCheck)
         && let Err(reason) = corruption::check_at_start(replica).await
     {
         tracing::error!(error = %reason, "checkInitialHashKV failed");
         return Err(End::Unfit(reason.into()));
     }
+
     versions::check_other_members(replica).await.map_err(|reason| End::Unfit(reason.into()))
 }
 
@@ -355,25 +401,44 @@ async fn get_ready(
     is_ready: &SetOnce<()>,
     ready: &mut Option<Ready<'_>>,
 ) -> Infallible {
-    // An embedded member has no peer port on which a cluster could call.
+    // A member that bootstraps alone may really belong to a running cluster, and have lost its data. Give
+    // that cluster time to call now: after the first write, the member could no longer give up its own. An
+    // embedded member has no peer port to call.
     if !parts.replica.config.is_embedded {
         meetings::listen_for_callers(&parts.replica).await;
     }
+
+    // Publishing ends the bootstrap. Record before it that `root` is still to be created, or a crash between
+    // the two would leave a cluster without authentication.
     first_user::begin(&parts.first_user);
+
+    // This returns once the member has applied all that was committed before. The steps below rely on that
+    // current state.
     background::publish(parts.replica.clone()).await;
+
+    // Only now does the member know whether it is the sole voter, which changes how it reacts to callers from
+    // another lineage.
     meetings::judge_before_serving(&parts.replica).await;
+
+    // The replacement of a member without data joins as a learner, which would refuse most requests.
     rejoin::promote(&parts.replica, &shell.context).await;
+
+    // With a root password, no client may be served until authentication is on.
     first_user::create(&parts.first_user).await;
+
+    // Started earlier, these would take replayed revisions for new ones.
     times::mark_start(&parts.timekeeper);
     shell.runtimes.spawn_on(0, times::keep(parts.timekeeper.clone()));
     if let Some(archiver) = &parts.archiver {
         archiver.start();
     }
+
     corruption::warn_about_alarm(&parts.replica);
     bootstrap::warn_if_flags_are_ignored(&parts.replica);
     if parts.replica.status.auth_enabled() {
         monitoring::warn_about_peer_port_beside_users(&parts.replica.config);
     }
+
     tracing::info!("ready to serve client requests");
     shell.context.waiting.end();
     // This can't fail, because nothing else sets `is_ready`.
@@ -381,6 +446,8 @@ async fn get_ready(
     if let Some(ready) = ready.take() {
         ready(&parts.replica.config);
     }
+
+    // This comes after clients are served, because a cluster with etcd members may never get an identity.
     lineage::learn_identity(&parts.replica).await;
     pending().await
 }
@@ -426,6 +493,7 @@ fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
             _ => return Err(RunError::Bootstrap(refusal.into())),
         },
     };
+
     empty_data_dir::leave(replica, &affiliation)?;
     Ok(Next::Restart)
 }
