@@ -4,11 +4,9 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::process::Command;
 
+use keelson::embed::Member;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::termios::{Winsize, tcgetattr, tcsetwinsize};
-use testkit::server::Server;
-use testkit::tools;
-use tokio::runtime::Runtime;
 
 use crate::terminal::{self, terminal};
 
@@ -41,9 +39,8 @@ fn resize(controller: &File, (columns, rows): (u16, u16)) {
 
 #[test]
 fn top_restores_the_terminal_on_every_way_out() {
-    let runtime = Runtime::new().unwrap();
-    let server = runtime.block_on(Server::start(tools::ours(), &[])).unwrap();
-    let endpoint = format!("--endpoints={}", server.endpoint());
+    let member = Member::start().unwrap();
+    let endpoint = format!("--endpoints={}", member.endpoint());
     let ways = [
         End::Key(b'q'),
         End::Key(CTRL_C),
@@ -72,9 +69,8 @@ fn top_restores_the_terminal_on_every_way_out() {
 
 #[test]
 fn top_shows_keelsons_version() {
-    let runtime = Runtime::new().unwrap();
-    let server = runtime.block_on(Server::start(tools::ours(), &[])).unwrap();
-    let endpoint = format!("--endpoints={}", server.endpoint());
+    let member = Member::start().unwrap();
+    let endpoint = format!("--endpoints={}", member.endpoint());
     let top = |format| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_etcdctl"));
         let output = command.args([&endpoint, "top", "--once", "-w", format]).output().unwrap();
@@ -89,9 +85,8 @@ fn top_shows_keelsons_version() {
 
 #[test]
 fn top_follows_the_size_of_the_window() {
-    let runtime = Runtime::new().unwrap();
-    let server = runtime.block_on(Server::start(tools::ours(), &[])).unwrap();
-    let endpoint = format!("--endpoints={}", server.endpoint());
+    let member = Member::start().unwrap();
+    let endpoint = format!("--endpoints={}", member.endpoint());
     let (mut controller, tty) = terminal();
     resize(&controller, (80, 24));
     let mut child = terminal::etcdctl(&tty, &[&endpoint, "top"]);
@@ -105,7 +100,8 @@ fn top_follows_the_size_of_the_window() {
 
 #[test]
 fn top_takes_a_filter_from_the_keyboard() {
-    let (_runtime, _server, endpoint) = crate::servers::server();
+    let member = Member::start().unwrap();
+    let endpoint = format!("--endpoints={}", member.endpoint());
     for key in ["/queue/1", "/web/1"] {
         assert!(crate::servers::output(&endpoint, &["put", key, "1"]).status.success());
     }
