@@ -146,10 +146,18 @@ impl Lineages {
     /// theirs too.
     pub fn accepts_message(&self, from: MemberId) -> bool {
         let mut state = self.state.lock();
+
         // Drop messages from a refused leader too. Its heartbeats would keep the followers from electing a
-        // new leader.
-        !state.refused.contains(&from)
-            && (!state.identity.is_bootstrapping() || state.confirmers.receive_message(from))
+        // new leader. Its streams stay open, so only these messages show that it is still in contact.
+        if state.refused.contains(&from) {
+            if let Some(contact) = state.contacts.get_mut(&from) {
+                contact.at = Instant::now();
+            }
+            self.called.notify_one();
+            return false;
+        }
+
+        !state.identity.is_bootstrapping() || state.confirmers.receive_message(from)
     }
 
     pub fn summary(&self) -> Summary {

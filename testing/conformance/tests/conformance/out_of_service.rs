@@ -36,6 +36,15 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("restored_member_serves_beside_a_survivor_without_quorum", |tools| {
             trial::runtime()?.block_on(restore_beside_a_survivor(tools))
         }),
+        Trial::new("member_with_data_serves_beside_an_empty_cluster_that_lists_it", |tools| {
+            trial::runtime()?.block_on(grow_without_member_add(tools))
+        }),
+        Trial::new("replaced_member_keeps_its_data_beside_an_empty_cluster_with_its_id", |tools| {
+            trial::runtime()?.block_on(bootstrap_without_the_replaced_member(tools))
+        }),
+        Trial::new("member_that_refuses_its_leaders_state_is_out_of_service", |tools| {
+            trial::runtime()?.block_on(return_with_other_data(tools))
+        }),
         Trial::new("wiped_member_that_lists_only_itself_joins_after_member_replace", |tools| {
             trial::runtime()?.block_on(wipe_member_that_lists_only_itself(tools))
         }),
@@ -171,6 +180,81 @@ async fn restore_beside_a_survivor(tools: &Tools) -> Result<(), String> {
     wait_for_health(first, &["\"true\"", "TWO HISTORIES"]).await?;
     members.etcdctl(tools, 0, &["put", "new", "1"]).await?;
     has_keys(tools, &members, 0, "new\n1\nsaved\nkept\n").await
+}
+
+async fn grow_without_member_add(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::new(tools.member_binaries(3), &[])?;
+    let first = &mut members.0[0];
+    first.add_flag(format!("--initial-cluster=m1={}", first.peer_url()));
+    first.launch().await?;
+    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+
+    // The new members learn of the conflict only after the first one has seen their quorum.
+    members.0[1..].iter_mut().try_for_each(Server::spawn)?;
+    for server in members.0.iter().rev() {
+        wait_for_health(server, &["\"true\"", "TWO HISTORIES"]).await?;
+    }
+    has_keys(tools, &members, 0, "before\nkept\n").await
+}
+
+/// The last member has an ID that the flags do not give, so a second bootstrap does not list that ID.
+async fn bootstrap_without_the_replaced_member(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+    let last = &mut members.0[LAST];
+    wipe(last)?;
+    last.add_flag("--auto-replace-delay=1ms".to_owned());
+    last.add_flag("--join-timeout=1h".to_owned());
+    last.launch().await?;
+    last.stop().await?;
+
+    members.0[..LAST].iter_mut().try_for_each(wipe)?;
+    members.0[1].spawn()?;
+    members.0[0].launch().await?;
+    eventually("the new cluster writes", async || members.etcdctl(tools, 0, &["put", "new", "1"]).await)
+        .await?;
+    members.0[LAST].spawn()?;
+    wait_for_health(&members.0[LAST], &["TWO HISTORIES"]).await?;
+
+    members.0.iter_mut().for_each(Server::kill);
+    members.0[LAST].add_flag("--force-new-cluster".to_owned());
+    members.0[LAST].launch().await?;
+    has_keys(tools, &members, LAST, "before\nkept\n").await
+}
+
+/// The last member is left out of a restore, but gets the identity of the restored cluster. That is the state
+/// after a migration of etcd members whose data differs.
+async fn return_with_other_data(tools: &Tools) -> Result<(), String> {
+    /// After so many writes, the leader can only send its state to the last member.
+    const WRITES: usize = 30;
+    let tools = &tools.with_our_tools();
+    let flags = ["--snapshot-count=5", "--snapshot-catchup-entries=1"].map(String::from);
+    let put = async |members: &Members, number: usize, value: &str| {
+        eventually("a write", async || members.etcdctl(tools, number, &["put", "key", value]).await).await
+    };
+
+    let mut members = Members::start_with_flags(tools.member_binaries(3), &flags).await?;
+    let backup = members.0[0].directory().join("backup.db").display().to_string();
+    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
+    put(&members, LAST, "only on the last member").await?;
+    members.0[LAST].stop().await?;
+
+    members.0[..LAST].iter_mut().try_for_each(wipe)?;
+    (0..LAST).try_for_each(|number| members.restore(tools, number, &backup, &[]))?;
+    members.0[1].spawn()?;
+    members.0[0].launch().await?;
+    for _ in 0..WRITES {
+        put(&members, 0, "new").await?;
+    }
+    for file in ["member/kv/HISTORY", "member/wal/HISTORY"] {
+        let [from, to] = [0, LAST].map(|number| members.0[number].data_dir().join(file));
+        std::fs::copy(from, to).map_err(|error| error.to_string())?;
+    }
+
+    members.0[LAST].spawn()?;
+    wait_for_health(&members.0[LAST], &["\"false\"", "`etcdctl member replace`"]).await?;
+    wait_until_refusing(&members.0[LAST]).await?;
+    put(&members, 0, "later").await.map(drop)
 }
 
 /// `kubeadm upgrade` writes such flags on every node.
