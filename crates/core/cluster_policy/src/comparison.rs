@@ -83,7 +83,9 @@ pub enum Verdict {
 pub fn judge(part: Part, own: &Digests, digests: &[(MemberId, Digests)], voters: usize) -> Verdict {
     let others = digests.iter().filter(|(_, other)| !part.is_equal(own, other));
     let others: Vec<MemberId> = others.map(|(id, _)| *id).collect();
-    if digests.len() - others.len() > voters / 2 {
+    let agreeing = digests.len() - others.len();
+
+    if agreeing > voters / 2 {
         Verdict::Confirmed
     } else if others.is_empty() {
         Verdict::Unknown

@@ -28,8 +28,7 @@ impl Schedule {
     }
 
     fn at(due: Duration) -> Self {
-        let retry_after = RETRY_AFTER;
-        Schedule { due, retry_after }
+        Schedule { due, retry_after: RETRY_AFTER }
     }
 
     pub fn due(&self) -> Duration {

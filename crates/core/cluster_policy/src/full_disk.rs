@@ -51,10 +51,12 @@ impl FullDiskDetector {
         self.recent.retain(|(at_ms, _)| at_ms + RECENT_MS >= now_ms);
         self.recent.push_back((now_ms, space.logged_bytes));
         let recent_bytes = space.logged_bytes - self.recent[0].1;
+
         let store_reserve = STORE_RESERVE_BYTES.max(recent_bytes).min(space.store_bytes);
         if space.free_bytes >= store_reserve {
             self.logged_with_reserve = space.logged_bytes;
         }
+
         if has_alarm {
             return space.appendable_bytes < 2 * LOG_RESERVE_BYTES || space.free_bytes < 2 * store_reserve;
         }

@@ -133,18 +133,23 @@ pub struct IdRefusal {
 /// Checks the ID of `member` against the reports of other members. Returns true if a report confirms the ID,
 /// and false if more reports are needed.
 pub fn confirm(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<bool, IdRefusal> {
-    let confirmations: Result<Vec<bool>, Reason> = if member.data != LocalData::UrlsChanged {
-        reports.iter().map(|it| it.confirm_first_start(member)).collect()
-    } else if let Some(duplicate) = reports.iter().find_map(|it| it.find_duplicate(member)) {
-        Err(duplicate)
-    } else {
+    let refusal = |reason| IdRefusal { member: member.clone(), reason };
+
+    if member.data == LocalData::UrlsChanged {
+        if let Some(duplicate) = reports.iter().find_map(|it| it.find_duplicate(member)) {
+            return Err(refusal(duplicate));
+        }
         // A member that has moved needs no further check. If it was removed, it learns that once it takes
         // part in raft.
-        Ok(reports.iter().map(|it| it.cluster_id == member.cluster_id).collect())
-    };
-    let member = member.clone();
-    let confirmations = confirmations.map_err(|reason| IdRefusal { member, reason })?;
-    Ok(confirmations.contains(&true))
+        return Ok(reports.iter().any(|it| it.cluster_id == member.cluster_id));
+    }
+
+    // Every report is checked, because one refusal outweighs any number of confirmations.
+    let mut is_confirmed = false;
+    for report in reports {
+        is_confirmed |= report.confirm_first_start(member).map_err(refusal)?;
+    }
+    Ok(is_confirmed)
 }
 
 /// Whether `member` is confirmed by all other bootstrap members, or by one member of a cluster that has
@@ -159,14 +164,19 @@ pub fn is_confirmed_by_all(
 ) -> bool {
     let confirms = |report: &&PeerReport| report.confirm_first_start(member) == Ok(true);
     let confirming: Vec<_> = reports.iter().filter(confirms).collect();
-    let has_confirmed = |other: &Member| {
-        confirming.iter().any(|report| report.reporter() == Some(other.id))
-            || member.data == LocalData::Restored
-                && other.peer_urls.iter().any(|url| without_data.contains(url))
+    if confirming.is_empty() {
+        return false;
+    }
+    if confirming.iter().any(|report| report.has_served()) {
+        return true;
+    }
+
+    let has_confirmed = |other: &Member| confirming.iter().any(|report| report.reporter() == Some(other.id));
+    let joins_later = |other: &Member| {
+        member.data == LocalData::Restored && other.peer_urls.iter().any(|url| without_data.contains(url))
     };
     let mut listed = confirming.iter().flat_map(|report| &report.members);
-    let has_served = listed.clone().any(has_published);
-    !confirming.is_empty() && (has_served || listed.all(|it| it.id == member.id || has_confirmed(it)))
+    listed.all(|it| it.id == member.id || has_confirmed(it) || joins_later(it))
 }
 
 impl PeerReport {
@@ -207,10 +217,12 @@ impl PeerReport {
             LocalData::Restored => Err(Reason::BootstrappedAgain(id)),
             _ => Err(Reason::DataLost(id)),
         };
+
         let is_same_cluster = self.cluster_id == member.cluster_id;
         // For a member without data, a matching member ID counts even if the cluster ID differs, as in etcd.
         // Flags that list other members than the bootstrap did give another cluster ID.
         let own = self.find(member.id).filter(|_| is_same_cluster || member.data == LocalData::Empty);
+
         match (own, self.at_own_urls()) {
             (Some(own), _) if self.has_taken_part(own) && !self.may_be_about(member.progress, own) => {
                 lost(own.id)
@@ -269,6 +281,7 @@ impl fmt::Display for IdRefusal {
             "`etcdctl member add {name} --peer-urls={own_urls}`, move its data directory away if it has one, \
              and start it with --initial-cluster-state=existing"
         );
+
         match &self.reason {
             Reason::DataLost(id) => write!(
                 f,

@@ -2,7 +2,7 @@
 //!
 //! Cluster and member IDs are computed from flags, and raft compares logs only by index and term. So neither
 //! can distinguish a cluster from a second bootstrap with the same flags, or from its restored backup.
-//! `docs/formats/lineage.md` has the design, and [`meeting`](crate::meeting) decides what happens when two
+//! `docs/internals/lineages.md` has the design, and [`meeting`](crate::meeting) decides what happens when two
 //! lineages meet.
 //!
 //! The identity is not part of the replicated state, because etcd members would neither keep nor send it.

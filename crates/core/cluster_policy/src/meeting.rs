@@ -11,6 +11,7 @@
 //! is never stopped. A single member of such a cluster halts only if it can't follow its own quorum
 //! ([`reaction_to_refused`]).
 
+use state_machine::Member;
 use types::{ClusterId, MemberId};
 
 use crate::id_check::PeerReport;
@@ -50,41 +51,78 @@ impl Called<'_> {
             && report.reporter().is_some_and(|id| self.members.contains(&id))
     }
 
-    /// Decides how to react to the caller that has sent `report`. `is_written` is whether the caller's
-    /// lineage has data, and `is_member` whether this member lists the caller's ID or URL.
-    pub fn reaction(&self, report: &PeerReport, is_written: bool, is_member: bool) -> Reaction {
-        let listed = report.at_own_urls().filter(|_| !self.is_of_own_member(report));
-        // An added member has no name until it starts.
-        let Some(listed) = listed.filter(|it| it.name.is_empty() || it.name == self.name) else {
+    /// Decides how to react to the caller that has sent `report`. `lists_caller` is whether this member lists
+    /// the caller's ID or URL.
+    pub fn reaction(&self, report: &PeerReport, caller_has_data: bool, lists_caller: bool) -> Reaction {
+        if self.is_of_own_member(report) {
+            return Reaction::Report;
+        }
+
+        // An added member has no name until it starts. Any other name shows that the address was reused.
+        let may_be_this = |listed: &&Member| listed.name.is_empty() || listed.name == self.name;
+        let Some(listed) = report.at_own_urls().filter(may_be_this) else {
             return Reaction::Report;
         };
-        let is_same_token = report.cluster_id == self.cluster_id || listed.id == self.id;
-        if self.is_written {
-            // An added member gets a new ID and no name. Any other entry that has never started comes from
-            // the flags of a bootstrap, in which this member had no part.
-            let was_added = listed.name.is_empty() && listed.id != self.id;
-            if !report.has_taken_part(listed) && !was_added {
-                return Reaction::Report;
-            }
 
-            // A halted member stays halted as long as the caller lists it. Otherwise it would serve again
-            // during an election in the other cluster, or while it is being replaced there.
-            let is_named = report.is_current && (is_same_token || !listed.name.is_empty());
-            let halts = self.is_sole_voter && (is_named || self.is_halted);
-            return if halts { Reaction::Halt } else { Reaction::Report };
-        }
-        // Yield only to a cluster that has data or has served. Otherwise two bootstrapping members whose
-        // lists differ would yield to each other.
-        let exists = is_written || report.has_served();
-        // If several members bootstrap with another cluster token, that is deliberate. Such a member yields
-        // only if an operator has added it to the other cluster.
-        let is_added = !report.has_taken_part(listed) && Stamp::of(listed).is_none();
-        let counts_on_this = is_same_token || report.is_current && (self.is_sole_voter || is_added);
-        if exists && counts_on_this && (self.is_sole_voter || is_member) {
+        if self.is_written && self.halts(report, listed) {
+            Reaction::Halt
+        } else if !self.is_written && self.yields(report, listed, caller_has_data, lists_caller) {
             Reaction::Yield
         } else {
             Reaction::Report
         }
+    }
+
+    /// Whether this member, which has data, halts for a cluster that has `listed` at its peer URLs.
+    fn halts(&self, report: &PeerReport, listed: &Member) -> bool {
+        // An added member gets a new ID and no name. Any other entry that has never started comes from the
+        // flags of a bootstrap, in which this member had no part.
+        let was_added = listed.name.is_empty() && listed.id != self.id;
+        let belongs = report.has_taken_part(listed) || was_added;
+        if !self.is_sole_voter || !belongs {
+            return false;
+        }
+
+        // A halted member stays halted. Otherwise it would serve again during an election in the other
+        // cluster, or while it is being replaced there.
+        if self.is_halted {
+            return true;
+        }
+
+        // Members without a quorum may be the remains of a cluster that the operator has given up.
+        let is_identified = !listed.name.is_empty() || self.has_same_token(report, listed);
+        report.is_current && is_identified
+    }
+
+    /// Whether this member, which has no data, yields to a cluster that has `listed` at its peer URLs.
+    fn yields(
+        &self,
+        report: &PeerReport,
+        listed: &Member,
+        caller_has_data: bool,
+        lists_caller: bool,
+    ) -> bool {
+        // Without this condition, two bootstrapping members whose lists differ would yield to each other.
+        let cluster_exists = caller_has_data || report.has_served();
+        // A forgotten machine must not break up a new cluster of several voters.
+        let is_outsider = !self.is_sole_voter && !lists_caller;
+        if !cluster_exists || is_outsider {
+            return false;
+        }
+
+        if self.has_same_token(report, listed) {
+            return true;
+        }
+
+        // If several members bootstrap with another cluster token, that is deliberate. Such a member yields
+        // only if an operator has added it to the other cluster.
+        let is_added = !report.has_taken_part(listed) && Stamp::of(listed).is_none();
+        report.is_current && (self.is_sole_voter || is_added)
+    }
+
+    /// Tokens are never sent, but both kinds of IDs are computed from them.
+    fn has_same_token(&self, report: &PeerReport, listed: &Member) -> bool {
+        report.cluster_id == self.cluster_id || listed.id == self.id
     }
 }
 
@@ -99,8 +137,6 @@ pub fn reaction_to_refused(report: &PeerReport, has_accepted_leader: bool) -> Re
 
 #[cfg(test)]
 mod tests {
-    use state_machine::Member;
-
     use super::Reaction::{Halt, Report, Yield};
     use super::*;
     use crate::lineage::Origin;

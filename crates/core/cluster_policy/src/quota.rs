@@ -50,6 +50,7 @@ impl RoomTimer {
             self.observed_ms = None;
             return false;
         }
+
         let since = match self.observed_ms {
             Some((since, last)) if now_ms.saturating_sub(last) <= OBSERVATION_GAP_MAX_MS => since,
             _ => now_ms,
@@ -80,6 +81,7 @@ impl QuotaWarnings {
         let is_above =
             |percent: u64| u128::from(store.bytes) * 100 >= u128::from(quota) * u128::from(percent);
         let reached = WARNING_PERCENTS.into_iter().rfind(|percent| is_above(*percent)).unwrap_or(0);
+
         if reached > self.warned_percent {
             self.warned_percent = reached;
             return Some(reached);

@@ -57,18 +57,19 @@ impl Affiliation {
     /// Judges one round of reports. `without_data` has the URLs of the members that have responded that they
     /// have no data either.
     pub fn standing(&self, reports: &[PeerReport], without_data: &BTreeSet<String>) -> Standing {
-        let has_served = |it: &PeerReport| it.has_replayed == Some(false) || it.has_served();
-        let is_blank = |url: &String| without_data.contains(url) || reports.iter().any(|it| it.url == *url);
-        if !reports.iter().any(has_served) && !self.urls.is_empty() && self.urls.iter().all(is_blank) {
+        if self.is_cluster_gone(reports, without_data) {
             return Standing::ClusterIsGone;
         }
+
         // Ignore reports of unrelated clusters, which may have taken over the address of a former member.
         let matters = |it: &&PeerReport| it.cluster_id.0 == self.cluster_id || it.owner_of_urls.is_some();
         let reports: Vec<PeerReport> = reports.iter().filter(matters).cloned().collect();
+
         let lineages = || reports.iter().filter_map(|report| report.lineage);
         if lineages().any(|one| lineages().any(|other| one.differs_from(other))) {
             return Standing::TwoLineages;
         }
+
         let usable = most_current(&reports).into_iter();
         // Prefer a report that lists this member, because a lagging peer may not have applied the addition
         // yet.
@@ -78,11 +79,13 @@ impl Affiliation {
         let Some(listed) = report.at_own_urls().cloned() else {
             return if report.is_current { Standing::Removed(report) } else { Standing::Unknown };
         };
-        let knows_of_part = |other: &PeerReport| {
+
+        // Outdated reports count here too: an ID that has once taken part is never unused again.
+        let saw_it_take_part = |other: &PeerReport| {
             let same = other.at_own_urls().filter(|it| it.id == listed.id);
             other.cluster_id == report.cluster_id && same.is_some_and(|it| other.has_taken_part(it))
         };
-        if reports.iter().any(knows_of_part) {
+        if reports.iter().any(saw_it_take_part) {
             Standing::Lost(report, listed)
         } else if report.is_current || self.lost != Some(listed.id.0) {
             Standing::Added(report, listed.id)
@@ -91,6 +94,17 @@ impl Affiliation {
             // member may have been down since the bootstrap.
             Standing::Unknown
         }
+    }
+
+    /// Whether every other member has responded, and none has the data of a cluster that has served.
+    fn is_cluster_gone(&self, reports: &[PeerReport], without_data: &BTreeSet<String>) -> bool {
+        let has_responded =
+            |url: &String| without_data.contains(url) || reports.iter().any(|it| it.url == *url);
+        let all_have_responded = !self.urls.is_empty() && self.urls.iter().all(has_responded);
+
+        // A member that is still replaying its log does not know yet whether its cluster has served.
+        let may_have_served = |it: &PeerReport| it.has_replayed == Some(false) || it.has_served();
+        all_have_responded && !reports.iter().any(may_have_served)
     }
 }
 

@@ -165,6 +165,7 @@ impl Replacement {
         let earliest = previous.map_or(0, |stamp| stamp.unix_secs.saturating_add(1));
         let stamp =
             Stamp { unix_secs: earliest.max(now_secs as u32), stays_learner: !is_meant_to_vote(lost) };
+
         Replacement {
             lost: lost.id,
             new: Member {
@@ -182,6 +183,7 @@ impl Replacement {
             let mut urls = member.peer_urls.iter();
             urls.any(|url| self.new.peer_urls.contains(url))
         };
+
         let step = match (find(self.new.id), find(self.lost)) {
             (_, Some(lost)) => self.remove(seen, limits, lost),
             (Some(new), None) if !new.is_learner || self.new.is_learner => ReplacementStep::Done,
@@ -200,6 +202,7 @@ impl Replacement {
                 })),
             },
         };
+
         if let ReplacementStep::Change(MemberChange::Remove(id)) = step {
             assert!(id == self.lost && !seen.lost_id_is_used, "only a lost member that is silent is removed");
         }
@@ -207,20 +210,28 @@ impl Replacement {
     }
 
     fn remove(&self, seen: &Observation, limits: Limits, lost: &Member) -> ReplacementStep {
+        if seen.lost_id_is_used && seen.waited > limits.connection_timeout {
+            return ReplacementStep::IdIsAlive;
+        }
+
         // The other voters must form a quorum of the current membership. That is also enough for the smaller
         // membership after the removal.
-        let quorum = quorum(seen.voters().count());
-        ReplacementStep::Wait(match () {
-            () if seen.lost_id_is_used && seen.waited > limits.connection_timeout => {
-                return ReplacementStep::IdIsAlive;
-            }
-            () if self.needs_operator(seen, limits) => Obstacle::ReplacedRecently,
-            () if seen.waited < limits.delay => Obstacle::Delay,
-            () if seen.lost_id_is_used => Obstacle::LostIdIsUsed,
-            () if self.other_learners(seen) >= limits.learners_max => Obstacle::TooManyLearners,
-            () if seen.responding_voters(self.lost) < quorum => Obstacle::NoQuorum,
-            () => return ReplacementStep::Change(MemberChange::Remove(lost.id)),
-        })
+        let others_have_quorum = seen.responding_voters(self.lost) >= quorum(seen.voters().count());
+
+        // An obstacle that needs an operator comes first, so that it is reported before the delay is over.
+        if self.needs_operator(seen, limits) {
+            ReplacementStep::Wait(Obstacle::ReplacedRecently)
+        } else if seen.waited < limits.delay {
+            ReplacementStep::Wait(Obstacle::Delay)
+        } else if seen.lost_id_is_used {
+            ReplacementStep::Wait(Obstacle::LostIdIsUsed)
+        } else if self.other_learners(seen) >= limits.learners_max {
+            ReplacementStep::Wait(Obstacle::TooManyLearners)
+        } else if !others_have_quorum {
+            ReplacementStep::Wait(Obstacle::NoQuorum)
+        } else {
+            ReplacementStep::Change(MemberChange::Remove(lost.id))
+        }
     }
 
     fn needs_operator(&self, seen: &Observation, limits: Limits) -> bool {
@@ -241,11 +252,15 @@ impl Replacement {
     }
 
     fn promote(&self, seen: &Observation) -> ReplacementStep {
-        let quorum = quorum(seen.voters().count() + 1);
-        match () {
-            () if !seen.has_caught_up => ReplacementStep::Wait(Obstacle::CatchingUp),
-            () if seen.responding_voters(self.new.id) < quorum => ReplacementStep::Wait(Obstacle::NoQuorum),
-            () => ReplacementStep::Change(MemberChange::Promote(self.new.id)),
+        // The enlarged cluster must not depend on a member that has just lost its data.
+        let others_have_quorum = seen.responding_voters(self.new.id) >= quorum(seen.voters().count() + 1);
+
+        if !seen.has_caught_up {
+            ReplacementStep::Wait(Obstacle::CatchingUp)
+        } else if !others_have_quorum {
+            ReplacementStep::Wait(Obstacle::NoQuorum)
+        } else {
+            ReplacementStep::Change(MemberChange::Promote(self.new.id))
         }
     }
 }

@@ -65,12 +65,14 @@ impl StateHashes {
         if index != self.last + 1 {
             *self = StateHashes::new(index.saturating_sub(1));
         }
+
         let sum = self.newest().sum.wrapping_add(digest);
         self.last = index;
         self.recent.push_back(sum);
         if self.recent.len() > RECENT_MAX {
             self.recent.pop_front();
         }
+
         if index.is_multiple_of(SPACING) {
             self.aligned.push_back(PartialSum { index, sum });
             if self.aligned.len() > ALIGNED_MAX {
@@ -120,6 +122,8 @@ impl StateHashes {
             let own = self.mark(mark.index)?;
             Some((mark.index, own.sum.wrapping_sub(mark.sum)))
         });
+
+        // The members began to sum at different entries. While they agree, their sums differ by a constant.
         let (mut last, offset) = common.next()?;
         let mut differs = None;
         for (index, other) in common {
@@ -150,6 +154,7 @@ pub fn compare_members<H: PartialEq + Copy>(hashes: &[(MemberId, H)], members: u
     if hashes.iter().all(|(_, hash)| hash == first) {
         return Verdict::Equal;
     }
+
     let quorum = members / 2 + 1;
     let count = |hash: H| hashes.iter().filter(|(_, other)| *other == hash).count();
     match hashes.iter().find(|(_, hash)| count(*hash) >= quorum) {
