@@ -31,7 +31,8 @@ struct File {
 fn flags(config: &Config) -> String {
     // With discovery, the list of members is known only during a start, so it is left out.
     let listed = config.discovery.is_none().then(|| show_cluster(&config.initial_cluster));
-    let (state, token) = (config.initial_cluster_state, &config.initial_cluster_token);
+    let state = config.initial_cluster_state;
+    let token = &config.initial_cluster_token;
     format!("{state:?} {token} {}", listed.unwrap_or_default())
 }
 
@@ -54,9 +55,9 @@ pub(crate) fn load(config: &Config) -> Result<Option<Affiliation>, FileError> {
 }
 
 pub(crate) fn save(config: &Config, affiliation: &Affiliation) -> Result<(), FileError> {
-    let (flags, affiliation) = (Some(flags(config)), affiliation.clone());
+    let file = File { flags: Some(flags(config)), affiliation: affiliation.clone() };
     with_file(config, |path| {
-        let json = serde_json::to_vec(&File { flags, affiliation })?;
+        let json = serde_json::to_vec(&file)?;
         disk::create_dir(&RealDisk, &config.member_dir())?;
         disk::replace_file(&RealDisk, path, &[IoSlice::new(&json)])
     })

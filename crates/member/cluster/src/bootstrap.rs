@@ -170,9 +170,14 @@ pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, Bootstra
             let members = look_up_members(&context.config, domain, service_name).await?;
             context.config = Arc::new(with_members(&context.config, members));
         }
-        let (context, config) = (&context, &*context.config);
+        let context = &context;
+        let config = &*context.config;
         config.check_initial_cluster()?;
-        let (mut stored, seeking) = (affiliation::load(config)?, with_possible_members(context));
+
+        // A cluster that an earlier process has learned of comes before the flags, which might bootstrap a
+        // second one. The loop repeats only if the cluster to rejoin turns out to be gone.
+        let mut stored = affiliation::load(config)?;
+        let seeking = with_possible_members(context);
         let bootstrap = loop {
             let contact = match (stored.take(), new_cluster(config)) {
                 (Some(affiliation), _) => Contact::Rejoin(affiliation),
@@ -192,6 +197,7 @@ pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, Bootstra
                 }
             }
         };
+
         if !bootstrap.is_new_cluster {
             check_versions(context, &bootstrap).await?;
         }
@@ -234,8 +240,10 @@ pub fn affiliate_reported(report: &PeerReport) -> Affiliation {
 /// Warns if this member is a cluster of one while its flags list other members or other peer URLs. There is
 /// no other member that could report the mismatch.
 pub fn warn_if_flags_are_ignored(replica: &Replica) {
-    let (config, members) = (&replica.config, replica.members());
+    let config = &replica.config;
+    let members = replica.members();
     let [own] = &members[..] else { return };
+
     if new_cluster(config).is_some() && config.initial_cluster.len() > 1 {
         warn!(
             "initial-cluster" = show_cluster(&config.initial_cluster),
@@ -245,6 +253,7 @@ pub fn warn_if_flags_are_ignored(replica: &Replica) {
             "this member is a cluster of one, although --initial-cluster lists others"
         );
     }
+
     if is_listed_with_other_urls(replica) {
         warn!(
             "listed-peer-urls" = own.peer_urls.join(","),
@@ -261,8 +270,9 @@ pub fn warn_if_flags_are_ignored(replica: &Replica) {
 
 /// Whether the cluster lists this member with other peer URLs than `--initial-advertise-peer-urls` gives.
 pub(crate) fn is_listed_with_other_urls(replica: &Replica) -> bool {
-    let (membership, advertised) = (&replica.status.replicated().membership, replica.config.peer_urls());
-    let own = membership.get(replica.id);
+    let advertised = replica.config.peer_urls();
+    let replicated = replica.status.replicated();
+    let own = replicated.membership.get(replica.id);
     own.is_some_and(|own| BTreeSet::from_iter(&own.peer_urls) != BTreeSet::from_iter(&advertised))
 }
 
@@ -281,6 +291,7 @@ async fn look_up_members(
         let host = url.host().to_owned();
         url.port().map(|port| srv::PeerUrl { scheme, host, port })
     };
+
     let query = srv::Query {
         domain: domain.to_owned(),
         service_name: service_name.to_owned(),
@@ -333,14 +344,17 @@ async fn finds_cluster(context: &Context, config: &Config, planned: &Bootstrap) 
     if config.join_timeout.is_none() {
         return false;
     }
+
     let query = ReportQuery { wants_all: true, ..ReportQuery::before_start(context, RUNNING_TIMEOUT, false) };
-    let (urls, mut reminder) = (other_peer_urls(&context.config), Reminder::new(Instant::now()));
+    let urls = other_peer_urls(&context.config);
+    let mut reminder = Reminder::new(Instant::now());
     loop {
         let received = query.send(&urls).await;
         let reports = || received.reports.iter().filter(|it| it.has_replayed != Some(false));
         let is_restored = |it: &PeerReport| {
             matches!(it.lineage.and_then(LineageIdentity::origin), Some(Origin::Backup { .. }))
         };
+
         if let Some(report) = reports().find(|it| it.has_served()) {
             let lacks_id = report.members.iter().all(|member| member.id != planned.id);
             // A cluster that began with these flags has the same IDs. Join it anyway if the reporting member
@@ -348,6 +362,8 @@ async fn finds_cluster(context: &Context, config: &Config, planned: &Bootstrap) 
             let is_unlisted = !other_peer_urls(config).contains(&report.url);
             return is_restored(report) || lacks_id || is_unlisted || report.cluster_id != planned.cluster_id;
         }
+
+        // No cluster that has served was found. Bootstrap one, unless there is a reason to wait.
         let mut responding = received.without_data();
         responding.extend(reports().map(|it| it.url.clone()));
         let responds = |(name, urls): (&String, &Vec<Url>)| {
@@ -364,6 +380,7 @@ async fn finds_cluster(context: &Context, config: &Config, planned: &Bootstrap) 
         } else {
             return false;
         };
+
         context.waiting.set(cure);
         if reminder.is_due(Instant::now()) {
             warn!(
@@ -398,6 +415,7 @@ async fn bootstrap_cluster(context: &Context, planned: Bootstrap) -> Result<Cont
     if let Err(refusal) = confirm_id(config, planned.id, planned.cluster_id, &received.reports) {
         return Ok(Contact::Rejoin(affiliate_refused(&refusal, urls)));
     }
+
     Ok(Contact::Start(match &config.discovery {
         None => planned,
         Some(Discovery::Srv { .. }) => without_names(planned),
@@ -445,6 +463,7 @@ async fn join_cluster(context: &Context) -> Result<Contact, BootstrapError> {
     if urls.is_empty() {
         return Err(BootstrapError::NoOtherMember);
     }
+
     // A cluster of one that has added this member has no quorum until this member runs. No report can be up
     // to date then, so there is no point in waiting for one.
     let wants_current = config.initial_cluster.len() > 2;
@@ -462,10 +481,12 @@ async fn join_cluster(context: &Context) -> Result<Contact, BootstrapError> {
                 );
             }
         }
+
         let error = match join_by_reports(config, &urls, reports) {
             Ok(contact) => return Ok(contact),
             Err(error) => error,
         };
+
         let may_wait = config.join_timeout.is_some_and(|timeout| began.elapsed() < timeout);
         let Some(reason) = error.reason_to_wait().filter(|_| may_wait) else {
             return Err(error);
@@ -486,6 +507,7 @@ fn join_by_reports(
     if reports.is_empty() {
         return Err(BootstrapError::NoResponse(urls.join(",")));
     }
+
     // A member that has lost its data still has the flags with which it first joined, so they need not match
     // the current members. Recognize such a member by its name, or by the stamp that a replacement encodes in
     // its ID. The ID check alone misses a member that has not published its client URLs: in a restored
@@ -494,14 +516,21 @@ fn join_by_reports(
     let has_lost_data = |report: &PeerReport, own: &Member| {
         is_returning(own) || confirm_id(config, own.id, report.cluster_id, &reports).is_err()
     };
+
     let current = most_current(&reports);
-    let (id, report) = find_added_member(config, &current).or_else(|error| {
-        let listed = current.iter().find_map(|it| Some((it.at_own_urls()?, it)));
-        // With `--join-timeout`, the flags were written before the other members were known. So it is enough
-        // that the cluster lists this member's peer URLs.
-        let listed = listed.filter(|(own, it)| config.join_timeout.is_some() || has_lost_data(it, own));
-        listed.map(|(own, it)| (own.id, it)).ok_or(error)
-    })?;
+    let (id, report) = match find_added_member(config, &current) {
+        Ok(added) => added,
+        Err(mismatch) => match current.iter().find_map(|it| Some((it.at_own_urls()?, it))) {
+            // With `--join-timeout`, the flags were written before the other members were known. So it is
+            // enough that the cluster lists this member's peer URLs.
+            Some((own, report)) if config.join_timeout.is_some() || has_lost_data(report, own) => {
+                (own.id, report)
+            }
+            _ => return Err(mismatch),
+        },
+    };
+
+    // A lagging member that lacks the ID would seem to report its removal.
     reports.retain(|it| it.members.iter().any(|member| member.id == id));
     Ok(match confirm_id(config, id, report.cluster_id, &reports) {
         Ok(_) => Contact::Start(joining(id, report, &reports)),
@@ -552,6 +581,7 @@ fn match_members(config: &Config, members: &[Member]) -> Result<MemberId, Bootst
     if members.len() != listed.len() {
         return Err(BootstrapError::UnequalCount { listed: listed.len(), running: members.len() });
     }
+
     let mut own = None;
     for member in members {
         let urls = peer_urls(member);

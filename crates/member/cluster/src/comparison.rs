@@ -71,13 +71,13 @@ enum Reply {
 pub async fn run(replica: Arc<Replica>) {
     let now = || replica.uptime();
     let mut schedule = Schedule::new(now(), random_seed());
-    let stored = RealDisk.open(&difference_file(&replica)).and_then(|file| disk::read_file(&*file));
-    if let Some(text) =
-        stored.ok().and_then(|bytes| String::from_utf8(bytes).ok()).filter(|it| !it.is_empty())
-    {
+
+    // A difference from before the restart is reported until a new comparison, which is due at once.
+    if let Some(text) = stored_difference(&replica) {
         publish(&replica, Some(text));
         schedule.on_install(now());
     }
+
     loop {
         // The order matters: a comparison that was requested before a snapshot was installed must not count
         // as the one that is due after the installation.
@@ -119,6 +119,7 @@ async fn compare(replica: &Arc<Replica>, requested: Requested) -> bool {
     if !own.is_index_consistent {
         tracing::error!("applied-index" = index, "the key index of this member does not match its records");
     }
+
     let own = to_digests(own);
     let replies = collect_replies(replica, own, index).await;
     let digests = replies.iter().filter_map(|(id, reply)| match reply {
@@ -126,6 +127,7 @@ async fn compare(replica: &Arc<Replica>, requested: Requested) -> bool {
         _ => None,
     });
     let digests: Vec<(MemberId, Digests)> = digests.collect();
+
     let verdicts = Part::ALL.map(|part| (part, judge(part, &own, &digests, replies.len())));
     if let Some(text) = describe(index, &verdicts) {
         let show =
@@ -139,6 +141,7 @@ async fn compare(replica: &Arc<Replica>, requested: Requested) -> bool {
         record(replica, Some(text));
         return false;
     }
+
     match digests.iter().filter(|(id, _)| *id != replica.id).count() {
         0 => tracing::info!("applied-index" = index, "found no member to compare the contents with"),
         others => tracing::info!(
@@ -147,6 +150,7 @@ async fn compare(replica: &Arc<Replica>, requested: Requested) -> bool {
             "compared the contents with other members"
         ),
     }
+
     let is_confirmed = verdicts.iter().all(|(_, verdict)| *verdict == Verdict::Confirmed);
     if is_confirmed && replica.comparisons.difference().is_some() {
         record(replica, None);
@@ -156,7 +160,8 @@ async fn compare(replica: &Arc<Replica>, requested: Requested) -> bool {
 
 /// Polls all voters until a majority agrees with this member, or none is still computing its digests.
 async fn collect_replies(replica: &Replica, own: Digests, index: Index) -> Vec<(MemberId, Reply)> {
-    let (mut pause, deadline) = (POLL_PAUSE_MIN, Instant::now() + POLL_TIMEOUT);
+    let deadline = Instant::now() + POLL_TIMEOUT;
+    let mut pause = POLL_PAUSE_MIN;
     loop {
         let mut voters = replica.members();
         voters.retain(|member| !member.is_learner);
@@ -167,11 +172,13 @@ async fn collect_replies(replica: &Replica, own: Digests, index: Index) -> Vec<(
             (member.id, request_digests(replica, member, index).await)
         });
         let replies = join_all(requests).await;
+
         let count = |reply| replies.iter().filter(|(_, it)| *it == reply).count();
         let is_over = replica.comparisons.has_next() || deadline <= Instant::now();
         if count(Reply::Done(own)) > voters.len() / 2 || count(Reply::Pending) == 0 || is_over {
             return replies;
         }
+
         sleep(pause).await;
         pause = (2 * pause).min(POLL_PAUSE_MAX);
     }
@@ -190,6 +197,7 @@ fn describe(index: Index, verdicts: &[(Part, Verdict)]) -> Option<String> {
         };
         Some(format!("other {part} than {}", crate::list(others, " and ")))
     };
+
     let parts: Vec<String> = verdicts.iter().filter_map(describe_part).collect();
     (!parts.is_empty()).then(|| {
         let details = format!("at entry {index}, this member had {}. {CURE}", parts.join(", and "));
@@ -201,6 +209,12 @@ fn describe(index: Index, verdicts: &[(Part, Verdict)]) -> Option<String> {
 /// store's directory, so it is moved aside together with a replaced store.
 fn difference_file(replica: &Replica) -> PathBuf {
     data_dir_of(&replica.config).store().join("DIFFERS")
+}
+
+fn stored_difference(replica: &Replica) -> Option<String> {
+    let file = RealDisk.open(&difference_file(replica)).ok()?;
+    let text = String::from_utf8(disk::read_file(&*file).ok()?).ok()?;
+    (!text.is_empty()).then_some(text)
 }
 
 fn record(replica: &Replica, difference: Option<String>) {
@@ -218,7 +232,10 @@ fn publish(replica: &Replica, difference: Option<String>) {
 
 async fn read_contents(replica: &Arc<Replica>, requested: Requested) -> Result<Contents, ContentsError> {
     let snapshot = requested.snapshot.ok_or(ContentsError::Compacted)?;
-    let (replica, is_awaited) = (replica.clone(), Arc::new(()));
+    let replica = replica.clone();
+
+    // A blocking task can't be cancelled. It sees through the weak reference that this future was dropped.
+    let is_awaited = Arc::new(());
     let awaited = Arc::downgrade(&is_awaited);
     let read = tasks::run_blocking(move || {
         let pacer = Pacer::new(&replica.status);

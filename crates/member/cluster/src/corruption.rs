@@ -90,6 +90,7 @@ pub async fn hash_kv(replica: &Replica, headers: &HeaderMap, body: &[u8]) -> Res
     let Ok(request) = serde_json::from_slice::<HashRequest>(body) else {
         return response::malformed_request();
     };
+
     match own_hash(replica, request.revision).await {
         Ok(hash) => {
             let response = HashResponse {
@@ -128,7 +129,9 @@ pub fn own_hash(replica: &Replica, revision: i64) -> BoxFuture<'_, Result<HashKv
 async fn peer_hashes(replica: &Replica, revision: i64) -> Vec<(MemberId, Option<HashResponse>)> {
     let request = serde_json::to_vec(&HashRequest { revision }).expect("a number is JSON");
     let request = Bytes::from(request);
-    let (client, members) = (MemberClient::of(replica), replica.other_members());
+    let client = MemberClient::of(replica);
+    let members = replica.other_members();
+
     let requests = members.iter().map(async |member| {
         let response = client.get(&member.peer_urls, HASH_KV_PATH, request.clone()).await;
         let response = response.and_then(|(status, body)| match status {
@@ -174,10 +177,9 @@ pub fn check_at_start(replica: &Replica) -> LocalBoxFuture<'_, Result<(), Unfit>
         let own = own_hash(replica, 0).await;
         let own = own.map_err(|error| Unfit::NoHash(replica.id, error))?;
         let peers = peer_hashes(replica, own.revision).await;
-        let inconsistent = match compare_members(
-            &comparable_hashes((replica.id, own), &peers, |_| false),
-            peers.len() + 1,
-        ) {
+
+        let hashes = comparable_hashes((replica.id, own), &peers, |_| false);
+        let inconsistent = match compare_members(&hashes, peers.len() + 1) {
             Verdict::Equal => false,
             Verdict::Undecided => true,
             Verdict::Wrong(wrong) => {
@@ -235,9 +237,13 @@ async fn compare_with_peers(replica: &Replica, own: HashKv, mismatch: &str) -> b
             warn!(%error, "failed to check hash KV");
             break;
         }
-        let (revision, compacted) = (replica.mvcc.current(), replica.mvcc.compacted());
+
+        let revision = replica.mvcc.current();
+        let compacted = replica.mvcc.compacted();
         let is_ahead = |it: &HashResponse| it.header.revision > revision || it.compact_revision > compacted;
-        let (hashes, members) = (comparable_hashes((replica.id, own), &peers, is_ahead), peers.len() + 1);
+        let hashes = comparable_hashes((replica.id, own), &peers, is_ahead);
+
+        let members = peers.len() + 1;
         let verdict = compare_members(&hashes, members);
         if !is_undecided(&verdict, hashes.len(), members, round) {
             let is_final = verdict != Verdict::Equal || hashes.len() == members;
@@ -255,12 +261,14 @@ pub(crate) async fn check_compactions(replica: Arc<Replica>) {
     if !replica.config.feature_gates.enabled(Gate::CompactHashCheck) {
         return;
     }
+
     let mut checked = 0;
     loop {
         tokio::time::sleep(replica.config.compact_hash_check_time).await;
         if !replica.status.raft().leads {
             continue;
         }
+
         let hashes = replica.mvcc.compaction_hashes();
         let mut compared = 0;
         for own in hashes.into_iter().take_while(|hash| hash.revision > checked) {
@@ -286,6 +294,7 @@ async fn raise_alarm(replica: &Replica, what: &str, verdict: Verdict) {
             "no quorum of members agrees: stop all, and compare their data with `etcdutl recover`",
         ),
     };
+
     for member in wrong {
         let raised = AlarmMember { member_id: member.0, alarm: AlarmType::Corrupt.into() };
         if replica.alarms().contains(&raised) {
@@ -316,20 +325,24 @@ pub(crate) async fn check_state_hashes(replica: Arc<Replica>) {
     let may_raise_alarm =
         periodic_interval(&replica).is_some() || replica.config.feature_gates.enabled(Gate::CompactHashCheck);
     // `compared` has, for each member, the last log index up to which the rolling hashes have been compared.
-    let (mut compared, mut report_at) = (HashMap::<MemberId, Index>::new(), Instant::now());
+    let mut compared = HashMap::<MemberId, Index>::new();
+    let mut report_at = Instant::now();
     loop {
         tokio::time::sleep(ROLLING_INTERVAL).await;
         if !replica.status.raft().leads {
             compared.clear();
             continue;
         }
-        let (client, members) = (MemberClient::of(&replica), replica.other_members());
+
+        let client = MemberClient::of(&replica);
+        let members = replica.other_members();
         let requests = members.iter().map(async |member| {
             let from = compared.get(&member.id).unwrap_or(&0).to_string();
             let marks: Vec<PartialSum> = client.get_json(member, STATE_HASH_PATH, from.into()).await.ok()?;
             Some((member.id, replica.comparisons.compare_state_hashes(&marks)?))
         });
         let results = join_all(requests).await;
+
         for (id, (last, difference)) in results.into_iter().flatten() {
             compared.insert(id, last);
             if let Some(Window { after, upto }) = difference.filter(|_| report_at <= Instant::now()) {

@@ -29,20 +29,24 @@ pub fn notice(replica: &Replica) -> Option<String> {
 
 /// Updates the metric `store_damaged`, and transfers the leadership while the store is damaged.
 pub(crate) async fn monitor(replica: Arc<Replica>) {
-    let (mut transfer_at, mut pause) = (Instant::now(), CHECK_INTERVAL);
+    let mut transfer_at = Instant::now();
+    let mut pause = CHECK_INTERVAL;
     let mut was_damaged = false;
     loop {
         tasks::next_period(CHECK_INTERVAL).await;
         let is_damaged = replica.store.has_known_damage();
         replica.metrics.store_damaged.set(is_damaged.into());
+
         // Transfer only if two checks in a row have found damage. Most repairs are too quick to be worth a
         // change of leader.
-        let stays_damaged = std::mem::replace(&mut was_damaged, is_damaged) && is_damaged;
+        let stays_damaged = was_damaged && is_damaged;
+        was_damaged = is_damaged;
         if !stays_damaged || Instant::now() < transfer_at {
             continue;
         }
-        let Some(to) = successor(replica.id, &replica.raft_group().progress().await.unwrap_or_default())
-        else {
+
+        let progress = replica.raft_group().progress().await.unwrap_or_default();
+        let Some(to) = successor(replica.id, &progress) else {
             continue;
         };
         tracing::warn!(

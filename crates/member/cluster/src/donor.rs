@@ -55,6 +55,7 @@ pub async fn state(replica: &Arc<Replica>, headers: &HeaderMap, body: Bytes) -> 
         if !is_current {
             return Err((StatusCode::SERVICE_UNAVAILABLE, "this member has no quorum".to_owned()));
         }
+
         let recipient = decode_position(body).map_err(invalid)?;
         let finished = replica.compactions.finished();
         let snapshot = replica.store.snapshot().map_err(failed)?;
@@ -64,6 +65,8 @@ pub async fn state(replica: &Arc<Replica>, headers: &HeaderMap, body: Bytes) -> 
             snapshot: Some(v2store::raft_snapshot(&snapshot).map_err(failed)?),
             ..Message::default()
         };
+
+        // The message ends the transfer, which must not happen during a compaction.
         let message = (finished >= snapshot.commit().compact_revision).then_some(message);
         let source = TransferSource::new(snapshot, recipient.accepts_compression)
             .within_budget(replica.config.memory_limit.transfer_part_bytes());
@@ -80,13 +83,16 @@ async fn respond(
     let body = async {
         admit(replica, headers)?;
         let busy = |_| (StatusCode::SERVICE_UNAVAILABLE, "too many requests".to_owned());
-        let (permit, replica) = (READERS.try_acquire().map_err(busy)?, replica.clone());
+        let permit = READERS.try_acquire().map_err(busy)?;
+
+        let replica = replica.clone();
         let read = tasks::run_blocking(move || {
             let _permit = permit;
             read(&replica)
         });
         read.await.map_err(failed)?
     };
+
     match body.await {
         Ok(body) => {
             tracing::info!(
@@ -107,6 +113,7 @@ fn admit(replica: &Replica, headers: &HeaderMap) -> Result<(), DonorRefusal> {
     if cluster_id != Some(&replica.cluster_id.to_string()) || !is_member {
         return Err((StatusCode::FORBIDDEN, "the sender is not a member of this cluster".to_owned()));
     }
+
     let mut alarms = replicated.alarms.iter();
     if alarms.any(|it| it.alarm() == AlarmType::Corrupt && it.member_id == replica.id.0) {
         Err((StatusCode::CONFLICT, "the data of this member differs".to_owned()))

@@ -41,13 +41,17 @@ pub async fn wait_for_data(config: &Config) -> StartError {
 /// # Errors
 /// If the directory has any other data.
 pub fn leave(replica: &Replica, affiliation: &Affiliation) -> Result<(), BootstrapError> {
-    let (disk, config): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), &*replica.config);
-    let (dir, now) = (data_dir_of(config), SystemTime::now());
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let config = &*replica.config;
+    let dir = data_dir_of(config);
+    let now = SystemTime::now();
     let identity = replica.lineages.identity();
+
     // After an election, the log may have an entry that only other members have applied. Data that may have
     // been used is moved aside instead of removed.
     let may_be_used =
         replica.status.raft().term > BOOTSTRAP_TERM || identity.origin() != Some(Origin::Nothing);
+
     // The check comes before the affiliation is saved, so that nothing is written into data that has appeared
     // in the meantime.
     let checked = if may_be_used {
@@ -57,6 +61,9 @@ pub fn leave(replica: &Replica, affiliation: &Affiliation) -> Result<(), Bootstr
         removal::check_unused(&disk, &dir)
     };
     checked.map_err(StartError::from)?;
+
+    // The affiliation is saved before the directory is emptied, so that a start after a crash does not
+    // bootstrap again.
     affiliation::save(config, affiliation)?;
     let emptied = if may_be_used {
         removal::give_up(&disk, &dir, identity.lineage(), now)

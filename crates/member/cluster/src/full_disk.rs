@@ -29,12 +29,14 @@ pub(crate) async fn raise_alarm_in_time(replica: Arc<Replica>) {
     if !replica.config.full_disk_alarm {
         return;
     }
+
     let mut detector = FullDiskDetector::default();
     loop {
         let measured = replica.clone();
         let Ok(space) = run_blocking(move || measured.disk_space()).await else {
             return;
         };
+
         let nospace = i32::from(AlarmType::Nospace);
         let has_alarm = replica.alarms().iter().any(|alarm| alarm.alarm == nospace);
         let is_full = detector.observe(replica.now_ms(), space, has_alarm);
@@ -42,6 +44,7 @@ pub(crate) async fn raise_alarm_in_time(replica: Arc<Replica>) {
         if is_full && !has_alarm && query_voters(&replica).await == QuorumSpace::Lacking {
             raise_alarm(&replica, space).await;
         }
+
         // There is no need to poll the others often, because each of them checks the quorum as soon as its
         // own disk is full.
         tasks::next_period(if is_full { INTERVAL_MAX } else { interval(space) }).await;

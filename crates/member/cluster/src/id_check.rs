@@ -71,7 +71,8 @@ impl<'a> IdCheck<'a> {
     /// the ID is refused.
     pub fn wait_for_refusal(&mut self) -> LocalBoxFuture<'_, IdRefusal> {
         Box::pin(async move {
-            let (replica, mut reminder) = (self.replica, Reminder::new(Instant::now()));
+            let replica = self.replica;
+            let mut reminder = Reminder::new(Instant::now());
             while !replica.peers.takes_part() || replica.lineages.identity().is_bootstrapping() {
                 if let Err(refusal) = self.run_once(RUNNING_TIMEOUT).await {
                     return refusal;
@@ -82,6 +83,7 @@ impl<'a> IdCheck<'a> {
                 }
                 tokio::time::sleep(ROUND_PAUSE).await;
             }
+
             // The data directory may be a copy, and the original member may start later. So keep checking as
             // long as the cluster lists the old URLs.
             while self.member.data == LocalData::UrlsChanged && is_listed_with_other_urls(replica) {
@@ -97,16 +99,21 @@ impl<'a> IdCheck<'a> {
 
     /// Requests one round of reports. This member takes part in raft as soon as the reports confirm its ID.
     pub async fn run_once(&mut self, timeout: Duration) -> Result<(), IdRefusal> {
+        // The senders are read first, because only a report that follows a raft message is final.
         let senders = self.replica.lineages.confirmers().senders();
         let received = self.request_reports(timeout).await;
-        let (without_data, mut reports) = (received.without_data(), received.reports);
-        let (replica, member) = (self.replica, &self.member);
+        let without_data = received.without_data();
+        let mut reports = received.reports;
+
+        let replica = self.replica;
+        let member = &self.member;
         if member.progress != Participation::None && !replica.lineages.identity().is_bootstrapping() {
             // This member has learned its lineage from its own log, and from now on refuses members of other
             // lineages.
             self.take_part();
             return Ok(());
         }
+
         if replica.peers.takes_part() {
             // Ignore the reports of members whose raft messages are already accepted. They may list the votes
             // of this very process, which would look like votes from before a data loss.
@@ -114,6 +121,7 @@ impl<'a> IdCheck<'a> {
             let is_unsettled = |id| is_bootstrapping && !replica.lineages.confirmers().is_final(id);
             reports.retain(|report| report.reporter().is_none_or(is_unsettled));
         }
+
         // Once this process has published its client URLs, reports can no longer refuse the ID. Any member
         // may list that publication, and it would look like one from before a data loss.
         if replica.may_have_published() {
@@ -121,10 +129,13 @@ impl<'a> IdCheck<'a> {
         } else {
             confirm(member, &reports)?;
         }
+
+        // Members of another cluster learn of the conflict only from a call.
         for other in reports.iter().filter(|it| it.cluster_id != member.cluster_id) {
             let transport = replica.peers.transport();
             transport.introduce(&other.url, STARTING_TIMEOUT).await;
         }
+
         // A member of another lineage can refuse this ID, but can't confirm it. The same holds for a member
         // that is still replaying its log.
         let own = replica.lineages.identity();
@@ -132,6 +143,7 @@ impl<'a> IdCheck<'a> {
         if member.data != LocalData::UrlsChanged {
             reports.retain(|report| report.has_replayed != Some(false));
         }
+
         let confirms = |reports: &[PeerReport]| confirm(member, reports) == Ok(true);
         for report in reports.iter().filter(|it| confirms(slice::from_ref(it))) {
             if let Some(id) = report.reporter() {
@@ -139,6 +151,7 @@ impl<'a> IdCheck<'a> {
                 replica.lineages.confirmers().add(id, has_replayed);
             }
         }
+
         let is_confirmed = if self.waits_for_all() {
             is_confirmed_by_all(member, &reports, &without_data)
         } else {
@@ -174,13 +187,15 @@ impl<'a> IdCheck<'a> {
     }
 
     async fn request_reports(&mut self, timeout: Duration) -> Reports {
-        let (replica, member) = (self.replica, &self.member);
+        let replica = self.replica;
+        let member = &self.member;
         let (own, others): (Vec<_>, Vec<_>) =
             replica.members().into_iter().partition(|it| it.id == member.id);
         self.urls.extend(others.into_iter().flat_map(|other| other.peer_urls));
         let has_moved = member.data == LocalData::UrlsChanged;
         let recorded = own.first().filter(|_| has_moved);
         let recorded_urls = recorded.map_or(&[][..], |recorded| &recorded.peer_urls);
+
         let query = ReportQuery {
             recorded_urls,
             wants_all: self.waits_for_all(),
@@ -188,6 +203,7 @@ impl<'a> IdCheck<'a> {
         };
         let urls: Vec<String> = self.urls.iter().chain(recorded_urls).cloned().collect();
         let received = query.send(&urls).await;
+
         let is_of_same_cluster = |report: &&PeerReport| !has_moved && report.cluster_id == member.cluster_id;
         let listed = received.reports.iter().filter(is_of_same_cluster).flat_map(PeerReport::other_urls);
         self.urls.extend(listed.cloned());
@@ -220,6 +236,7 @@ fn log_delay(member: &UnconfirmedMember, own: LineageIdentity, received: &Report
     let mut lineages = received.reports.iter().filter_map(|report| report.lineage);
     let has_other_origin = lineages.any(|other| other.is_bootstrapping() && other.differs_from(own));
     let is_other = |report: &&PeerReport| report.cluster_id != member.cluster_id;
+
     match received.reports.iter().find(is_other) {
         Some(other) => tracing::error!(
             "local-member-id" = %member.id,

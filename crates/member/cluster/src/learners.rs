@@ -31,6 +31,7 @@ pub(crate) async fn promote_when_ready(replica: Arc<Replica>, context: Context) 
         let Some(learner) = learners.next().map(|learner| learner.id) else {
             continue;
         };
+
         let promoted = if replica.status.raft().leads {
             promote_next(&replica).await
         } else if is_led_by_go(&replica).await {
@@ -40,6 +41,7 @@ pub(crate) async fn promote_when_ready(replica: Arc<Replica>, context: Context) 
         } else {
             continue;
         };
+
         match promoted {
             Ok(Some(learner)) => {
                 (context.audit)(&MemberChange::Promote(learner));
@@ -99,6 +101,7 @@ pub fn promote_learner(
 async fn promote(replica: &Replica, id: MemberId) -> Result<Vec<etcdserverpb::Member>, ErrorKind> {
     let progress = replica.raft_group().progress().await?;
     let own = progress.get(&replica.id).ok_or(ErrorKind::NotLeader)?;
+
     if replica.status.replicated().membership.get(id).is_none() {
         // A follower can acknowledge the addition of a member before the leader has applied it.
         replica.reads().barrier().await?;
@@ -109,6 +112,7 @@ async fn promote(replica: &Replica, id: MemberId) -> Result<Vec<etcdserverpb::Me
         Some(member) if !member.is_learner => return Err(ErrorKind::MemberNotLearner),
         Some(_) => {}
     }
+
     let learned = progress.get(&id).map_or(0, |learner| learner.matched);
     if !is_ready(learned, own.matched) {
         return Err(ErrorKind::LearnerNotReady);
@@ -116,6 +120,7 @@ async fn promote(replica: &Replica, id: MemberId) -> Result<Vec<etcdserverpb::Me
     if replica.config.strict_reconfig_check {
         replicated.membership.may_promote()?;
     }
+
     match replica.proposals().change_members(&MemberChange::Promote(id)).await?.outcome {
         Outcome::Members(members) => Ok(members),
         _ => Err(ErrorKind::ProposalDropped),

@@ -35,13 +35,16 @@ async fn query_members(replica: &Arc<Replica>) {
     if replica.reads().barrier().await.is_err() {
         return;
     }
+
     let began = replica.lineages.begin_query();
     let others = replica.other_members();
     let urls: Vec<String> = others.iter().flat_map(|member| member.peer_urls.clone()).collect();
     let mut reports = ReportQuery::of(replica, RUNNING_TIMEOUT, true).send(&urls).await.reports;
+
     let lists_this = |report: &PeerReport| report.members.iter().any(|member| member.id == replica.id);
     reports
         .retain(|report| report.is_current && report.cluster_id == replica.cluster_id && lists_this(report));
+
     let has_none = |urls: &[String]| {
         let mut reports = reports.iter().filter(|report| urls.contains(&report.url));
         reports.any(|report| report.lineage == Some(LineageIdentity::Unknown))

@@ -62,6 +62,7 @@ pub fn wait_to_yield(replica: &Replica) -> LocalBoxFuture<'_, PeerReport> {
             if replica.lineages.callers().is_empty() && replica.lineages.meetings().is_empty() {
                 replica.lineages.wait_for_caller().await;
             }
+
             if let Some(report) = judge_callers(replica).await {
                 tracing::warn!(
                     "remote-peer-url" = report.url,
@@ -69,6 +70,7 @@ pub fn wait_to_yield(replica: &Replica) -> LocalBoxFuture<'_, PeerReport> {
                 );
                 return report;
             }
+
             let meetings = replica.lineages.meetings();
             if !meetings.is_empty() && log_at <= Instant::now() {
                 log_at = Instant::now() + LOG_INTERVAL;
@@ -91,9 +93,16 @@ async fn judge_callers(replica: &Replica) -> Option<PeerReport> {
             () = wait_for_new_caller(replica, &callers) => {}
         }
     };
-    let (meetings, reports): (Vec<Meeting>, Vec<_>) = judged.into_iter().flatten().unzip();
-    let yields_to = meetings.iter().zip(reports).find(|(it, _)| it.reaction == Reaction::Yield);
-    let yields_to = yields_to.and_then(|(_, report)| report);
+
+    let mut meetings = Vec::new();
+    let mut yields_to = None;
+    for (meeting, report) in judged.into_iter().flatten() {
+        if meeting.reaction == Reaction::Yield && yields_to.is_none() {
+            yields_to = report;
+        }
+        meetings.push(meeting);
+    }
+
     set_meetings(replica, meetings);
     yields_to
 }
@@ -117,6 +126,8 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
     let wants_current = other.is_of_other_cluster || is_alone_with_data || is_refused;
     let query = ReportQuery::of(replica, REQUEST_TIMEOUT, wants_current);
     let report = query.send(&other.urls).await.reports.pop();
+
+    // This member's own state is read again, because a client may have written during the request.
     let members = replica.members();
     let called = Called {
         identity: replica.lineages.identity(),
@@ -133,12 +144,15 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
         let has_url = member.peer_urls.iter().any(|url| other.urls.contains(url));
         member.id != replica.id && (member.id == other.id || has_url)
     });
+
     let has_accepted_leader = replica.leader().is_some_and(|id| !replica.lineages.has_refused(id));
     let reaction = match &report {
         Some(report) if is_refused => reaction_to_refused(report, has_accepted_leader),
         Some(report) => called.reaction(report, is_other_written, is_member),
         None => Reaction::Report,
     };
+
+    // Halt at once, because the reports of other callers may take seconds.
     if reaction != Reaction::Report {
         replica.status.set_halted(true);
     }
@@ -157,8 +171,8 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
         replica.peers.transport().introduce(&report.url, STARTING_TIMEOUT).await;
     }
 
-    let matters =
-        !other.is_of_other_cluster || (is_member || lists_this) && !is_gone || reaction != Reaction::Report;
+    let is_related = (is_member || lists_this) && !is_gone;
+    let matters = !other.is_of_other_cluster || is_related || reaction != Reaction::Report;
     let listed_id = listed.map(|it| it.id).filter(|_| called.is_sole_voter);
     matters.then_some((Meeting { other, reaction, listed_id }, report))
 }
@@ -170,6 +184,7 @@ fn set_meetings(replica: &Replica, meetings: Vec<Meeting>) {
         // lost quorum.
         replica.leases().restart_all();
     }
+
     replica.status.set_halted(halts);
     replica.lineages.set_meetings(meetings);
 }
@@ -231,6 +246,7 @@ fn describe(summary: Option<&Summary>) -> String {
             .and_then(|secs| jiff::Timestamp::from_second(secs).ok());
         time.unwrap_or_default()
     };
+
     let beginning = match identity {
         LineageIdentity::Unknown => "a history without an identity".to_owned(),
         LineageIdentity::Bootstrapping(Origin::Backup { .. }) => {

@@ -119,6 +119,7 @@ impl MemberClient {
             request = request.header(LINEAGE_HEADER, summary).header(SERVER_FROM, id.to_string());
         }
         let request = request.body(body).map_err(|error| error.to_string())?;
+
         let mut failure = "the member has no peer URL".to_owned();
         for url in urls {
             match self.client.call(url, request.clone(), timeout, bytes_max).await {
@@ -150,7 +151,8 @@ fn json_request(path: &str) -> Builder {
 /// `--force-new-cluster`, the removed members keep running for a while, and an old copy of a member's data
 /// can lack members or contradict the leader's log.
 pub fn is_from_other_lineage(receiver: &Replica, headers: &HeaderMap) -> bool {
-    let (status, lineages) = (&receiver.status, &receiver.lineages);
+    let status = &receiver.status;
+    let lineages = &receiver.lineages;
     let has_diverged = |id| {
         status.replicated().membership.is_removed(id)
             || lineages.is_stranger(id)

@@ -36,6 +36,7 @@ pub(crate) async fn clear_when_all_have_room(replica: Arc<Replica>) {
     let Some(delay) = replica.config.nospace_clear_delay else {
         return;
     };
+
     let interval = (delay / 10).clamp(INTERVAL_MIN, INTERVAL_MAX);
     let mut timer = RoomTimer::default();
     let mut reported = Vec::new();
@@ -44,6 +45,7 @@ pub(crate) async fn clear_when_all_have_room(replica: Arc<Replica>) {
         tasks::next_period(interval).await;
         let raft = replica.status.raft();
         let alarms = replica.alarms();
+
         // etcd 3.5 forgets alarm CORRUPT when NOSPACE is cleared, so nothing is cleared while both are
         // active.
         let is_corrupt = alarms.iter().any(|alarm| alarm.alarm != AlarmType::Nospace as i32);
@@ -53,8 +55,10 @@ pub(crate) async fn clear_when_all_have_room(replica: Arc<Replica>) {
             lacked_disk_space = false;
             continue;
         }
+
         let stores = store_sizes(&replica, &alarms).await;
         report_members_without_room(&stores, &mut reported);
+
         let is_any_disk_full = stores.iter().any(|(_, store)| store.is_some_and(|store| store.is_disk_full));
         let lacks_disk_space = is_any_disk_full && query_voters(&replica).await != QuorumSpace::Enough;
         if lacks_disk_space && !lacked_disk_space {
@@ -65,6 +69,7 @@ pub(crate) async fn clear_when_all_have_room(replica: Arc<Replica>) {
             timer = RoomTimer::default();
             continue;
         }
+
         let sizes = stores.iter().map(|(_, store)| *store);
         if timer.observe(replica.now_ms(), delay.as_millis() as u64, sizes) {
             tracing::info!("all members have room again; clearing alarm NOSPACE");
@@ -90,6 +95,7 @@ fn report_members_without_room(stores: &[(MemberId, Option<StoreSize>)], reporte
     if members == *reported {
         return;
     }
+
     for (id, store) in blocking.filter(|(id, _)| !reported.contains(id)) {
         match store {
             Some(store) => tracing::info!(

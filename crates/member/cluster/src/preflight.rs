@@ -30,6 +30,7 @@ pub fn check(context: &Context) -> LocalBoxFuture<'_, Result<(), Unfit>> {
         if !is_forced && !dir.database().exists() {
             return Ok(());
         }
+
         match LoggedCluster::read(&disk, &dir) {
             Ok(logged) if is_forced => check_force(context, &logged).await,
             Ok(logged) => check_conversion(context, &logged).await,
@@ -45,7 +46,8 @@ pub fn check(context: &Context) -> LocalBoxFuture<'_, Result<(), Unfit>> {
 pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let dir = data_dir_of(&context.config);
-    let (Some(timeout), true) = (context.config.join_timeout, Storage::is_initialized(&*disk, &dir)?) else {
+    let has_data = Storage::is_initialized(&*disk, &dir)?;
+    let Some(timeout) = context.config.join_timeout.filter(|_| has_data) else {
         return Ok(());
     };
 
@@ -75,6 +77,7 @@ pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError
             _ => return Ok(()),
         }
     }
+
     const REASON: &str = "this member was removed, and the cluster has added a new one at its peer URLs";
     removal::check_room_aside(&*disk, &dir)?;
     Ok(removal::move_member_aside(&*disk, &dir, REASON, SystemTime::now())?)
@@ -88,6 +91,7 @@ async fn check_force(context: &Context, logged: &LoggedCluster) -> Result<(), Un
     let counts_on_this =
         |it: &&PeerReport| it.cluster_id == logged.cluster_id && it.owner_of_urls == Some(logged.id);
     let reports: Vec<&PeerReport> = reports.iter().filter(counts_on_this).collect();
+
     // Responses from a majority count even if none is up to date, because the members may be electing a
     // leader just now.
     let is_quorum = |report: &PeerReport| {
@@ -107,6 +111,7 @@ async fn check_conversion(context: &Context, logged: &LoggedCluster) -> Result<(
     let config = &context.config;
     let client = MemberClient::new(logged.cluster_id, context.client.clone());
     versions::check_none_is_too_old(&client, &logged.others()).await?;
+
     let own = logged.members.iter().find(|member| member.id == logged.id);
     let moved = own.filter(|own| !has_peer_urls(own, &config.initial_advertise_peer_urls));
     let (data, recorded_urls) = match moved {
@@ -114,6 +119,7 @@ async fn check_conversion(context: &Context, logged: &LoggedCluster) -> Result<(
         Some(own) => (LocalData::UrlsChanged, &own.peer_urls[..]),
         None => return Ok(()),
     };
+
     let urls = [logged.other_peer_urls(), recorded_urls.to_vec()].concat();
     let query = ReportQuery { recorded_urls, ..ReportQuery::before_start(context, STARTING_TIMEOUT, false) };
     let member = unconfirmed_member(config, logged.id, logged.cluster_id, data);

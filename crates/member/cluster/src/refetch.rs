@@ -58,12 +58,14 @@ pub fn order(replica: &Replica, donor: MemberId) -> BoxFuture<'_, Result<FetchSt
         let replicated = replica.status.replicated();
         let listed = replicated.membership.get(donor).filter(|_| donor != replica.id);
         let urls = listed.ok_or(format!("{donor} is not another member of this cluster"))?.peer_urls.clone();
+
         let reports = ReportQuery::of(replica, RUNNING_TIMEOUT, true).send(&urls).await.reports;
         let own = replica.lineages.identity();
         let can_provide =
             |report: &PeerReport| report.is_current && own.lineage().is_some() && report.lineage == Some(own);
         let others =
             replica.raft_group().connected_since(Instant::now()) - usize::from(!replica.is_learner());
+
         let problem = if !reports.iter().any(can_provide) {
             "it does not respond, has no quorum, or runs etcd or a release before 0.3.0"
         } else if others <= replicated.membership.voters().count() / 2 {
@@ -103,11 +105,13 @@ fn mount_of(path: &std::path::Path) -> Option<u64> {
 /// Replaces the store. The error is a message for the operator.
 pub fn fetch_store<'a>(context: &'a Context, why: &'a FetchStore) -> LocalBoxFuture<'a, Result<(), String>> {
     Box::pin(async move {
-        let (config, dir) = (&context.config, data_dir_of(&context.config));
+        let config = &context.config;
+        let dir = data_dir_of(config);
         let reason = match why {
             FetchStore::Unusable(fault) => fault.as_str(),
             FetchStore::Ordered(_) => "an operator has requested the state of another member",
         };
+
         let failed = |error: StorageError| format!("{reason}. The store cannot be replaced: {error}");
         let read = || -> Result<Refetch, String> {
             let refetch = Refetch::of(Arc::new(RealDisk), &dir).map_err(failed)?;
@@ -121,6 +125,7 @@ pub fn fetch_store<'a>(context: &'a Context, why: &'a FetchStore) -> LocalBoxFut
             tracing::warn!(error = reason, "rebuilt the store from the raft log");
             Ok(())
         };
+
         let refetch = read()?;
         let (mut donors, wait_max) = match why {
             FetchStore::Unusable(_) => (refetch.peer_urls(), GIVE_UP_AFTER),
@@ -130,11 +135,13 @@ pub fn fetch_store<'a>(context: &'a Context, why: &'a FetchStore) -> LocalBoxFut
             drop(refetch);
             return rebuild_or(reason.to_owned());
         }
+
         removal::check_room_aside(&RealDisk, &dir).map_err(failed)?;
         tracing::warn!(error = reason, "cannot use the store; fetching the state of another member");
         context.waiting.set(FETCHING);
         let client =
             MemberClient::of_stopped(refetch.cluster_id, refetch.id, refetch.lineage, context.client.clone());
+
         let fetching = refetch.begin().map_err(failed)?;
         match receive_state(&fetching, &client, &mut donors, wait_max).await {
             Ok(snapshot) => {
@@ -172,7 +179,8 @@ async fn receive_state(
     wait_max: Duration,
 ) -> Result<proto::raftpb::Snapshot, String> {
     // Each donor gets at least one request, even if unresponsive donors have used up the time.
-    let (mut deadline, mut untried) = (Instant::now() + wait_max, donors.len());
+    let mut untried = donors.len();
+    let mut deadline = Instant::now() + wait_max;
     loop {
         let request = fetching.request().map_err(|error| error.to_string())?;
         let response = client.fetch(&donors[..1], STATE_PATH, request, STATE_TIMEOUT).await;
@@ -181,13 +189,20 @@ async fn receive_state(
             StatusCode::OK => fetching.receive(response.into_body()).map_err(|error| error.to_string()),
             status => Err(format!("{status}: {}", String::from_utf8_lossy(response.body()).trim())),
         });
+
         match fetched {
             Ok(Fetched::All(snapshot)) => return Ok(snapshot),
-            Ok(Fetched::Part) => (deadline, untried) = (Instant::now() + wait_max, donors.len()),
+            Ok(Fetched::Part) => {
+                untried = donors.len();
+                deadline = Instant::now() + wait_max;
+            }
             Err(error) => {
                 let url = donors.remove(0);
                 let error = format!("{url}: {error}");
-                donors.extend((!lacks_path).then_some(url));
+                if !lacks_path {
+                    donors.push(url);
+                }
+
                 untried = untried.saturating_sub(1);
                 if donors.is_empty() || untried == 0 && deadline <= Instant::now() {
                     return Err(error);

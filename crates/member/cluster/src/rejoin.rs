@@ -72,16 +72,21 @@ pub async fn rejoin(
     };
     let mut reminder = Reminder::new(Instant::now());
     let join_timeout = context.config.join_timeout.unwrap_or_default();
-    // If two members without data wait, the one that began first is replaced first. If they began together,
-    // it is the one with the lower URL.
-    let (mut is_second, mut replaceable_at) = (true, Instant::now());
+    let own_url = context.config.peer_urls().into_iter().min();
+    let mut is_second = true;
+    let mut replaceable_at = Instant::now();
+
     loop {
         let received = driver.request_reports().await;
         let reports = &received.reports;
         let without_data = received.without_data();
+
+        // If two members without data wait, the one that began first is replaced first. This one is second if
+        // another has waited in every round. If they began together, the one with the lower URL is first.
         is_second &= !without_data.is_empty();
-        let own_url = context.config.peer_urls().into_iter().min();
         let gives_way = without_data.first().is_some_and(|url| Some(url) < own_url.as_ref());
+        let another_goes_first = is_second || gives_way;
+
         let step = match driver.affiliation.standing(reports, &without_data) {
             Standing::ClusterIsGone => {
                 info!("no member has the data of this member's former cluster any more");
@@ -93,27 +98,30 @@ pub async fn rejoin(
             Standing::TwoLineages => ReplacementStep::Wait(Obstacle::TwoLineages),
             Standing::Unknown => ReplacementStep::Wait(Obstacle::NoQuorum),
         };
+
         // Restart the exit timer as long as this member can be replaced. A replacement that has begun is
         // always finished, however slowly the others respond.
-        if driver.affiliation.proposed().is_some()
-            || !is_second && !gives_way && step != ReplacementStep::Wait(Obstacle::NoQuorum)
-        {
+        let has_begun = driver.affiliation.proposed().is_some();
+        let can_begin = !another_goes_first && step != ReplacementStep::Wait(Obstacle::NoQuorum);
+        if has_begun || can_begin {
             replaceable_at = Instant::now();
         }
+
         if let ReplacementStep::Wait(obstacle) = step {
             let cure = match obstacle {
                 _ if reports.is_empty() => NO_RESPONSE.to_owned(),
-                Obstacle::Delay if is_second || gives_way => ANOTHER_WAITS.to_owned(),
+                Obstacle::Delay if another_goes_first => ANOTHER_WAITS.to_owned(),
                 _ => advice(obstacle, driver.lost_id()),
             };
             if context.waiting.set(&cure) {
                 info!(reason = cure, "waiting before this member is replaced");
             }
+
             // If another member lost its data first, exit without waiting for an election, because a new
             // leader would not change that order.
-            let is_certain = is_second && !reports.is_empty() && driver.affiliation.proposed().is_none();
-            let exits = replaceable_at.elapsed()
-                > if is_certain { join_timeout } else { join_timeout.max(EXIT_AFTER) };
+            let is_certain = is_second && !reports.is_empty() && !has_begun;
+            let wait_max = if is_certain { join_timeout } else { join_timeout.max(EXIT_AFTER) };
+            let exits = replaceable_at.elapsed() > wait_max;
             if exits || obstacle != Obstacle::Delay && reminder.is_due(Instant::now()) {
                 let error = received.describe_failures();
                 warn!(error, cure, "this member has lost its data, and cannot be replaced yet");
@@ -175,6 +183,7 @@ impl Driver<'_> {
         let Some(delay) = config.auto_replace_delay else {
             return Err(self.refusal(Reason::DataLost(lost.id)));
         };
+
         // With `--join-timeout`, the flags need not describe the cluster, so the cluster ID that follows from
         // them is not compared.
         let planned = new_cluster(config).filter(|_| config.join_timeout.is_none());
@@ -189,6 +198,7 @@ impl Driver<'_> {
             );
         }
         self.lost_since.get_or_insert_with(Instant::now);
+
         let mut peer_urls = config.peer_urls();
         peer_urls.sort_unstable();
         // The replacement is planned anew in each round, so that the new ID has the current role of the lost
@@ -203,10 +213,15 @@ impl Driver<'_> {
             }
             step => step,
         };
+
+        // This process may be a clone of a running member, which must not be removed.
         let is_change = matches!(step, ReplacementStep::Change(_));
         if is_change || self.probe_at <= Instant::now() {
             self.check_no_other_process(&replacement).await?;
         }
+
+        // The plan is stored before it is proposed. After a restart, this member could otherwise not tell its
+        // own removal from an operator's.
         let is_held = step == ReplacementStep::Wait(Obstacle::ReplacedRecently);
         if is_change || is_held && self.affiliation.replacement.is_none() {
             self.save(Affiliation {
@@ -215,6 +230,7 @@ impl Driver<'_> {
                 ..self.affiliation.clone()
             })?;
         }
+
         if is_change {
             info!("lost-member-id" = %lost.id, "removing the ID of this member, whose data is lost");
         }
@@ -238,6 +254,7 @@ impl Driver<'_> {
             }
             return Err(self.refusal(Reason::Removed(None)));
         };
+
         let step = replacement.next_step(&self.observe(report, reports), limits(&self.context.config));
         if matches!(step, ReplacementStep::Change(_)) {
             if self.additions == 0 {
@@ -269,6 +286,7 @@ impl Driver<'_> {
             known.lost = lost.map(|id| id.0).or(known.lost);
         }
         known.urls.extend(report.other_urls().cloned());
+
         if known == self.affiliation { Ok(()) } else { self.save(known) }
     }
 
@@ -313,8 +331,8 @@ impl Driver<'_> {
     }
 
     fn refusal(&self, reason: Reason) -> BootstrapError {
-        let (id, cluster_id) = (self.lost_id(), ClusterId(self.affiliation.cluster_id));
-        let member = unconfirmed_member(&self.context.config, id, cluster_id, LocalData::Empty);
+        let cluster_id = ClusterId(self.affiliation.cluster_id);
+        let member = unconfirmed_member(&self.context.config, self.lost_id(), cluster_id, LocalData::Empty);
         IdRefusal { member, reason }.into()
     }
 
@@ -333,6 +351,7 @@ impl Driver<'_> {
         let proposer = Proposer { id: replacement.new.id, cluster_id: current.cluster_id, version: VERSION };
         // No member waits for the result, so the request ID does not matter.
         let change = change.to_conf_change(0);
+
         for report in reports {
             let has_url = |member: &&Member| member.peer_urls.contains(&report.url);
             let Some(to) = current.members.iter().find(has_url) else {
@@ -444,6 +463,7 @@ async fn become_voter(replica: &Replica, context: &Context, replacement: &Replac
         }
         tokio::time::sleep(STEP_PAUSE).await;
     }
+
     let lost = Some(replacement.lost).filter(|id| *id != UNKNOWN_ID);
     info!(
         "lost-member-id" = lost.map(tracing::field::display),
@@ -458,6 +478,7 @@ fn unfinished(replica: &Replica) -> Option<Replacement> {
     if let Some(replacement) = stored.filter(|replacement| replacement.new.id == replica.id) {
         return Some(replacement);
     }
+
     // If the data was lost again before this member took part in raft, `replacement.json` and the lost ID are
     // gone. The stamp encoded in the member's ID still shows that it is a replacement.
     let replicated = replica.status.replicated();

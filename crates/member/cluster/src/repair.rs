@@ -45,6 +45,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         tasks::next_period(CHECK_INTERVAL).await;
         let damaged = replica.store.damaged_files();
         files.retain(|path, _| damaged.contains(path));
+
         for path in damaged {
             let attempts = files.entry(path.clone()).or_insert(Attempts {
                 next_at: Instant::now(),
@@ -54,6 +55,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
             if attempts.next_at > Instant::now() {
                 continue;
             }
+
             if let Err(error) = attempt(&replica, &path, &mut attempts.logged_missing).await {
                 tracing::warn!(path = %path.display(), error, "failed to replace a damaged segment; will try \
                     again");
@@ -69,6 +71,7 @@ async fn attempt(replica: &Arc<Replica>, path: &Path, logged_missing: &mut usize
     let Some(mut repair) = blocking(replica, move |replica| replica.store.begin_repair(&file)).await? else {
         return Ok(());
     };
+
     let damaged = repair.missing();
     for request in record_requests(&damaged) {
         let offered = fetch_copies(replica, request).await;
@@ -78,14 +81,17 @@ async fn attempt(replica: &Arc<Replica>, path: &Path, logged_missing: &mut usize
         };
         repair = blocking(replica, restore).await?;
     }
+
     let missing = repair.missing().len();
     if missing > 0 {
-        if std::mem::replace(logged_missing, missing) != missing {
+        if *logged_missing != missing {
+            *logged_missing = missing;
             let path = path.to_owned();
             blocking(replica, move |replica| log_lost(replica, &repair, &path)).await?;
         }
         return Ok(());
     }
+
     let is_replaced = blocking(replica, move |replica| repair.finish(&replica.store)).await?;
     if is_replaced.map_err(|error| error.to_string())? {
         tracing::warn!(
@@ -101,7 +107,8 @@ async fn attempt(replica: &Arc<Replica>, path: &Path, logged_missing: &mut usize
 /// Sends the request to all other members, and returns the copies that they offer. Members that fail are
 /// skipped.
 async fn fetch_copies(replica: &Replica, request: Bytes) -> Vec<Copies> {
-    let (client, others) = (MemberClient::of(replica), replica.other_members());
+    let client = MemberClient::of(replica);
+    let others = replica.other_members();
     let requests = others.iter().map(async |member| {
         let response = client.fetch(&member.peer_urls, RECORDS_PATH, request.clone(), RECORDS_TIMEOUT);
         let response = response.await.ok().filter(|it| it.status() == StatusCode::OK)?;

@@ -150,6 +150,7 @@ impl<'a> ReportQuery<'a> {
     pub(crate) async fn send(&self, urls: &[String]) -> Reports {
         let requests = urls.iter().map(async |url| (url, self.request_report(url).await));
         let mut requests: FuturesUnordered<_> = requests.collect();
+
         let mut received = Reports::default();
         loop {
             let is_enough = |report: &PeerReport| report.is_current || !self.wants_current;
@@ -173,17 +174,20 @@ impl<'a> ReportQuery<'a> {
                 .get(url, DOWNGRADE_ENABLED, CONFIRM_TIMEOUT)
                 .await
                 .is_ok_and(|response| response.status() == StatusCode::OK);
+
         // Request the contacts first, so that the member list is at least as new as the contacts'
         // `has_replayed`.
         let contacts = self.get(url, CONTACTS_PATH, self.timeout).await?;
         let response = self.get(url, "/members", self.timeout).await?;
         let (cluster_id, members) = read_members(&response)?;
+
         let contacts = Some(contacts)
             .filter(|response| response.status() == StatusCode::OK)
             .and_then(|response| serde_json::from_slice::<Contacts>(response.body()).ok());
         if contacts.is_some() && contacts.as_ref().map(|contacts| contacts.process) == self.process {
             return Ok(None);
         }
+
         let contacts = contacts.unwrap_or_default();
         let to_ids = |ids: Vec<u64>| ids.into_iter().map(MemberId).collect();
         Ok(Some(PeerReport {
@@ -239,9 +243,11 @@ fn read_members(response: &Response<Bytes>) -> Result<(ClusterId, Vec<Member>), 
     if response.status() != StatusCode::OK {
         return Err(format!("unexpected status {}", response.status()).into());
     }
+
     let id = response.headers().get(CLUSTER_ID).and_then(|id| id.to_str().ok());
     let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
     let id = id.ok_or("the response has no cluster ID".to_owned())?;
+
     let members: Vec<Member> = serde_json::from_slice(response.body()).map_err(|error| error.to_string())?;
     if members.is_empty() {
         Err("it does not know the members yet".to_owned().into())

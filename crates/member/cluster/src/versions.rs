@@ -63,12 +63,14 @@ impl MemberVersions {
 /// While this member is the leader, updates the cluster version.
 pub(crate) async fn maintain_cluster_version(replica: Arc<Replica>) {
     loop {
-        let (raft, known) = (replica.status.raft(), replica.status.replicated());
+        let raft = replica.status.raft();
+        let known = replica.status.replicated();
         if raft.leads
             && let Err(ErrorKind::Stopped) = update_cluster_version(&replica, raft.term).await
         {
             return;
         }
+
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
             () = replica.status.leader_change(raft.leader) => {}
@@ -90,6 +92,7 @@ async fn update_cluster_version(replica: &Replica, term: Term) -> Result<(), Err
             return Ok(());
         }
     };
+
     match versions.version() {
         Some(from) => info!(
             from = from.major_minor(),
@@ -103,6 +106,7 @@ async fn update_cluster_version(replica: &Replica, term: Term) -> Result<(), Err
             );
         }
     }
+
     let set = ClusterVersionSetRequest { ver: version.to_string() };
     let request = InternalRaftRequest { cluster_version_set: Some(set), ..Default::default() };
     // Propose only as the leader of `term`. A later leader may have decided on another version, so the
@@ -123,10 +127,12 @@ pub(crate) async fn end_downgrade(replica: Arc<Replica>) {
     }
     loop {
         tasks::next_period(interval).await;
-        let (raft, versions) = (replica.status.raft(), replica.status.replicated().versions.clone());
+        let raft = replica.status.raft();
+        let versions = replica.status.replicated().versions.clone();
         if !raft.leads || !versions.downgrade().enabled {
             continue;
         }
+
         if versions.is_downgraded(server_versions(&replica).await) {
             let target = &versions.downgrade().target_version;
             info!("cluster-version" = target, "the cluster has been downgraded");
@@ -267,7 +273,8 @@ pub fn oldest(replica: &Replica) -> Response<Bytes> {
 /// Whether all members support the cluster version `target`. etcd members support their own version and the
 /// one below it.
 async fn all_support(replica: &Replica, target: Version) -> bool {
-    let (client, others) = (MemberClient::of(replica), replica.other_members());
+    let client = MemberClient::of(replica);
+    let others = replica.other_members();
     let oldest = others.iter().map(|member| oldest_supported(&client, member));
     let supports = |oldest: Option<Version>| oldest.is_some_and(|oldest| oldest <= target);
     join_all(oldest).await.into_iter().all(supports)
@@ -304,6 +311,7 @@ pub fn downgrade<'a>(
         };
         let versions = replica.status.replicated().versions.clone();
         let found = versions.version().ok_or(ErrorKind::ClusterVersionUnavailable)?;
+
         match action {
             DowngradeAction::Enable => replica.proposals().propose(set_downgrade(target)).await.map(drop)?,
             // Canceling also succeeds if no downgrade is enabled.
@@ -321,6 +329,7 @@ async fn check_downgrade(replica: &Replica, version: &str) -> Result<Version, Er
     if replica.status.replicated().versions.version().is_none() {
         return Err(ErrorKind::ClusterVersionUnavailable);
     }
+
     // The decision must not be based on outdated versions.
     replica.reads().barrier().await?;
     let versions = replica.status.replicated().versions.clone();
