@@ -1,10 +1,10 @@
 //! TLS versions, and cipher suites by the names that Go has for them.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::crypto::{CipherSuiteCommon, CryptoProvider, aws_lc_rs};
 use rustls::version::{TLS12, TLS13};
-use rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
+use rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion, Tls12CipherSuite};
 use thiserror::Error;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,6 +72,21 @@ const UNSAFE_NAMES: [&str; 16] = [
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 
+/// The cipher suites of TLS 1.2 without a limit on the records of a connection, as in Go.
+///
+/// rustls uses a key of AES-GCM for 2^24 records. TLS 1.3 then changes the key, which TLS 1.2 can't do. There
+/// rustls discards all further output but leaves the socket open, so some clients would wait forever.
+static TLS12_SUITES: LazyLock<Vec<Tls12CipherSuite>> = LazyLock::new(|| {
+    let without_limit = |suite: &SupportedCipherSuite| match *suite {
+        SupportedCipherSuite::Tls12(suite) => Some(Tls12CipherSuite {
+            common: CipherSuiteCommon { confidentiality_limit: u64::MAX, ..suite.common },
+            ..*suite
+        }),
+        SupportedCipherSuite::Tls13(_) => None,
+    };
+    aws_lc_rs::DEFAULT_CIPHER_SUITES.iter().filter_map(without_limit).collect()
+});
+
 impl Suite {
     pub fn name(self) -> &'static str {
         self.0.as_str().unwrap_or_default()
@@ -121,6 +136,9 @@ impl Protocols {
     /// The cryptography provider, restricted to the allowed cipher suites.
     pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
         let mut provider = aws_lc_rs::default_provider();
+        provider.cipher_suites.retain(|suite| suite.tls13().is_some());
+        provider.cipher_suites.extend(TLS12_SUITES.iter().map(SupportedCipherSuite::Tls12));
+
         let allowed = |suite: &SupportedCipherSuite| {
             suite.tls13().is_some() || self.suites.is_empty() || self.suites.contains(&Suite(suite.suite()))
         };
@@ -187,5 +205,16 @@ mod tests {
         let provider = Protocols { suites, ..Protocols::default() }.provider();
         let of_tls12 = provider.cipher_suites.iter().filter(|suite| suite.tls13().is_none());
         assert_eq!(of_tls12.count(), 1);
+    }
+
+    #[test]
+    fn tls12_connections_have_no_limit_of_records() {
+        let limit = |suite: &SupportedCipherSuite| match suite {
+            SupportedCipherSuite::Tls12(suite) => Some(suite.common.confidentiality_limit),
+            SupportedCipherSuite::Tls13(_) => None,
+        };
+        let provider = Protocols::default().provider();
+        let limits: Vec<_> = provider.cipher_suites.iter().filter_map(limit).collect();
+        assert_eq!(limits, [u64::MAX; 6]);
     }
 }
