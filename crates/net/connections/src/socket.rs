@@ -1,7 +1,7 @@
 //! Listening sockets, and their TLS settings.
 
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
@@ -86,15 +86,7 @@ impl BoundSocket {
         if !address.ip().is_unspecified() {
             return listen(address, reuse_port);
         }
-        // For an unspecified address, listen on both IPv4 and IPv6. If that fails, the machine may lack IPv6,
-        // so fall back to IPv4.
-        let all = SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), address.port());
-        match listen(all, reuse_port) {
-            Err(error) if address.is_ipv4() && error.kind() != io::ErrorKind::AddrInUse => {
-                listen(address, reuse_port)
-            }
-            bound => bound,
-        }
+        listen_everywhere(address.port(), |address| listen(address, reuse_port))
     }
 
     /// Binds to `address` as given. Unlike in [`bind_tcp`](Self::bind_tcp), `0.0.0.0` means IPv4 only.
@@ -139,6 +131,17 @@ impl BoundSocket {
     }
 }
 
+/// Listens on all addresses of both IPv4 and IPv6. If that fails, the machine may lack IPv6, so this falls
+/// back to IPv4.
+fn listen_everywhere<T>(port: u16, listen: impl Fn(SocketAddr) -> io::Result<T>) -> io::Result<T> {
+    match listen((Ipv6Addr::UNSPECIFIED, port).into()) {
+        Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
+            listen((Ipv4Addr::UNSPECIFIED, port).into())
+        }
+        bound => bound,
+    }
+}
+
 fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<BoundSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.is_ipv6() {
@@ -158,4 +161,26 @@ fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<BoundSocket> {
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     Ok(BoundSocket::Tcp(socket.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn wildcard_address_falls_back_to_ipv4_unless_the_port_is_taken() {
+        let bound = |ipv6_error: Option<Errno>| {
+            let listen = |address: SocketAddr| match ipv6_error {
+                Some(error) if address.is_ipv6() => Err(error.into()),
+                _ => Ok(address.to_string()),
+            };
+            listen_everywhere(2379, listen)
+        };
+
+        assert_eq!(bound(None).unwrap(), "[::]:2379");
+        assert_eq!(bound(Some(Errno::AFNOSUPPORT)).unwrap(), "0.0.0.0:2379");
+        assert_eq!(bound(Some(Errno::ADDRINUSE)).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    }
 }
