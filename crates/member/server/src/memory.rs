@@ -33,8 +33,13 @@ pub(crate) fn read_limit() -> MemoryLimit {
 /// Caches and responses stay well below the limit, so lasting high use comes from keys, leases or clients.
 pub(crate) async fn follow_limit(replica: Arc<Replica>) {
     let mut has_warned = false;
-    while let Some(used) = diagnostics::process::resident_bytes() {
-        let limit = diagnostics::cgroup::memory_limit();
+    loop {
+        // A read fails while the process has too many open files. The last limit then stays in force.
+        let Some((used, limit)) = read_usage_and_limit() else {
+            tasks::next_period(CHECK_INTERVAL).await;
+            continue;
+        };
+
         if limit != replica.memory_limit().0 {
             tracing::info!("limit-bytes" = limit, "the memory limit of the cgroup has changed");
             replica.set_memory_limit(MemoryLimit(limit));
@@ -52,6 +57,10 @@ pub(crate) async fn follow_limit(replica: Arc<Replica>) {
         has_warned = is_near;
         tasks::next_period(CHECK_INTERVAL).await;
     }
+}
+
+fn read_usage_and_limit() -> Option<(u64, Option<u64>)> {
+    diagnostics::process::resident_bytes().zip(diagnostics::cgroup::try_memory_limit().ok())
 }
 
 fn is_near_limit(used: u64, limit: u64, was_near: bool) -> bool {

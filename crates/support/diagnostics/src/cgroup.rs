@@ -5,7 +5,9 @@
 //! that hierarchy is mounted. The memory controller is either in a cgroup v1 hierarchy or in the single v2
 //! hierarchy.
 
+use std::cell::Cell;
 use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
 
 /// A limit of at least this value means "no limit", which cgroup v1 reports as a number near 2^63.
@@ -14,6 +16,26 @@ const UNLIMITED_MIN: u64 = 1 << 62;
 /// Returns the memory limit in bytes, or `None` if there is no limit or it can't be read.
 pub fn memory_limit() -> Option<u64> {
     limit(&|path| fs::read_to_string(path).ok())
+}
+
+/// Like [`memory_limit`], but fails if a file can't be read just now, as when the process has too many open
+/// files.
+pub fn try_memory_limit() -> io::Result<Option<u64>> {
+    try_limit(|path| fs::read_to_string(path))
+}
+
+fn try_limit(read: impl Fn(&Path) -> io::Result<String>) -> io::Result<Option<u64>> {
+    let failure = Cell::new(None);
+    let found = limit(&|path| match read(path) {
+        Ok(text) => Some(text),
+        // Not every group has every file, and the groups above may be closed to this process.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => None,
+        Err(error) => {
+            failure.set(Some(error));
+            None
+        }
+    });
+    failure.into_inner().map_or(Ok(found), Err)
 }
 
 type ReadFile<'a> = &'a dyn Fn(&Path) -> Option<String>;
@@ -141,5 +163,23 @@ mod tests {
         assert_eq!(limit(&|_| None), None);
         assert_eq!(limit_of("nonsense", " - \n", &[]), None);
         assert_eq!(limit_of("0::/\n", VERSION_2, &[("memory.max", "-1")]), None);
+    }
+
+    #[test]
+    fn cgroup_file_that_cannot_be_read_does_not_lift_the_limit() {
+        let limit_without = |unreadable: &str| {
+            try_limit(|path| match path.file_name().unwrap().to_str().unwrap() {
+                name if name == unreadable => Err(rustix::io::Errno::MFILE.into()),
+                "cgroup" => Ok("0::/\n".to_owned()),
+                "mountinfo" => Ok(VERSION_2.to_owned()),
+                "memory.max" => Ok("700\n".to_owned()),
+                _ => Err(ErrorKind::NotFound.into()),
+            })
+        };
+
+        assert_eq!(limit_without("another file").unwrap(), Some(700));
+        for name in ["cgroup", "mountinfo", "memory.max"] {
+            assert!(limit_without(name).is_err(), "{name}");
+        }
     }
 }
