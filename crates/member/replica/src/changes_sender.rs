@@ -12,7 +12,6 @@ use proto::raftpb::Message;
 use snapshot_db::v2store;
 use state_transfer::{Recipient, TransferSource, decode_position};
 use store::Store;
-use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout_at};
 use tracing::info;
 use types::{MemberId, Revision};
@@ -122,11 +121,14 @@ struct PartRead {
 }
 
 /// Reads the next part on another thread, while the previous one is sent.
-fn start_reading(mut source: TransferSource, from: Revision) -> JoinHandle<Result<PartRead, ReadError>> {
-    spawn_blocking(tasks::supervised(move || {
+fn start_reading(
+    mut source: TransferSource,
+    from: Revision,
+) -> impl Future<Output = Result<Result<PartRead, ReadError>, tasks::Stopped>> {
+    tasks::run_blocking(move || {
         let part = source.part(from)?;
         Ok(PartRead { source, from, part })
-    }))
+    })
 }
 
 async fn exchange(sender: &ChangesSender, request: Bytes) -> Result<Recipient, ChangesError> {

@@ -106,7 +106,7 @@ impl SnapshotSender {
         let (message, export) = frozen.map_err(|_| SendError::Stopping)??;
         let (chunk_sender, chunks) = mpsc::channel(CHUNKS_MAX);
         let (store, len, mut done) = (self.sources.store.clone(), export.len(), 0);
-        tokio::task::spawn_blocking(tasks::supervised(move || {
+        drop(tasks::run_blocking(move || {
             let written = export.write(|chunk| {
                 done += chunk.len() as u64;
                 let sent = send_piece(&store, &chunk_sender, chunk);

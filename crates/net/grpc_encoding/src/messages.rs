@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use tokio::task::JoinHandle;
+use tokio::sync::oneshot;
 use tonic::Status;
 
 use crate::gzip;
@@ -36,7 +36,7 @@ pub(crate) struct Messages {
     /// A large message that waits to be compressed or decompressed on another thread.
     large: Option<Bytes>,
     /// A message that is being converted on another thread.
-    job: Option<JoinHandle<Result<Vec<u8>, Status>>>,
+    job: Option<oneshot::Receiver<Result<Vec<u8>, Status>>>,
 }
 
 impl Messages {
@@ -75,8 +75,7 @@ impl Messages {
                     ready!(reserve(context, bytes_max, bytes_max))?;
                 }
                 self.large = None;
-                let work = tasks::supervised(move || convert(direction, &message));
-                self.job = Some(tokio::task::spawn_blocking(work));
+                self.job = Some(start_job(move || convert(direction, &message)));
             }
             if let Some(job) = &mut self.job {
                 let done = ready!(Pin::new(job).poll(context));
@@ -154,12 +153,15 @@ impl Messages {
     }
 }
 
-impl Drop for Messages {
-    fn drop(&mut self) {
-        if let Some(job) = &self.job {
-            job.abort();
+/// Runs `work` on a blocking thread, unless the receiver of its result is dropped before it begins.
+fn start_job<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> oneshot::Receiver<T> {
+    let (sender, result) = oneshot::channel();
+    drop(tasks::run_blocking(move || {
+        if !sender.is_closed() {
+            let _ = sender.send(work());
         }
-    }
+    }));
+    result
 }
 
 fn convert(direction: Direction, message: &[u8]) -> Result<Vec<u8>, Status> {

@@ -202,7 +202,7 @@ impl Receiver {
     {
         let (portions, received) = mpsc::channel(PORTIONS);
         // The file is written in a separate task, which cleans up even if the request is aborted.
-        let writer = tokio::task::spawn_blocking(move || self.write(message, received));
+        let writer = tasks::run_blocking(move || self.write(message, received));
         let mut next = Portion::Bytes(first);
         loop {
             let is_end = matches!(next, Portion::End);

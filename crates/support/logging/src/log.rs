@@ -12,6 +12,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::Interest;
 use tracing::{Event, Metadata, Subscriber, callsite};
 
+use crate::limit::Limit;
 use crate::line::{Line, source_location};
 use crate::options::Options;
 use crate::outputs::{Destination, LOG_MODE, Output};
@@ -20,6 +21,9 @@ use crate::severity::Severity;
 
 /// The maximum number of lines that one log statement writes per second. Further lines are only counted.
 const LINES_PER_SEC_MAX: u64 = 100;
+
+static THREADS: Limit =
+    Limit::new("threads of the process", "raise the limit of tasks (TasksMax, --pids-limit or ulimit -u)");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Format {
@@ -161,6 +165,11 @@ impl Log {
         // If a global subscriber is already installed, it stays in place.
         let _ = tracing::subscriber::set_global_default(self);
         std::panic::set_hook(Box::new(|panic| {
+            if tasks::is_panic_for_lack_of_threads() {
+                THREADS.delays();
+                return;
+            }
+
             log_panic(panic);
             let thread = std::thread::current();
             if !thread.name().is_some_and(|name| name.starts_with("archive-")) {

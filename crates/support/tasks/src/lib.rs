@@ -6,20 +6,21 @@
 
 mod eager;
 mod periodic;
+mod pool;
 mod supervision;
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::future::maybe_done;
-use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 pub use eager::{eager, wake_eagerly};
 pub use periodic::{next_period, unix_time};
+pub use pool::{THREAD_IDLE_MAX, is_panic_for_lack_of_threads};
 pub use supervision::{
     Panicked, guarded, has_panicked, supervise, supervised, supervised_task, wait_for_panic,
 };
@@ -78,24 +79,14 @@ pub fn run_blocking_on<T: Send + 'static, W: FnOnce() -> T + Send + 'static>(
     runtime: &Handle,
     work: W,
 ) -> impl Future<Output = Result<T, Stopped>> + Send + use<T, W> {
-    let result = Arc::new(Mutex::new(None));
-    let place = result.clone();
-    let done = spawn_blocking_boxed(
-        runtime,
-        Box::new(move || {
-            let result = work();
-            *place.lock() = Some(result);
-        }),
-    );
-    async move {
-        // The join error is not needed: after a panic the result is missing, which becomes `Stopped`.
-        let _ = done.await;
-        result.lock().take().ok_or(Stopped)
-    }
+    // If the work panics or never runs, the sender is dropped.
+    let (sender, result) = oneshot::channel();
+    spawn_blocking_boxed(runtime, Box::new(move || drop(sender.send(work()))));
+    async move { result.await.map_err(|_| Stopped) }
 }
 
-fn spawn_blocking_boxed(runtime: &Handle, work: Box<dyn FnOnce() + Send>) -> JoinHandle<()> {
-    runtime.spawn_blocking(supervised(work))
+fn spawn_blocking_boxed(runtime: &Handle, work: Box<dyn FnOnce() + Send>) {
+    pool::queue(runtime, Box::new(supervised(work)));
 }
 
 /// Runs `futures` concurrently and returns their outputs in order. Meant for only a few futures, because
@@ -118,7 +109,6 @@ pub async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F:
 #[cfg(test)]
 mod tests {
     use tokio::runtime::Builder;
-    use tokio::sync::oneshot;
 
     use super::*;
 

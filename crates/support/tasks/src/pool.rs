@@ -1,0 +1,80 @@
+//! Queues work for a runtime's blocking threads, even while the system refuses to start a thread.
+//!
+//! If a pool has no thread and can't start one, tokio queues the work and then panics. The next thread that
+//! the pool starts runs that work. So the panic is caught here, and a task asks for a thread until there is
+//! one.
+
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+
+/// A blocking thread ends after this time without work. Idle threads take turns, so a pool keeps at most as
+/// many as it gets jobs in this time. It is long enough that jobs in every second need no new thread.
+pub const THREAD_IDLE_MAX: Duration = Duration::from_millis(2500);
+
+/// The pause between two attempts to start a thread doubles, because each attempt queues an empty job.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+thread_local! {
+    static IS_QUEUEING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// For a panic hook: whether the current panic only says that a pool got no thread, and will be caught.
+pub fn is_panic_for_lack_of_threads() -> bool {
+    IS_QUEUEING.get()
+}
+
+pub(crate) fn queue(runtime: &Handle, work: Box<dyn FnOnce() + Send>) {
+    if queue_and_find_thread(runtime, work) {
+        return;
+    }
+
+    // Prefer the caller's runtime for the timer, because `runtime` may be a mere pool that runs no tasks.
+    let caller = Handle::try_current().unwrap_or_else(|_| runtime.clone());
+    let runtime = runtime.clone();
+    let retry: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(async move {
+        let mut pause = RETRY_PAUSE_MIN;
+        while !queue_and_find_thread(&runtime, Box::new(|| ())) {
+            tokio::time::sleep(pause).await;
+            pause = RETRY_PAUSE_MAX.min(pause * 2);
+        }
+    });
+    caller.spawn(retry);
+}
+
+/// Queues `work`. Returns false if the pool lacks a thread to run it.
+fn queue_and_find_thread(runtime: &Handle, work: Box<dyn FnOnce() + Send>) -> bool {
+    IS_QUEUEING.set(true);
+    let queued = catch_unwind(AssertUnwindSafe(|| drop(runtime.spawn_blocking(work))));
+    IS_QUEUEING.set(false);
+    queued.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tokio::runtime::Builder;
+
+    use super::*;
+
+    #[test]
+    fn blocking_work_waits_until_a_thread_can_be_started() {
+        // Tokio asks for a name just before it starts a thread, so a panic there stands for a refusal.
+        let attempts = AtomicUsize::new(0);
+        let name = move || {
+            assert!(attempts.fetch_add(1, Ordering::Relaxed) >= 3, "expected: there is no thread yet");
+            format!("hook ignores panics: {}", is_panic_for_lack_of_threads())
+        };
+        let runtime = Builder::new_current_thread().enable_time().thread_name_fn(name).build().unwrap();
+
+        let own_name = || std::thread::current().name().unwrap().to_owned();
+        let work = crate::run_blocking_on(runtime.handle(), own_name);
+        assert_eq!(runtime.block_on(work).unwrap(), "hook ignores panics: true");
+        assert!(!is_panic_for_lack_of_threads());
+    }
+}
