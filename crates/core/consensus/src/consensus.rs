@@ -287,6 +287,12 @@ impl Consensus {
         raft.mut_store().compact(convert::metadata_to_eraftpb(snapshot), upto, served);
     }
 
+    /// Reports the size of the state machine. [`compact`](Self::compact) keeps no more entries than that for
+    /// lagging followers, because a snapshot would then be less to send.
+    pub fn set_state_bytes(&mut self, bytes: u64) {
+        self.node.raft.mut_store().state_bytes = bytes;
+    }
+
     /// Calls [`compact`](Self::compact) at the applied index, if enough entries or bytes were applied since
     /// the last compaction. This needs no saved snapshot, because a follower is sent the state machine's
     /// current state.

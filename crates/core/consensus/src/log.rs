@@ -31,6 +31,9 @@ const SEND_BURST_BYTES_MAX: u64 = 64 << 20;
 /// Maximum bytes of entries before the snapshot that are kept for lagging followers.
 const CATCH_UP_BYTES_MAX: u64 = 128 << 20;
 
+/// However small the state is, this many bytes may be kept, so that a brief lag needs no snapshot.
+const SMALL_STATE_BYTES: u64 = 8 << 20;
+
 /// Maximum memory of the entries that are kept for a follower that is catching up after a snapshot. This is
 /// enough for one minute at 20,000 small writes per second. A follower that needs more gets another snapshot.
 const SERVED_MEMORY_MAX: u64 = 512 << 20;
@@ -53,6 +56,8 @@ pub(crate) struct Log {
     burst_left: Cell<u64>,
     /// [`CATCH_UP_BYTES_MAX`] or less.
     catch_up_bytes_max: u64,
+    /// The size of the state that a snapshot would transfer; `u64::MAX` until it is known.
+    pub state_bytes: u64,
     /// [`SERVED_MEMORY_MAX`] or less.
     served_memory_max: u64,
 }
@@ -69,6 +74,7 @@ impl Log {
             snapshot,
             burst_left: Cell::new(SEND_BURST_BYTES_MAX),
             catch_up_bytes_max: CATCH_UP_BYTES_MAX,
+            state_bytes: u64::MAX,
             served_memory_max: SERVED_MEMORY_MAX,
         }
     }
@@ -122,15 +128,16 @@ impl Log {
     }
 
     /// Records a snapshot of this member and drops the entries up to `upto`, which the snapshot covers. Drops
-    /// more if the remaining entries before the snapshot exceed [`CATCH_UP_BYTES_MAX`]. However, a follower
-    /// that is catching up needs the entries after `served`, so they are kept as far as they fit into
-    /// [`SERVED_MEMORY_MAX`].
+    /// more if the remaining entries before the snapshot exceed [`CATCH_UP_BYTES_MAX`] or the size of the
+    /// state. However, a follower that is catching up needs the entries after `served`, so they are kept as
+    /// far as they fit into [`SERVED_MEMORY_MAX`].
     pub(crate) fn compact(&mut self, snapshot: SnapshotMetadata, upto: Index, served: Option<Index>) {
         if snapshot.index > self.snapshot.index {
             self.snapshot = snapshot;
         }
         let mut upto = upto.max(self.base.0).min(self.snapshot.index);
-        while self.bytes_between(upto, self.snapshot.index) > self.catch_up_bytes_max {
+        let bytes_max = self.catch_up_bytes_max.min(self.state_bytes.max(SMALL_STATE_BYTES));
+        while self.bytes_between(upto, self.snapshot.index) > bytes_max {
             upto += 1;
         }
         let served = served.map_or(upto, |served| served.max(self.base.0));
@@ -345,6 +352,20 @@ mod tests {
         log.compact(meta(900, 1), 10, Some(10));
         log.check();
         assert_eq!(log.first(), 894);
+    }
+
+    #[test]
+    fn log_compaction_keeps_no_more_than_the_state_has() {
+        let kept_mib = |state_mib: u64, served| {
+            let mut log = large_log();
+            log.state_bytes = state_mib << 20;
+            log.compact(meta(1000, 1), 10, served);
+            log.check();
+            log.bytes_between(0, 1000) >> 20
+        };
+
+        assert_eq!([0, 40, 5000].map(|state_mib| kept_mib(state_mib, None)), [7, 39, 127]);
+        assert_eq!(kept_mib(0, Some(800)), 200, "a follower that has just got a snapshot needs them");
     }
 
     #[test]

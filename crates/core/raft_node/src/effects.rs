@@ -85,6 +85,8 @@ pub enum Input {
     /// Like `SnapshotDone`, but all older entries are dropped, because members of an older version would
     /// refuse them after a downgrade of the cluster. A member that lacks any of them gets the snapshot.
     SnapshotReplacesLog(SnapshotMetadata),
+    /// The present size of the store, which bounds the entries that are kept for lagging followers.
+    StoreBytes(u64),
     /// Transfers the leadership. The result is returned in [`Effects::transfers`].
     TransferLeader { id: TransferId, to: MemberId },
     /// A message to the given peer was lost.

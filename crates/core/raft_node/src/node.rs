@@ -185,6 +185,7 @@ impl RaftNode {
                 self.raft.compact(metadata, self.config.snapshot_catchup_entries);
             }
             Input::SnapshotReplacesLog(metadata) => self.raft.compact(metadata, 0),
+            Input::StoreBytes(bytes) => self.raft.set_state_bytes(bytes),
             Input::TransferLeader { id, to } => self.transfer_leader(id, to),
             Input::Unreachable(id) => self.raft.report_unreachable(id),
             Input::ProcessEnded(id) => self.raft.leader_lost(id),

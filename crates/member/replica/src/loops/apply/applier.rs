@@ -33,6 +33,9 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 /// reads all entries since the last snapshot into memory.
 const SNAPSHOT_BYTES: u64 = 256 << 20;
 
+/// Raft learns the size of the store whenever it has changed by this much.
+const STORE_BYTES_STEP: u64 = 1 << 20;
+
 pub(super) enum ApplyError {
     Entry(String),
     Snapshot(String),
@@ -66,6 +69,8 @@ pub(crate) struct Applier {
     pub snapshot_index: Index,
     /// Bytes of the entries applied since `snapshot_index`.
     pub bytes_since_snapshot: usize,
+    /// The size of the store as raft knows it.
+    pub reported_store_bytes: u64,
     /// Histograms of apply times by request and success. Each is created when it is first used.
     pub durations: BTreeMap<(&'static str, bool), Arc<Histogram>>,
     pub failure: Failure,
@@ -196,6 +201,8 @@ impl Applier {
             .map(|(id, outcome, revision)| (id, outcome.map(|outcome| done(outcome, revision))));
         self.replica.pending.complete(results);
 
+        self.report_store_bytes();
+
         // The index and the membership changes go in one command, because raft must never count an entry as
         // applied while it still has the earlier configuration.
         let applied = Input::Applied { index: last.index, conf_changes };
@@ -278,6 +285,14 @@ impl Applier {
             replicated: self.replica.status.replicated(),
             drops_all_entries,
         });
+    }
+
+    fn report_store_bytes(&mut self) {
+        let bytes = self.replica.store.size();
+        if bytes.abs_diff(self.reported_store_bytes) >= STORE_BYTES_STEP {
+            self.reported_store_bytes = bytes;
+            self.replica.raft.send_later(Input::StoreBytes(bytes).into());
+        }
     }
 
     fn apply(&mut self, entry: &Entry, now: Instant) -> Result<Applied, String> {
