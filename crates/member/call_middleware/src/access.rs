@@ -164,8 +164,7 @@ pub struct Access {
 
 impl Access {
     pub fn new(config: &Config, replica: Arc<Replica>, tokens: TokenProvider) -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let passwords = Passwords::new(config.bcrypt_cost, cores);
+        let passwords = Passwords::new(config.bcrypt_cost, config.threads.cores);
         Access { replica, tokens, passwords, client_cert_auth: config.client_tls.client_cert_auth }
     }
 

@@ -48,6 +48,8 @@ impl Embedded {
     fn config(self) -> Config {
         let mut config = Config {
             is_embedded: true,
+            // A program may embed many members, and needs its cores for itself.
+            threads: settings::Threads::new(Some(std::num::NonZeroUsize::MIN)),
             data_dir: self.data_dir,
             listen_client_urls: vec![Url::parse(CLIENT_URL).expect("the constant is a URL")],
             listen_peer_urls: Vec::new(),

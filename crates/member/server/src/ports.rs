@@ -8,6 +8,7 @@
 mod clean_path;
 mod error;
 mod listeners;
+mod open_files;
 mod peer_endpoints;
 mod router;
 mod secure;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::flags::{Flags, file, positive};
-use crate::{AuthToken, AutoCompaction, BCRYPT_COST_DEFAULT, Config, Keepalive, MemoryLimit, Tls};
+use crate::{AuthToken, AutoCompaction, BCRYPT_COST_DEFAULT, Config, Keepalive, MemoryLimit, Threads, Tls};
 
 /// The quota if `--quota-backend-bytes` is 0.
 const QUOTA_DEFAULT_BYTES: u64 = 2 << 30;
@@ -72,6 +72,7 @@ impl Config {
             console_writes: flags.console_writes,
             public_prefix_metrics: flags.public_prefix_metrics,
             memory_limit: MemoryLimit::default(),
+            threads: Threads::new(None),
             // Crate `etcd` sets the two log fields from the logging setup.
             rotated_log_files: Vec::new(),
             audit_log: None,

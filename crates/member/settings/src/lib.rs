@@ -9,6 +9,7 @@ mod gates;
 mod memory;
 mod name_set;
 mod shared;
+mod threads;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -28,6 +29,7 @@ pub use initial_cluster::{
 };
 pub use memory::MemoryLimit;
 pub use name_set::NameSet;
+pub use threads::Threads;
 pub use tls::{Allowed, Identity, Protocols, Settings as TlsSettings, Suite, SuiteError, Trust, Version};
 pub use types::VERSION;
 
@@ -175,6 +177,8 @@ pub struct Config {
     pub console_writes: bool,
     /// The memory limit of the process's cgroup. It is not a flag: the server fills it in at startup.
     pub memory_limit: MemoryLimit,
+    /// The numbers of threads. They have no flag: the server binary takes them from `GOMAXPROCS`.
+    pub threads: Threads,
     /// The log files that are rotated. Rotation needs access to their directories.
     pub rotated_log_files: Vec<PathBuf>,
     /// Where the audit log is written (`--audit-log`).
@@ -390,6 +394,7 @@ impl Config {
             "go-version" = RUNTIME,
             "go-os" = std::env::consts::OS,
             "go-arch" = go_arch(),
+            "max-cpu-set" = self.threads.runtimes,
             "max-cpu-available" = std::thread::available_parallelism().map_or(1, usize::from),
             "member-initialized" = member_initialized,
             "name" = self.name,

@@ -199,7 +199,7 @@ impl Acceptor {
         }
     }
 
-    /// Serves a connection on the next runtime, round-robin. `open` converts the socket on that runtime,
+    /// Serves a connection on one of the runtimes. `open` converts the socket on that runtime,
     /// because a tokio socket is bound to the runtime that registers it.
     fn spawn_connection<T, S>(
         &self,

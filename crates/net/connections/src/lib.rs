@@ -1,7 +1,7 @@
 //! The connections of a server: HTTP/1 and HTTP/2, with or without TLS, for any [`Service`].
 //!
 //! ```text
-//! accept loop ──socket──► one of the connection runtimes: single-threaded, one per core
+//! accept loop ──socket──► one of the connection runtimes: each has a single thread
 //!                           connection: HTTP/1 or HTTP/2, detected by its first bytes
 //!                             request: passed to the service
 //! ```

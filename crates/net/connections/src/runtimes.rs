@@ -1,13 +1,15 @@
-//! The single-threaded runtimes that serve connections: one per core, plus some for connections that are
-//! sending a large response.
+//! The single-threaded runtimes that serve connections, and further ones for connections that are sending a
+//! large response.
 
 use std::cell::Cell;
 use std::future::{Future, ready};
 use std::io;
 use std::mem::replace;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::sync_channel;
 use std::task::{Context, Poll};
 use std::thread::JoinHandle;
 
@@ -44,6 +46,8 @@ pub struct ConnectionRuntimes {
 
 struct ConnectionRuntime {
     handle: Handle,
+    /// Each connection that was given to this runtime holds a clone, so the clones count them.
+    connections: Arc<()>,
     /// Dropped to end the runtime.
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -62,13 +66,13 @@ impl ConnectionRuntimes {
 
     /// Serves all connections on the caller's runtime. Dropping the result does not stop that runtime.
     pub fn current() -> Self {
-        let runtime = ConnectionRuntime { handle: Handle::current(), stop: None, thread: None };
+        let runtime = ConnectionRuntime {
+            handle: Handle::current(),
+            connections: Arc::default(),
+            stop: None,
+            thread: None,
+        };
         ConnectionRuntimes { runtimes: vec![runtime], ordinary: 1, next: AtomicUsize::new(0) }
-    }
-
-    /// The number of cores that this process may use.
-    pub fn per_core() -> usize {
-        std::thread::available_parallelism().map_or(1, usize::from)
     }
 
     pub fn count(&self) -> usize {
@@ -90,14 +94,26 @@ impl ConnectionRuntimes {
         self.spawn_on(turn % self.ordinary, task);
     }
 
-    /// Serves a connection on the next ordinary runtime in turn. While the connection sends a large response,
-    /// it moves to a runtime for large responses.
+    /// Serves a connection on the ordinary runtime that has the fewest. So a few connections that come and go
+    /// use only a few runtimes, and the others allocate no memory. While the connection sends a large
+    /// response, it moves to a runtime for large responses.
     pub(crate) fn spawn_connection(&self, connection: impl Future<Output = ()> + Send + 'static) {
-        let turn = self.next.fetch_add(1, Relaxed);
-        let ordinary = self.handle(turn % self.ordinary);
+        // Begin at the last runtime, because the first one also has the periodic tasks.
+        let connections = |number: &usize| Arc::strong_count(&self.runtimes[*number].connections);
+        let number = (0..self.ordinary).rev().min_by_key(connections).unwrap_or(0);
+        let counted = Arc::clone(&self.runtimes[number].connections);
+
+        // Boxed, because the block below would otherwise have room for the large future twice.
+        let connection = Box::pin(connection);
+        let connection = async move {
+            connection.await;
+            drop(counted);
+        };
+
+        let ordinary = self.handle(number);
         let for_large_responses = match self.runtimes.len() - self.ordinary {
             0 => ordinary.clone(),
-            count => self.handle(self.ordinary + turn % count),
+            count => self.handle(self.ordinary + number % count),
         };
         ordinary.spawn(Task::new(connection, &ordinary, &for_large_responses));
     }
@@ -154,20 +170,41 @@ impl Future for Task {
 
 impl ConnectionRuntime {
     fn start(number: usize, on_idle: fn()) -> io::Result<Self> {
-        let runtime = Builder::new_current_thread()
+        let mut builder = Builder::new_current_thread();
+        builder
             .enable_all()
             .on_thread_park(on_idle)
             .max_blocking_threads(BLOCKING_THREADS_MAX)
-            .thread_name(format!("connections-{number}-blocking"))
-            .build()?;
-        let handle = runtime.handle().clone();
+            .thread_keep_alive(tasks::THREAD_IDLE_MAX)
+            .thread_name(format!("connections-{number}-blocking"));
+
+        // The thread builds its own runtime. If no thread can be started, its closure is dropped here, and
+        // dropping a runtime in asynchronous code panics.
+        let (report, built) = sync_channel(1);
         let (stop, stopped) = oneshot::channel();
-        let run = tasks::supervised(move || {
-            let _ = runtime.block_on(stopped);
-        });
-        let thread = std::thread::Builder::new().name(format!("connections-{number}")).spawn(run)?;
-        Ok(ConnectionRuntime { handle, stop: Some(stop), thread: Some(thread) })
+        let run = move || match builder.build() {
+            Ok(runtime) => {
+                let _ = report.send(Ok(runtime.handle().clone()));
+                let _ = runtime.block_on(stopped);
+            }
+            Err(error) => drop(report.send(Err(error))),
+        };
+        let thread = std::thread::Builder::new()
+            .name(format!("connections-{number}"))
+            .spawn(tasks::supervised(run))
+            .map_err(explain_missing_thread)?;
+
+        let handle = built.recv().map_err(io::Error::other)??;
+        Ok(ConnectionRuntime { handle, connections: Arc::default(), stop: Some(stop), thread: Some(thread) })
     }
+}
+
+fn explain_missing_thread(error: io::Error) -> io::Error {
+    let cure = match error.kind() {
+        io::ErrorKind::PermissionDenied => "allow the system call clone3, or use Docker 20.10.10 or later",
+        _ => "raise the limit of tasks (TasksMax, --pids-limit or ulimit -u), or lower GOMAXPROCS",
+    };
+    io::Error::new(error.kind(), format!("{error}; {cure}"))
 }
 
 impl Drop for ConnectionRuntime {
@@ -185,8 +222,7 @@ impl Drop for ConnectionRuntime {
 
 #[cfg(test)]
 mod tests {
-    use std::future::poll_fn;
-    use std::sync::mpsc::sync_channel;
+    use std::future::{pending, poll_fn};
     use std::thread::current;
 
     use super::*;
@@ -208,5 +244,24 @@ mod tests {
         let served_on: Vec<_> = served_on.iter().collect();
         let [ordinary, large] = ["connections-0", "connections-1"];
         assert_eq!(served_on, [ordinary, ordinary, large, large, ordinary]);
+    }
+
+    #[test]
+    fn connection_goes_to_the_runtime_with_the_fewest() {
+        let runtimes = ConnectionRuntimes::start(3, 0, || ()).unwrap();
+        let connect = |stays: bool| {
+            let (thread, served_on) = sync_channel(1);
+            runtimes.spawn_connection(async move {
+                // This task runs after the connection has ended or has begun to wait.
+                tasks::spawn(async move { thread.send(current().name().unwrap().to_owned()).unwrap() });
+                if stays {
+                    pending::<()>().await;
+                }
+            });
+            served_on.recv().unwrap()
+        };
+
+        assert_eq!([false; 3].map(connect), ["connections-2"; 3]);
+        assert_eq!([true; 4].map(connect), [2, 1, 0, 2].map(|number| format!("connections-{number}")));
     }
 }

@@ -121,6 +121,7 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
             _ => flags.downgrade_check_time,
         },
         tracing: tracing(flags)?,
+        threads: settings::Threads::from_environment(),
         ..unchecked
     })
 }

@@ -395,7 +395,8 @@ pub fn run(args: &[String]) -> ExitCode {
         _ => Log::fallback().start(),
     }
     info!(args = json(&command_line(args.iter().cloned())), "Running: ");
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let threads = settings::Threads::from_environment().runtimes;
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
     let ended = match runtime {
         Ok(runtime) => runtime.block_on(start(line.mode)),
         Err(error) => Err(ProxyError::Invalid(error.to_string())),

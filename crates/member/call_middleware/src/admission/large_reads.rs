@@ -15,8 +15,8 @@ use types::ErrorKind;
 use crate::admission::fair_pool::{BUSY_CLIENTS, FairPool, Requester};
 use crate::status;
 
-/// The number of cores per thread that reads large responses. Equally many threads send those responses.
-const CORES_DIVISOR: usize = 2;
+/// The number of runtimes per thread that reads large responses. Equally many threads send those responses.
+const RUNTIMES_PER_THREAD: usize = 2;
 
 /// The maximum number of waiting reads. It is never reached, because each read has to reserve its memory
 /// first.
@@ -34,15 +34,18 @@ pub struct LargeReads {
 }
 
 /// Number of threads that read large responses, and of those that send them.
-pub fn threads(cores: usize) -> usize {
-    (cores / CORES_DIVISOR).max(1)
+pub fn threads(runtimes: usize) -> usize {
+    (runtimes / RUNTIMES_PER_THREAD).max(1)
 }
 
 impl LargeReads {
-    pub fn start(cores: usize) -> io::Result<Self> {
-        let threads = threads(cores);
-        let runtime =
-            Builder::new_current_thread().max_blocking_threads(threads).thread_name("large-reads").build()?;
+    pub fn start(runtimes: usize) -> io::Result<Self> {
+        let threads = threads(runtimes);
+        let runtime = Builder::new_current_thread()
+            .max_blocking_threads(threads)
+            .thread_keep_alive(tasks::THREAD_IDLE_MAX)
+            .thread_name("large-reads")
+            .build()?;
         Ok(LargeReads {
             runtime: Some(runtime),
             threads: FairPool::new(&THREADS, threads as u64, PLACES, TIMEOUT),

@@ -4,8 +4,8 @@ use dialer::NameError;
 use settings::Url;
 use thiserror::Error;
 
-/// Number of file descriptors that client connections may not use. They are reserved for data files, other
-/// ports and everything else.
+/// Number of file descriptors that every member reserves: for its raft log, a small store, its listeners and
+/// the connections that it opens itself.
 pub(crate) const RESERVED_FILES: u64 = 150;
 
 #[derive(Debug, Error)]

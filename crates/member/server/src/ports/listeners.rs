@@ -8,7 +8,8 @@ use logging::fields::json;
 use settings::{Config, Tls, Url};
 use tracing::info;
 
-use super::error::{ListenError, RESERVED_FILES};
+use super::error::ListenError;
+use super::open_files;
 use super::secure::{security, tls_acceptor, warn_about_unused_tls_flags};
 
 /// The bound sockets of all ports. Clones share the sockets, which close when the last clone is dropped.
@@ -21,13 +22,16 @@ pub(crate) struct Listeners {
     pub metrics: Vec<Listener>,
     /// Maximum number of connections from clients.
     pub client_connections_max: usize,
+    pub peer_connections_max: usize,
 }
 
 impl Listeners {
     pub(crate) fn bind(config: &Config) -> Result<Self, ListenError> {
         let files =
             if config.is_embedded { connections::file_limit() } else { connections::raise_file_limit() };
-        let client_connections_max = files.saturating_sub(RESERVED_FILES) as usize;
+        let peer_connections_max = open_files::peer_connections_max(files);
+        let client_connections_max =
+            open_files::client_connections_max(files, config.threads.runtimes, config.quota_backend_bytes);
         if client_connections_max == 0 {
             return Err(ListenError::FileLimit(files));
         }
@@ -48,7 +52,7 @@ impl Listeners {
         let client_http =
             bind("--listen-client-http-urls", &config.listen_client_http_urls, client_acceptor)?;
         let metrics = bind("--listen-metrics-urls", &config.listen_metrics_urls, metrics_acceptor.as_ref())?;
-        Ok(Listeners { peer, client, client_http, metrics, client_connections_max })
+        Ok(Listeners { peer, client, client_http, metrics, client_connections_max, peer_connections_max })
     }
 
     /// Makes the client ports refuse TCP connections until they are served. The ports stay bound.

@@ -1,7 +1,6 @@
 //! Serves the listeners of each port, within its limits.
 
 use std::mem::take;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,17 +14,8 @@ use settings::Config;
 use tracing::info;
 
 use super::listeners::{Listener, Listeners};
+use super::open_files;
 use super::router::Router;
-
-/// The limit of connections to the metrics port is a sixteenth of the open-file limit, within these bounds.
-/// Few clients read metrics and health, but each browser with the console has several connections.
-const METRICS_CONNECTIONS: RangeInclusive<usize> = 64..=1024;
-const FILES_PER_METRICS_CONNECTION: usize = 16;
-
-/// Maximum number of connections to the peer port. Each member opens two streams, a few POST requests and a
-/// probe. The limit allows twice that per member, to cover old connections that are not closed yet, even in
-/// an impractically large cluster.
-const PEER_CONNECTIONS_MAX: usize = 512;
 
 /// The limit of concurrent HTTP/2 streams per connection if `--max-concurrent-streams` has its default. An
 /// idle stream needs some kilobytes. Clients at the limit wait until a stream ends.
@@ -47,13 +37,13 @@ impl Ports {
 
     /// Serves metrics and health, which works even without a leader.
     pub(crate) fn serve_metrics(&self, listeners: &mut Listeners, router: &Router) {
-        let connections_max = (listeners.client_connections_max / FILES_PER_METRICS_CONNECTION)
-            .clamp(*METRICS_CONNECTIONS.start(), *METRICS_CONNECTIONS.end());
+        let connections_max = open_files::metrics_connections_max(listeners.client_connections_max);
         self.serve(Port::Metrics, &mut listeners.metrics, router, &ConnectionLimit::new(connections_max));
     }
 
     pub(crate) fn serve_peers(&self, listeners: &mut Listeners, router: &Router) {
-        self.serve(Port::Peer, &mut listeners.peer, router, &ConnectionLimit::new(PEER_CONNECTIONS_MAX));
+        let limit = ConnectionLimit::new(listeners.peer_connections_max);
+        self.serve(Port::Peer, &mut listeners.peer, router, &limit);
     }
 
     /// Serves clients: gRPC and HTTP on the same ports, or each on separate ports. A member that is out of

@@ -71,12 +71,11 @@ struct Shell {
 impl Shell {
     fn new(process: &Process<'_>) -> Result<Self, RunError> {
         let config = &process.config;
-        // A program may embed many members, and needs its cores for itself.
-        let cores = if config.is_embedded { 1 } else { ConnectionRuntimes::per_core() };
+        let ordinary = config.threads.runtimes;
         let start_runtimes = |count, spare| {
             ConnectionRuntimes::start(count, spare, write_coalescing::pause_if_due).map_err(RunError::Threads)
         };
-        let runtimes = Arc::new(start_runtimes(cores, large_reads::threads(cores))?);
+        let runtimes = Arc::new(start_runtimes(ordinary, large_reads::threads(ordinary))?);
 
         let tracer = config.tracing.as_ref().map(|settings| {
             let (tracer, exporter) = Tracer::new(settings, random_seed());
@@ -221,7 +220,7 @@ fn open(
     waiting.set(OPENING);
 
     let tokens = process.tokens.without_sessions(&process.config);
-    let large_reads = LargeReads::start(runtimes.count()).map_err(RunError::Threads)?;
+    let large_reads = LargeReads::start(process.config.threads.runtimes).map_err(RunError::Threads)?;
     let options = StartOptions {
         metrics: shell.metrics.clone(),
         runtimes: runtimes.count(),
