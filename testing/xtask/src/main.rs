@@ -34,7 +34,7 @@ needs micromamba)
 cargo xtask undo [FOLDER]        undo under real Patroni and Kubernetes (the programs of target/debug; \
 installs both, as root)
 cargo xtask power-cuts [NAME]    power cuts and disk errors below real file systems (as root); see --help
-cargo xtask nightly [ROUNDS]     the long form of the crash and fault tests (10 rounds of every fault)";
+cargo xtask nightly [ROUNDS]     long crash and fault tests, and a soak (10 rounds of every fault)";
 
 fn main() -> ExitCode {
     let mut words = std::env::args().skip(1);
@@ -226,7 +226,14 @@ const MISTAKES_PER_ROUND: u64 = 25;
 /// Groups of trials in crate `conformance` that do something else with each seed.
 const RANDOMIZED: [&str; 5] = ["crash::", "cluster::", "random_requests::", "permissions::", "mistakes::"];
 
-/// Runs the randomized tests for many rounds, with a new seed each night.
+/// One round of faults, in members with as many runtimes as they can have.
+const LARGE_HOST: [(&str, &str); 2] = [("GOMAXPROCS", "32"), ("KEELSON_FAULT_ROUNDS", "1")];
+
+/// The usual ten rounds make a soak of an hour.
+const SOAK_SECS_PER_ROUND: u32 = 360;
+
+/// Runs the randomized tests for many rounds, with a new seed each night. Then it runs the faults as on a
+/// large host, and the soak.
 fn nightly(rounds: &str) -> ExitCode {
     let Ok(count) = rounds.parse::<u32>() else {
         eprintln!("cargo xtask nightly: not a number of rounds: {rounds}");
@@ -238,7 +245,7 @@ fn nightly(rounds: &str) -> ExitCode {
     let mistake_seeds = format!("{}..{}", day * sequences, (day + 1) * sequences);
     let day = day.to_string();
     println!("seed {day}");
-    let run = |group: &str| {
+    let run = |group: &str, variables: &[(&str, &str)]| {
         let cargo = Command::new("cargo")
             .args(["test", "--workspace", "--test", "conformance", "--"])
             .args([group, "--include-ignored"])
@@ -252,11 +259,18 @@ fn nightly(rounds: &str) -> ExitCode {
             .env("KEELSON_PERMISSION_ROUNDS", rounds)
             .env("KEELSON_PERMISSION_SEED", &day)
             .env("KEELSON_MISTAKE_SEEDS", &mistake_seeds)
+            .envs(variables.iter().copied())
             .status();
         cargo.is_ok_and(|status| status.success())
     };
+
     // A failure does not keep the other groups from running.
-    if !RANDOMIZED.map(run).contains(&false) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    let mut passed = RANDOMIZED.map(|group| run(group, &[])).to_vec();
+    passed.push(run("cluster::", &LARGE_HOST));
+    let soak_secs = (count * SOAK_SECS_PER_ROUND).to_string();
+    passed.push(run("soak::", &[("KEELSON_SOAK_SECONDS", &soak_secs)]));
+
+    if passed.contains(&false) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
 /// Runs the script `reference-etcd`, which mostly calls apt-get.

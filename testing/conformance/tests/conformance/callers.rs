@@ -480,9 +480,9 @@ fn json_of(call: &str, request: &[u8]) -> Result<String, String> {
 
 /// Connects with TLS and a client certificate.
 #[derive(Clone)]
-struct Connector {
-    client: tls::Client,
-    at: SocketAddr,
+pub(crate) struct Connector {
+    pub client: tls::Client,
+    pub at: SocketAddr,
 }
 
 type Stream = tokio_rustls::client::TlsStream<TcpStream>;

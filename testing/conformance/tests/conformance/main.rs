@@ -20,6 +20,7 @@ mod discovery;
 mod etcdctl;
 mod etcdutl;
 mod full_disk;
+mod hosts;
 mod jwt;
 mod lineages;
 mod locks;
@@ -40,6 +41,7 @@ mod replacement;
 mod scale_down;
 mod security;
 mod shared_connection;
+mod soak;
 mod tls;
 mod traces;
 mod upgrade;
@@ -70,6 +72,7 @@ fn main() -> ExitCode {
         ("etcdutl", etcdutl::trials()),
         ("bootstrap", bootstrap::trials()),
         ("full_disk", full_disk::trials()),
+        ("hosts", hosts::trials()),
         ("lineages", lineages::trials()),
         ("json_gateway", script::trials::with_etcd("gateway")),
         ("jwt", jwt::trials()),
@@ -92,6 +95,7 @@ fn main() -> ExitCode {
         ("scripts", script::trials::with_etcd("")),
         ("security", security::trials()),
         ("shared_connection", shared_connection::trials()),
+        ("soak", soak::trials()),
         ("tls", tls::trials()),
         ("traces", traces::trials()),
         ("upgrade", upgrade::trials()),

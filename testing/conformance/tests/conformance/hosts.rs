@@ -1,0 +1,99 @@
+//! A member on a large host, and on one that is short of threads or open files.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use conformance::grpc_client::channel;
+use conformance::trial::{self, Trial};
+use grpc::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::PutRequest;
+use testkit::binaries::write_script;
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use testkit::tools::Tools;
+use testkit::{eventually, http};
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpSocket, TcpStream};
+
+/// The limit of open files under which clients leak connections.
+const FILES: usize = 400;
+
+pub(crate) fn trials() -> Vec<Trial> {
+    vec![
+        Trial::new("leaked_connections_leave_files_for_a_member_with_many_runtimes", |tools: &Tools| {
+            trial::runtime()?.block_on(leak_connections(tools))
+        }),
+        Trial::new("server_without_threads_names_the_cause", |tools: &Tools| {
+            trial::runtime()?.block_on(start_without_threads(tools))
+        }),
+    ]
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
+
+fn spawn_with_variable(binary: &Path, name: &str, value: &str) -> Result<Server, String> {
+    let ports = Ports::free();
+    let mut server = Server::new(binary, &[], ports, MemberConfig::alone(ports))?;
+    server.set_variable(name, value);
+    server.spawn()?;
+    Ok(server)
+}
+
+/// The number of a server's open files (`fd`) or threads (`task`).
+pub(crate) fn count(server: &Server, what: &str) -> Result<usize, String> {
+    let pid = server.pid().ok_or("the server is not running")?;
+    Ok(fs::read_dir(format!("/proc/{pid}/{what}")).map_err(text)?.count())
+}
+
+async fn leak_connections(tools: &Tools) -> Result<(), String> {
+    let directory = tempfile::tempdir().map_err(text)?;
+    let script = directory.path().join("etcd");
+    write_script(&script, &format!("ulimit -n {FILES} && exec '{}' \"$@\"", tools.ours.display()))?;
+    let mut server = spawn_with_variable(&script, "GOMAXPROCS", "256")?;
+    server.ready().await?;
+    let threads = count(&server, "task")?;
+    assert!((48..96).contains(&threads), "{threads} threads do not fit 32 + 16 runtimes");
+
+    let mut kv = KvClient::new(channel(server.address()));
+    let put = PutRequest { key: "key".into(), value: "value".into(), ..Default::default() };
+    kv.put(put.clone()).await.map_err(text)?;
+
+    let mut leaked = Vec::new();
+    for source in [2, 3].into_iter().cycle().take(FILES / 2) {
+        leaked.push(connect_from([127, 0, 0, source], server.address()).await.map_err(text)?);
+    }
+    eventually("new connections wait", async || {
+        server.has_logged(r#""limit":"connections""#).then_some(()).ok_or_else(|| server.log_end())
+    })
+    .await?;
+
+    let files = count(&server, "fd")?;
+    assert!(files < FILES - 100, "{files} files are open");
+    kv.put(put).await.map_err(text)?;
+
+    drop(leaked);
+    let response = http::request(server.address(), "GET", "/version", "").await.map_err(text)?;
+    assert_eq!(response.status, "200 OK");
+    Ok(())
+}
+
+/// Opens a connection and sends a request, so that the server does not close it as unused.
+async fn connect_from(source: [u8; 4], server: SocketAddr) -> std::io::Result<TcpStream> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind((source, 0).into())?;
+    let mut stream = socket.connect(server).await?;
+    stream.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;
+    Ok(stream)
+}
+
+async fn start_without_threads(tools: &Tools) -> Result<(), String> {
+    let impossible_stack_bytes = (1u64 << 60).to_string();
+    let mut server = spawn_with_variable(&tools.ours, "RUST_MIN_STACK", &impossible_stack_bytes)?;
+
+    assert_eq!(server.wait_for_exit().await?.code(), Some(1), "{}", server.log_end());
+    assert!(server.has_logged("raise the limit of tasks"), "{}", server.log_end());
+    Ok(())
+}

@@ -1,0 +1,146 @@
+//! A long run of three members with TLS, users and an archive, under a load in which nothing should grow.
+//!
+//! The trial exists only if `KEELSON_SOAK_SECONDS` gives its length, which should be at least 200.
+//! `cargo xtask nightly` runs it for an hour. It fails if memory, threads, open files or the stores keep
+//! growing, if a watch misses a revision, or if the archive restores other keys than the cluster has.
+
+mod growth;
+mod load;
+
+use std::path::Path;
+use std::time::Duration;
+
+use conformance::command::{etcdctl, run_on_thread};
+use conformance::grpc_client::channel;
+use conformance::login::User;
+use conformance::trial::{self, Trial};
+use grpc::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::{RangeRequest, RangeResponse};
+use testkit::certificates::{self, Authority, Template};
+use testkit::eventually;
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use testkit::tools::Tools;
+
+use crate::archive::member_flags;
+use load::Load;
+
+/// Leases, tokens and history last for this part of the run, so that the first quarter suffices to fill up.
+const LIFETIMES_PER_RUN: u64 = 60;
+const LIFETIME_SECS_MIN: u64 = 10;
+
+pub(crate) fn trials() -> Vec<Trial> {
+    let mut trials = vec![Trial::new("growth_is_told_from_warming_up", |_: &Tools| growth::check_examples())];
+    if let secs @ 1.. = trial::number("KEELSON_SOAK_SECONDS", 0) {
+        trials.push(Trial::new("nothing_grows_and_the_archive_restores", move |tools: &Tools| {
+            trial::runtime()?.block_on(soak(&tools.with_our_tools(), secs as u64))
+        }));
+    }
+    trials
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
+
+async fn soak(tools: &Tools, secs: u64) -> Result<(), String> {
+    let directory = tempfile::tempdir().map_err(text)?;
+    let archive = format!("file://{}/archive", directory.path().display());
+    let lifetime_secs = LIFETIME_SECS_MIN.max(secs / LIFETIMES_PER_RUN);
+    let mut flags = make_certificates(directory.path())?;
+    flags.extend([
+        format!("--archive-url={archive}"),
+        format!("--auto-compaction-retention={lifetime_secs}s"),
+        format!("--auth-token-ttl={lifetime_secs}"),
+        "--bcrypt-cost=4".to_owned(),
+    ]);
+    let members = start_members(tools, &flags).await?;
+
+    let load = Load::new(&members, directory.path().join("ca.pem"), lifetime_secs)?;
+    let samples = tokio::select! {
+        error = load.run() => return Err(error),
+        samples = growth::sample(&members, Duration::from_secs(secs)) => samples?,
+    };
+
+    load.check()?;
+    compare_with_restore(tools, &members[0], &archive).await?;
+    growth::check(&samples)
+}
+
+/// Returns the flags with which a member uses the new certificates.
+fn make_certificates(directory: &Path) -> Result<Vec<String>, String> {
+    let authority = Authority::new("ca")?;
+    certificates::write(&directory.join("ca.pem"), authority.pem())?;
+    authority.sign(&Template::new("member", 1))?.write(directory, "member")?;
+
+    let files = [
+        ("cert-file", "member.pem"),
+        ("key-file", "member.key"),
+        ("peer-cert-file", "member.pem"),
+        ("peer-key-file", "member.key"),
+        ("peer-trusted-ca-file", "ca.pem"),
+    ];
+    Ok(files.map(|(flag, name)| format!("--{flag}={}", directory.join(name).display())).to_vec())
+}
+
+async fn start_members(tools: &Tools, flags: &[String]) -> Result<Vec<Server>, String> {
+    let all = ["m1", "m2", "m3"].map(|name| (name, Ports::free()));
+    let peer_url = |ports: Ports| format!("https://{}", ports.at(ports.peer));
+    let cluster = all.map(|(name, ports)| format!("{name}={}", peer_url(ports))).join(",");
+
+    let mut members = Vec::new();
+    for (name, ports) in all {
+        let config =
+            MemberConfig { initial_cluster: cluster.clone(), ..MemberConfig::discovered(name, ports) };
+        let mut member = Server::new(&tools.ours, flags, ports, config)?;
+        // The load uses TLS, and the checks use the same port without it.
+        member.add_flag(format!("--listen-client-urls=http://{0},https://{0}", member.address()));
+        member.add_flag(format!("--listen-peer-urls={}", peer_url(ports)));
+        member.add_flag(format!("--initial-advertise-peer-urls={}", peer_url(ports)));
+        member.set_variable("ETCD_ROOT_PASSWORD", "pw");
+        member.spawn()?;
+        members.push(member);
+    }
+    for member in &mut members {
+        member.ready().await?;
+    }
+    Ok(members)
+}
+
+async fn compare_with_restore(tools: &Tools, member: &Server, archive: &str) -> Result<(), String> {
+    let expected = eventually("the keys are read", async || all_keys(member, 0).await).await?;
+    let revision = expected.header.ok_or("the response has no header")?.revision;
+    let check = ["--user=root:pw", "archive", "check"];
+    eventually("the archive passes its check", async || etcdctl(tools, member.address(), &check).await)
+        .await?;
+
+    let ports = Ports::free();
+    let mut restored = Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))?;
+    let backup = restored.directory().join("backup.db").display().to_string();
+    let export = ["archive", "restore", archive, "--output", &backup, "--revision", &revision.to_string()];
+    run_on_thread(&tools.etcdutl, &export).await?;
+    let [data_dir, name, cluster, peer_url] = member_flags(&restored);
+    run_on_thread(&tools.etcdutl, &["snapshot", "restore", &backup, &data_dir, &name, &cluster, &peer_url])
+        .await?;
+    restored.launch().await?;
+
+    // Leases expire in the restored member too, so read at the same revision.
+    let found = all_keys(&restored, revision).await?;
+    if found.kvs.is_empty() || found.kvs != expected.kvs {
+        return Err(format!(
+            "the {} restored keys differ from the {} of the cluster",
+            found.count, expected.count
+        ));
+    }
+    println!("the archive restores all {} keys of revision {revision}", found.count);
+    Ok(())
+}
+
+async fn all_keys(member: &Server, revision: i64) -> Result<RangeResponse, String> {
+    let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..Default::default() };
+    let root = User::root();
+    let response = root.call(channel(member.address()), all, async |at, request| {
+        KvClient::new(at).max_decoding_message_size(usize::MAX).range(request).await
+    });
+    Ok(response.await.map_err(text)?.into_inner())
+}
