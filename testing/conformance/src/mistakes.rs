@@ -8,7 +8,7 @@
 //! | no member removes an acknowledged write from its disk | `checks` |
 //! | every member serves, or says why not, and none serves once it knows of its removal | `checks` |
 //! | beside a healthy quorum, puts and watches work at every member that clients would choose | `checks` |
-//! | where Go's etcd alone serves with all acknowledged writes, so does Keelson | `yardstick` |
+//! | where Go's etcd or an earlier release serves with all acknowledged writes, so does Keelson | `yardstick` |
 //! | following the printed advice ends in a healthy cluster | `repair` |
 
 use std::collections::BTreeMap;
@@ -48,13 +48,41 @@ type Counts = BTreeMap<String, usize>;
 
 /// Runs the sequences of these seeds, `parallel` at a time. Prints the report of each one that fails.
 pub fn run(tools: &Tools, seeds: &[u64], with_go: bool, parallel: usize) -> Result<(), String> {
+    run_each(seeds, with_go, parallel, |plan, ports| {
+        let served = if with_go { measure(tools, plan, ports, true)? } else { Served::new() };
+        run_sequence(tools, plan, &served, ports)
+    })
+}
+
+/// Like [`run`], with an earlier release as the yardstick. A report says whether that release does better.
+pub fn run_beside_release(old: &Tools, new: &Tools, seeds: &[u64], parallel: usize) -> Result<(), String> {
+    run_each(seeds, false, parallel, |plan, ports| {
+        let served = measure(old, plan, ports, false)?;
+        run_sequence(new, plan, &served, ports).map_err(|report| {
+            match run_sequence(old, plan, &served, ports) {
+                Ok(_) => format!("worse than the earlier release: {report}"),
+                Err(of_old) => {
+                    let fault = of_old.lines().next().unwrap_or_default();
+                    format!("{report}\n  the earlier release fails too: {fault}")
+                }
+            }
+        })
+    })
+}
+
+fn run_each(
+    seeds: &[u64],
+    with_go: bool,
+    parallel: usize,
+    run_plan: impl Fn(&Plan, SitePorts) -> Result<Counts, String> + Sync,
+) -> Result<(), String> {
     let (next, failed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     let counts = Mutex::new(Counts::new());
     let work = || {
         // The sequences of a thread use the same ports, because tests have too few for all.
         let ports: SitePorts = std::array::from_fn(|_| Ports::free());
         while let Some(seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let result = run_sequence(tools, &Plan::new(*seed, with_go), with_go, ports);
+            let result = run_plan(&Plan::new(*seed, with_go), ports);
             for (name, count) in result.iter().flatten() {
                 let mut counts = counts.lock().expect("no thread panics with the lock");
                 *counts.entry(name.clone()).or_default() += count;
@@ -89,14 +117,16 @@ pub fn run(tools: &Tools, seeds: &[u64], with_go: bool, parallel: usize) -> Resu
     ))
 }
 
-fn run_sequence(tools: &Tools, plan: &Plan, with_go: bool, ports: SitePorts) -> Result<Counts, String> {
+fn measure(tools: &Tools, plan: &Plan, ports: SitePorts, is_go_only: bool) -> Result<Served, String> {
     LocalSet::new().block_on(&trial::runtime()?, async {
-        let mut served = Served::new();
-        if with_go {
-            served = yardstick::measure(Site::new(tools, plan, ports, true)?, plan).await;
-        }
+        Ok(yardstick::measure(Site::new(tools, plan, ports, is_go_only)?, plan).await)
+    })
+}
+
+fn run_sequence(tools: &Tools, plan: &Plan, served: &Served, ports: SitePorts) -> Result<Counts, String> {
+    LocalSet::new().block_on(&trial::runtime()?, async {
         let mut site = Site::new(tools, plan, ports, false)?;
-        let ended = make_mistakes_and_repair(&mut site, plan, &served).await;
+        let ended = make_mistakes_and_repair(&mut site, plan, served).await;
         site.faults.extend(ended.err());
         let ledger = site.ledger.borrow();
         if ledger.checked_reads == 0 {
@@ -109,7 +139,7 @@ fn run_sequence(tools: &Tools, plan: &Plan, with_go: bool, ports: SitePorts) -> 
             ("sequences passed", 1),
             ("reads had earlier writes", ledger.checked_reads),
             ("endpoints were checked beside a healthy quorum", site.client_checks),
-            ("observations were compared with etcd", served.len()),
+            ("observations were compared with the yardstick", served.len()),
         ];
         let mut counts = Counts::from(checked.map(|(name, count)| (name.to_owned(), count)));
         for excuse in ledger.excuses() {

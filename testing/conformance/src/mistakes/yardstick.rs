@@ -1,4 +1,5 @@
 //! Go's etcd as the yardstick: where it serves with all acknowledged writes after a mistake, Keelson has to.
+//! An earlier release of Keelson can take the place of etcd.
 //!
 //! Only *intact* members count, which have had their own data all the time, and only while they are a
 //! majority. etcd can serve with fewer, by letting a member vote that has lost its data.
@@ -82,7 +83,8 @@ impl Yardstick {
         if failing.is_empty() {
             return Ok(());
         }
-        Err(format!("on etcd, {} serve with all acknowledged writes, but here they do not", names(&failing)))
+        let failing = names(&failing);
+        Err(format!("on the yardstick, {failing} serve with all acknowledged writes, but here they do not"))
     }
 }
 

@@ -17,9 +17,7 @@ const SEEDS_WITH_GO: &str = "38,41,230";
 pub(crate) fn trials() -> Vec<Trial> {
     let trial = |name: &str, with_go: bool, usual: &'static str| {
         let trial = Trial::new(name, move |tools| {
-            let seeds = std::env::var("KEELSON_MISTAKE_SEEDS").unwrap_or(usual.into());
-            let seeds = parse_seeds(&seeds).ok_or(format!("not a list of seeds: {seeds:?}"))?;
-            mistakes::run(tools, &seeds, with_go, number("KEELSON_MISTAKE_PARALLEL", 6))
+            mistakes::run(tools, &selected_seeds(usual)?, with_go, parallel_sequences())
         });
         trial.with_etcd_if(with_go)
     };
@@ -27,6 +25,15 @@ pub(crate) fn trials() -> Vec<Trial> {
         trial("cluster_survives_mistakes", false, SEEDS),
         trial("cluster_with_etcd_survives_mistakes", true, SEEDS_WITH_GO),
     ]
+}
+
+pub(crate) fn selected_seeds(usual: &str) -> Result<Vec<u64>, String> {
+    let seeds = std::env::var("KEELSON_MISTAKE_SEEDS").unwrap_or(usual.into());
+    parse_seeds(&seeds).ok_or(format!("not a list of seeds: {seeds:?}"))
+}
+
+pub(crate) fn parallel_sequences() -> usize {
+    number("KEELSON_MISTAKE_PARALLEL", 6)
 }
 
 /// Parses numbers and ranges, which exclude their end. `None` if there is no seed.

@@ -7,10 +7,16 @@ mod rollout;
 
 use std::path::Path;
 
+use conformance::mistakes;
 use conformance::script::pairing::Agreement;
 use conformance::script::{self, Script};
 use conformance::trial::{self, Trial};
 use testkit::tools::Tools;
+
+use crate::mistakes::{parallel_sequences, selected_seeds};
+
+/// The sequences of mistakes, unless `KEELSON_MISTAKE_SEEDS` selects others.
+const MISTAKE_SEEDS: &str = "0..24";
 
 pub(crate) fn trials(programs: &Path) -> Vec<Trial> {
     let mut trials = Vec::new();
@@ -26,6 +32,10 @@ pub(crate) fn trials(programs: &Path) -> Vec<Trial> {
         let name = format!("tools::{}", script.name);
         trials.push(with_both(&name, programs, move |old, new| exchange_tools(&script, old, new)));
     }
+
+    trials.push(with_both("mistakes_do_no_more_harm", programs, |old, new| {
+        mistakes::run_beside_release(old, new, &selected_seeds(MISTAKE_SEEDS)?, parallel_sequences())
+    }));
     trials
 }
 

@@ -143,6 +143,9 @@ pub(crate) fn flags() -> Vec<String> {
     vec![
         format!("--snapshot-count={SNAPSHOT_COUNT}"),
         format!("--experimental-snapshot-catchup-entries={CATCH_UP_ENTRIES}"),
+        // All clients log in at once after a restart. At the default cost, a busy machine would need longer
+        // for their passwords than `etcdctl` waits.
+        "--bcrypt-cost=4".to_owned(),
     ]
 }
 
