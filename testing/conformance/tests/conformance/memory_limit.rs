@@ -194,7 +194,7 @@ async fn write_with_json_and_gzip(server: &Server) -> Result<(), String> {
     let body = json!({"key": STANDARD.encode(&put.key), "value": STANDARD.encode(&put.value)}).to_string();
     let puts = (0..CLIENTS).map(|_| testkit::http::request(at, "POST", "/v3/kv/put", &body));
     for response in try_join_all(puts).await.map_err(|error| error.to_string())? {
-        assert_eq!(response.status, "200 OK");
+        assert_eq!(response.status, "200 OK", "{}", String::from_utf8_lossy(&response.body));
     }
     let (headers, messages) = ([("grpc-encoding", "gzip")], [compressed(&put.encode_to_vec())]);
     let puts = (0..CLIENTS)
@@ -228,7 +228,7 @@ async fn list_as_json(server: &Server) -> Result<(), String> {
         response.map_err(|error| error.to_string())
     };
     for response in try_join_all((0..8).map(|_| list(5))).await? {
-        assert_eq!(response.status, "200 OK");
+        assert_eq!(response.status, "200 OK", "{}", String::from_utf8_lossy(&response.body));
         assert!(response.body.len() > 5 * VALUE_BYTES);
     }
     assert!(String::from_utf8_lossy(&list(25).await?.body).contains("memory limit"));
