@@ -267,6 +267,7 @@ const TEXTS = {
       volume_missing: `${a} 會變成 Lost：其 PV ${b} 已不存在或屬於別的 PVC。請還原該 PV，或建立新的 PVC。`,
       definition_missing: `CustomResourceDefinition ${a} 不存在。在找回它之前，無法存取其物件。`,
       address_taken: `${a} 會取回 ${b}，但 ${c} 正在使用它。請重新建立其中一個。`,
+      finalizers_kept: "物件保留之後新增的 finalizer，讓控制器能完成清理。--allow=finalizers 會移除它們。",
       status_kept: "物件保留目前的狀態，CronJob 會略過到現在為止的排程。--allow=status 會寫入先前的狀態。",
       restart_api_server: "之後請重新啟動一個 API 伺服器，否則新的服務在幾分鐘內可能取得相同的節點連接埠。",
       restart_controller_manager: "之後請重新啟動 kube-controller-manager。其垃圾回收器記得這些物件已被刪除，即使過了很久仍可能刪除它們擁有的物件。",

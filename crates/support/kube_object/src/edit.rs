@@ -33,6 +33,24 @@ pub fn with_status_of(earlier: &[u8], present: &[u8]) -> Option<Vec<u8>> {
     set(&value, &["metadata", "generation"], next.into(), Some(Field::I64(next)))
 }
 
+/// Returns the `earlier` version of an object with the finalizers that the `present` version has gained, or
+/// `None` if it has gained none.
+pub fn with_finalizers_of(earlier: &[u8], present: &[u8]) -> Option<Vec<u8>> {
+    let finalizers = |value| -> Option<Vec<String>> {
+        serde_json::from_value(fields(value)?["metadata"]["finalizers"].clone()).ok()
+    };
+    let mut all = finalizers(present)?;
+    let mut before = finalizers(earlier).unwrap_or_default();
+    if all.iter().all(|it| before.contains(it)) {
+        return None;
+    }
+
+    before.retain(|it| !all.contains(it));
+    all.extend(before);
+    let stored = Field::List(all.iter().cloned().map(Field::String).collect());
+    set(earlier, &["metadata", "finalizers"], all.into(), Some(stored))
+}
+
 pub fn without_owners(value: &[u8]) -> Option<Vec<u8>> {
     let none = Field::List(Vec::new());
     set(value, &["metadata", "ownerReferences"], Value::Array(Vec::new()), Some(none))

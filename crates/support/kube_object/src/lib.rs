@@ -14,9 +14,9 @@ mod yaml;
 
 use serde_json::Value;
 
-pub use edit::{differ_only_in_status, scheduled_until, with_status_of, without_owners};
+pub use edit::{differ_only_in_status, scheduled_until, with_finalizers_of, with_status_of, without_owners};
 pub use fields::fields;
-pub use object::{Object, Owner, is_encrypted};
+pub use object::{Object, Owner, has_stored_encoding, is_encrypted};
 pub use secrets::Secrets;
 pub use yaml::Yaml;
 
@@ -126,6 +126,19 @@ mod tests {
             [&b"k8s\0"[..], &message(&[(1, &type_meta), (2, &raw)])].concat()
         };
         assert_eq!(without_owners(&claim(&[(13, b"\x22\x01a")])), Some(claim(&[])));
+    }
+
+    #[test]
+    fn object_gets_only_the_finalizers_that_it_lacks() {
+        let service = |finalizers: &[(u32, &[u8])]| {
+            let metadata = message(&[&[(1, &b"web"[..])], finalizers].concat());
+            let type_meta = message(&[(1, b"v1"), (2, b"Service")]);
+            [&b"k8s\0"[..], &message(&[(1, &type_meta), (2, &message(&[(1, &metadata)]))])].concat()
+        };
+        let one = service(&[(14, b"a")]);
+        let both = service(&[(14, b"a"), (14, b"b")]);
+        assert_eq!(with_finalizers_of(&both, &one), None);
+        assert_eq!(with_finalizers_of(&one, &both), Some(both));
     }
 
     #[test]

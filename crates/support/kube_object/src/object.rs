@@ -7,6 +7,8 @@ use serde::Deserialize;
 
 pub(crate) const PROTOBUF: &[u8] = b"k8s\0";
 const ENCRYPTED: &[u8] = b"k8s:enc:";
+/// The tag "self-described CBOR", with which the API server begins each value in that encoding.
+const CBOR: &[u8] = b"\xd9\xd9\xf7";
 
 pub struct Object {
     pub kind: String,
@@ -112,4 +114,10 @@ pub(crate) fn envelope(value: &[u8]) -> Option<Unknown> {
 
 pub fn is_encrypted(value: &[u8]) -> bool {
     value.starts_with(ENCRYPTED)
+}
+
+/// Whether a value looks like the API server's protobuf, CBOR or YAML, even if it can't be decoded.
+pub fn has_stored_encoding(value: &[u8]) -> bool {
+    let has_field = |name: &str| value.split(|it| *it == b'\n').any(|line| line.starts_with(name.as_bytes()));
+    value.starts_with(PROTOBUF) || value.starts_with(CBOR) || has_field("apiVersion: ") && has_field("kind: ")
 }

@@ -207,8 +207,11 @@ impl<'a> Builder<'a> {
             return Ok(());
         }
         let prefix = &self.header.kubernetes_prefix;
-        let mut objects = kubernetes::Versions::of(prefix, &step);
+        let mut objects = kubernetes::Versions::of(prefix, &step, self.header.is_namespace);
         if let Some(objects) = &mut objects {
+            if !self.header.allows(Allow::Finalizers) {
+                objects.leave_finalizers(&mut step);
+            }
             if !self.header.allows(Allow::Status) {
                 objects.leave_status(&mut step);
             }

@@ -588,3 +588,39 @@ fn kubernetes_value_in_an_unknown_encoding_counts_as_encrypted() {
         assert!(text.contains("yaml") && !text.contains("hunter2"), "{text}");
     }
 }
+
+#[test]
+fn kubernetes_rules_apply_only_to_its_own_values_below_the_prefix() {
+    let cluster = Cluster::start(&[]);
+    let revision = cluster.put("/registry/jobs/node1", "10.0.0.2");
+    cluster.delete("/registry/jobs/node1");
+    cluster.put("/registry/web/wrong", r#"{"address":"10.9.9.9"}"#);
+    let undo = ["undo", "/registry/", "--prefix", "--yes", &format!("--rev={revision}")];
+    let plan = cluster.stdout(&undo);
+    assert_eq!(steps(&plan), ["create  /registry/jobs/node1", "delete  /registry/web/wrong"]);
+    assert!(!plan.contains("kube-controller-manager"), "{plan}");
+
+    cluster.put("/registry/secrets/shop/cbor", b"\xd9\xd9\xf7\xa0");
+    cluster.put("/registry/secrets/shop/encrypted", "k8s:enc:aescbc:v1:k:x");
+    cluster.put("/registry/secrets/shop/yaml", "apiVersion: v1\nkind: Secret\n");
+    let plan = cluster.stdout(&undo);
+    assert_eq!(plan.matches("(its finalizers would not run)").count(), 3, "{plan}");
+}
+
+#[test]
+fn kubernetes_object_keeps_the_finalizers_that_it_has_gained() {
+    let cluster = Cluster::start(&[]);
+    let path = "services/specs/shop/web";
+    let write = |metadata, kind| put(&cluster, "Service", path, metadata, json!({"spec": {"type": kind}}));
+    let revision = format!("--rev={}", write(json!({"uid": "w"}), "ClusterIP"));
+    write(json!({"uid": "w", "finalizers": ["cleanup"]}), "LoadBalancer");
+    let undo = [&SHOP[..], &[&revision]].concat();
+
+    assert!(cluster.stdout(&undo).contains("Objects keep the finalizers"));
+    let service = stored(&cluster, path);
+    assert_eq!([&service["spec"]["type"], &service["metadata"]["finalizers"][0]], ["ClusterIP", "cleanup"]);
+    assert_eq!(steps(&cluster.stdout(&undo)), ["skip    Service shop/web (its finalizers would not run)"]);
+
+    cluster.stdout(&[&undo[..], &["--allow=finalizers"]].concat());
+    assert!(stored(&cluster, path)["metadata"]["finalizers"].is_null());
+}

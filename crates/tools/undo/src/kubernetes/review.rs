@@ -23,6 +23,7 @@ pub(crate) struct Review {
     prefix: String,
     has_created: bool,
     has_other_status: bool,
+    keeps_finalizers: bool,
     /// The keys of the PersistentVolumes, CustomResourceDefinitions and Services that the plan writes.
     written: HashSet<Bytes>,
     /// The namespaces and CustomResourceDefinitions that the plan recreates, each with a selection of its
@@ -63,6 +64,7 @@ impl Review {
         let comes_back = versions.comes_back(step);
         self.has_created |= comes_back;
         self.has_other_status |= versions.has_other_status;
+        self.keeps_finalizers |= versions.keeps_finalizers;
         let is_removed = step.wanted.is_none() || versions.removed().is_some();
         if versions.releases_claim || ([CLAIM, VOLUME].contains(&kind) && is_removed) {
             let text = "{} is removed. If the policy is Delete, its disk is destroyed, and no undo brings \
@@ -179,6 +181,11 @@ impl Review {
             let text = "Objects keep their present status, and CronJobs skip their runs up to now. \
                         --allow=status writes the earlier status.";
             notes.push(Note::new("status_kept", text, &[]));
+        }
+        if self.keeps_finalizers {
+            let text = "Objects keep the finalizers that they have gained since, so that their controllers \
+                        can clean up. --allow=finalizers removes them.";
+            notes.push(Note::new("finalizers_kept", text, &[]));
         }
         if self.has_created {
             let text = "Afterwards, restart kube-controller-manager. Its garbage collector remembers these \

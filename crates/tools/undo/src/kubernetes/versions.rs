@@ -22,6 +22,8 @@ pub(crate) struct Versions {
     pub drops_claims: bool,
     /// Whether the status that the step writes differs from the object's status at the target revision.
     pub has_other_status: bool,
+    /// Whether the step keeps finalizers that the object did not have at the target revision.
+    pub keeps_finalizers: bool,
     /// Whether the object keeps its present status. False if the step stops a deletion, because the present
     /// status shows that deletion as in progress.
     keeps_status: bool,
@@ -31,14 +33,18 @@ pub(crate) struct Versions {
 }
 
 impl Versions {
-    /// Returns `None` if the step is not about a Kubernetes object.
-    pub(crate) fn of(prefix: &str, step: &Step) -> Option<Versions> {
+    /// Returns `None` if the step is not about a Kubernetes object. The key alone does not show that, because
+    /// other programs use `/registry/` too, unless the user has selected a namespace (`is_in_namespace`).
+    pub(crate) fn of(prefix: &str, step: &Step, is_in_namespace: bool) -> Option<Versions> {
         let read = |content: &Option<Content>| Object::stored(&step.key, &content.as_ref()?.value);
         let (wanted, found) = (read(&step.wanted), read(&step.found));
         let path = Path::parse(prefix, &step.key);
+        let is_of_kubernetes = |value: &[u8]| {
+            kube_object::is_encrypted(value)
+                || path.is_some() && (is_in_namespace || kube_object::has_stored_encoding(value))
+        };
         let is_opaque = |content: &Option<Content>, object: &Option<Object>| {
-            object.is_none()
-                && content.as_ref().is_some_and(|it| path.is_some() || kube_object::is_encrypted(&it.value))
+            object.is_none() && content.as_ref().is_some_and(|it| is_of_kubernetes(&it.value))
         };
         let is_unreadable = is_opaque(&step.wanted, &wanted) || is_opaque(&step.found, &found);
         let kind = match found.as_ref().or(wanted.as_ref()) {
@@ -50,6 +56,7 @@ impl Versions {
             kind: kind.to_owned(),
             releases_claim: false,
             has_other_status: false,
+            keeps_finalizers: false,
             keeps_status: false,
             drops_claims: kind == "StatefulSet" && drops_claims(step, is_unreadable),
             is_deleted: step.wanted.is_none(),
@@ -57,6 +64,24 @@ impl Versions {
             wanted,
             found,
         })
+    }
+
+    /// Adjusts `step` so that an object keeps the finalizers that it has gained. Each stands for something
+    /// that a controller has yet to clean up, such as a load balancer. A step that stops a deletion is left
+    /// alone, because the deletion itself adds finalizers.
+    pub(crate) fn leave_finalizers(&mut self, step: &mut Step) {
+        if self.is_same() != Some(true) || self.stops_deletion() {
+            return;
+        }
+        let Some((wanted, found)) = step.wanted.as_mut().zip(step.found.as_ref()) else { return };
+        let Some(value) = kube_object::with_finalizers_of(&wanted.value, &found.value) else { return };
+
+        if kube_object::fields(&value) == kube_object::fields(&found.value) {
+            step.reason.get_or_insert(Reason::Finalizer);
+        } else {
+            wanted.value = value.into();
+            self.keeps_finalizers = true;
+        }
     }
 
     /// Adjusts `step` so that the object's status is left to its controller. An object that still exists
