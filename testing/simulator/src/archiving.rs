@@ -49,6 +49,7 @@ impl Cluster {
         let (checks, keeps_up) = (self.rng.one_in(100), !self.has_faults || self.rng.one_in(3));
         let member = ArchivingMember {
             id,
+            writer: "",
             cluster_id: 1,
             history_id: Some(1),
             is_migrated: false,

@@ -173,14 +173,15 @@ impl Archiver {
         result
     }
 
-    /// Publishes the end of the archive to other threads, and saves the history's name in the record file.
+    /// Publishes the end of the archive to other threads, and saves it in the record file.
     /// The caller must hold the uploader's lock, so that an earlier end can't overwrite a later one.
     fn note_end(&self, uploader: &Uploader) {
         self.state.lock().public_key.clone_from(&uploader.key);
         if let Some(archived) = uploader.archived() {
             if archived.has_begun() {
                 let entry = Entry::new(archived.history.name, &self.config.url);
-                self.record.change(|record| record.entry = entry);
+                let is_stopping = self.state.lock().is_stopping;
+                self.record.advance(entry.at(archived.position.sequence), self.replica.uptime(), is_stopping);
             }
             self.state.lock().archived = Some(archived);
         }
@@ -320,8 +321,11 @@ impl Archiver {
             !(is_long && is_stopping())
         };
         let barrier = async || tokio::time::timeout(CATCH_UP_TIMEOUT, replica.reads().barrier()).await;
+        let urls = Vec::from_iter(replica.config.initial_advertise_peer_urls.iter().map(ToString::to_string));
+        let writer = format!("{} at {}", replica.config.name, urls.join(","));
         let member = ArchivingMember {
             id: replica.id.0,
+            writer: &writer,
             cluster_id: replica.cluster_id.0,
             history_id: history.map(|it| it.id),
             is_migrated: history.is_none_or(|it| it.origin == Origin::Earlier),

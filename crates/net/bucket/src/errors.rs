@@ -13,6 +13,8 @@ const SECRET_LEN_MIN: usize = 6;
 pub(crate) const NO_AUTHORITIES: &str = "No CA certificates";
 /// The start of the error text for a request that has timed out.
 pub(crate) const NO_PROGRESS: &str = "no progress";
+/// The codes with which S3 and Azure refuse to read an object in cold storage.
+const COLD: &[&str] = &["InvalidObjectState", "BlobArchived"];
 
 /// Each entry pairs substrings of an error text with the remedy to suggest. The first match wins. In a
 /// remedy, `*` is replaced by the pattern of the cloud's environment variables, such as `AWS_*`.
@@ -23,7 +25,7 @@ const CURES: [(&[&str], &str); 13] = [
     ),
     (&["RequestTimeTooSkewed"], "the clock of this machine is wrong; set it"),
     (
-        &["InvalidObjectState", "BlobArchived"],
+        COLD,
         "the object is in cold storage; bring it back, and exempt this prefix from the rule that has moved \
          it",
     ),
@@ -90,6 +92,11 @@ pub(crate) fn is_transient(location: &Location, error: &object_store::Error) -> 
     ];
     let lasting = ["501 Not Implemented", "certificate", "169.254.169.254", "metadata.google.internal"];
     matches!(location, Location::Cloud(_)) && has(&transient) && !has(&lasting)
+}
+
+pub(crate) fn is_cold(error: &object_store::Error) -> bool {
+    let text = with_causes(error);
+    COLD.iter().any(|code| text.contains(code))
 }
 
 pub(crate) fn with_causes(error: &object_store::Error) -> String {
@@ -196,6 +203,7 @@ mod tests {
             let (location, error) = failure(&format!("status code: {status}: <Code>{code}</Code>"));
             let text = explain(&location, "list", &error).to_string();
             assert!(text.contains(cause), "{text}");
+            assert_eq!(is_cold(&error), cause == "cold storage", "{text}");
             assert_eq!(is_transient(&location, &error), is_retried, "{text}");
         }
     }

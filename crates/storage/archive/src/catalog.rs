@@ -69,6 +69,14 @@ pub(crate) struct Catalog {
     pub checks: Vec<CheckName>,
     pub parent: Option<ParentName>,
     pub replaced: Vec<ReplacedName>,
+    /// The replacements that an operator has confirmed, each with its time by the object store's clock.
+    pub confirmed: Vec<(ReplacedName, i64)>,
+    /// The last section whose loss an operator has accepted, or 0.
+    pub resumed_after: u64,
+    /// The number of the newest unmerged section, and its time by the object store's clock.
+    pub newest_section: (u64, i64),
+    /// When the oldest object was written, by the object store's clock.
+    pub oldest_secs: Option<i64>,
     /// The section at which the listing of `changes/` started. Objects that begin earlier are left out.
     pub listed_from: u64,
     pub bytes: u64,
@@ -176,14 +184,27 @@ impl Catalog {
     pub(crate) fn add(&mut self, listed: &Listed) {
         let Listed { bytes, secs, tag, .. } = *listed;
         self.written_secs = self.written_secs.max(secs);
-        (self.bytes, self.objects) = (self.bytes + bytes, self.objects + 1);
-        self.changes.extend(Changes::of(listed));
+        self.oldest_secs = Some(self.oldest_secs.map_or(secs, |it| it.min(secs)));
+        self.bytes += bytes;
+        self.objects += 1;
+
+        if let Some(changes) = Changes::of(listed) {
+            if changes.level == 0 {
+                self.newest_section = self.newest_section.max((changes.last, secs));
+            }
+            self.changes.push(changes);
+        }
         match listed.name.split('/').collect::<Vec<_>>()[1..] {
             ["checks", name] => self.checks.extend(CheckName::parse(name)),
             // Keep the earliest fork. Members that begin a history at the same time may record different
             // forks, and only the earliest is certain to be shared with the parent.
             ["parent", name] => self.parent = self.parent.into_iter().chain(ParentName::parse(name)).min(),
             ["replaces", name] => self.replaced.extend(ReplacedName::parse(name)),
+            ["confirmed", name] => self.confirmed.extend(ReplacedName::parse(name).map(|it| (it, secs))),
+            ["resumed", number] => {
+                let sequence = number.parse().ok().filter(|it| *it < u64::MAX / 4);
+                self.resumed_after = self.resumed_after.max(sequence.unwrap_or(0));
+            }
             ["bases", name, part] => {
                 let (Some(name), Ok(number)) = (BaseName::parse(name), part.trim_end_matches(LAST).parse())
                 else {

@@ -7,7 +7,7 @@
 
 use types::Revision;
 
-use crate::descent::{Descent, ORIGIN_ROW, URL_ROW, meta_row};
+use crate::descent::{Descent, FORK_ROW, ORIGIN_ROW, URL_ROW, meta_row};
 use crate::format::{LastChange, SectionEnd};
 use crate::history_directory::{LastSection, if_readable};
 use crate::{ArchivingMember, Error, Fork, HistoryName, Recorded};
@@ -101,11 +101,20 @@ impl HistoryFacts {
     ) -> Result<HistoryFacts, Error> {
         let snapshot = member.snapshot()?;
         let is_listed = |name: &HistoryName| descent.catalog(*name).is_some();
-        let origin = meta_row(snapshot.tables(), ORIGIN_ROW).and_then(HistoryName::parse);
-        let is_origin_here = records.is_empty() && meta_row(snapshot.tables(), URL_ROW) == Some(url);
-        let here = records.iter().filter(|it| it.is_here).map(|it| it.history);
-        let vanished = here.chain(origin.filter(|_| is_origin_here)).find(|name| !is_listed(name));
-        let origin = origin.filter(is_listed);
+
+        // A restore notes the newest history and the one that it read. Either shows that this is the right
+        // place, so the operator may remove the other.
+        let tables = snapshot.tables();
+        let newest = meta_row(tables, ORIGIN_ROW).and_then(HistoryName::parse);
+        let parent = Fork::noted_in(tables).map(|(fork, _)| fork.parent);
+        let origin = newest.into_iter().chain(parent).find(is_listed);
+        let is_from_backup = meta_row(tables, FORK_ROW) == Some("");
+
+        let is_origin_here = records.is_empty() && meta_row(tables, URL_ROW) == Some(url);
+        let lost_parent = parent.filter(|_| is_origin_here && origin.is_none());
+        let mut here = records.iter().filter(|it| it.is_here).map(|it| it.history);
+        let vanished = here.find(|name| !is_listed(name)).or(lost_parent);
+
         let (mut histories, mut predecessor) = (Vec::new(), None);
         for (history, catalog) in descent.histories() {
             let name = history.name;
@@ -140,6 +149,9 @@ impl HistoryFacts {
                     // Report the error instead of beginning a new history: the operator may simply have
                     // configured the wrong key file.
                     Err(error @ Error::WrongKey { .. }) if tie == Tie::ClusterId && records.is_empty() => {
+                        return Err(Error::LockedOut(Box::new(error)));
+                    }
+                    Err(error @ Error::Cold(_)) if tie == Tie::ClusterId && records.is_empty() => {
                         return Err(error);
                     }
                     Err(error) if error.is_unreadable() => Fit::Unknown,
@@ -152,7 +164,7 @@ impl HistoryFacts {
             histories,
             vanished,
             predecessor,
-            is_restored: origin.is_some() || descent.restored_from(snapshot.tables()).is_some(),
+            is_restored: origin.is_some() && !is_from_backup,
         })
     }
 }

@@ -4,15 +4,20 @@
 //! change the selection. A history that was restored from the very end of its parent *replaces* the parent,
 //! until the parent gets another section. A restore without flags needs exactly one history that is not
 //! replaced.
+//!
+//! A replacement only selects what a restore reads. Removing the replaced history takes an operator's
+//! *confirmation*, because the restore may have been a rehearsal.
 
 use std::fmt;
 
+use bytes::Bytes;
+use human_time::timeline::Nearest;
 use mvcc::Table;
 use store::Tables;
 
 use crate::catalog::Catalog;
 use crate::replay::ReplayPlan;
-use crate::{Archive, Error, HistoryDirectory, HistoryName, Target};
+use crate::{Archive, Error, HistoryDirectory, HistoryName, Span, Target};
 
 /// The row of table `meta` in which a restore notes the archive's newest history. The row shows that the
 /// cluster descends from this archive, and so may add a history to it.
@@ -21,7 +26,7 @@ pub(crate) const ORIGIN_ROW: &[u8] = b"keelsonArchiveOrigin";
 /// at that URL, it assumes that the volume is not mounted, and writes nothing.
 pub(crate) const URL_ROW: &[u8] = b"keelsonArchiveUrl";
 /// The row of table `meta` in which a restore notes its [`Fork`]. A restore of the parent's very end adds the
-/// number of the parent's last section.
+/// number of the parent's last section. A restore from a later backup of the cluster empties the row.
 pub(crate) const FORK_ROW: &[u8] = b"keelsonArchiveFork";
 
 /// The point at which a history branches off from its parent. Up to there, both have the same changes.
@@ -64,6 +69,28 @@ pub struct Selection {
     pub restored: Vec<RestoredHistory>,
     /// The histories that were ignored because they never got a base (a full copy) to restore from.
     pub skipped: Vec<HistoryName>,
+    /// All histories that have had a base, including the selected one.
+    pub outlines: Vec<HistoryOutline>,
+}
+
+/// What the listing of a history shows about its origin and age.
+pub struct HistoryOutline {
+    pub history: HistoryDirectory,
+    pub fork: Option<Fork>,
+    /// The times of its oldest and its newest object.
+    pub began_secs: i64,
+    pub written_secs: i64,
+}
+
+/// A replaced history that is still in the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeptHistory {
+    pub history: HistoryName,
+    /// The size of the listed objects, and whether the history has more than those.
+    pub bytes: u64,
+    pub has_more: bool,
+    /// The time from which its retention counts, or `None` until an operator has confirmed the replacement.
+    pub confirmed_secs: Option<i64>,
 }
 
 /// A history that began with a restore from another.
@@ -103,22 +130,37 @@ impl Archive {
                 catalog.parent.filter(|name| name.fork.parent.id != it.name.id)?;
             Some(RestoredHistory { history: it.name, fork, first_revision })
         };
+        let outline = |(history, catalog): &(HistoryDirectory, Catalog)| {
+            // Copying an archive renews the times of its objects, but not those in the names of its bases.
+            let times = catalog.bases.first().map(|it| it.name.secs).into_iter().chain(catalog.oldest_secs);
+            HistoryOutline {
+                history: history.clone(),
+                fork: catalog.parent.map(|it| it.fork),
+                began_secs: times.min().unwrap_or(0),
+                written_secs: catalog.written_secs,
+            }
+        };
         Ok(Selection {
             history,
             highest_revision: descent.0.iter().map(|(_, it)| it.highest_revision()).fold(0, i64::max),
             restored: descent.0.iter().filter_map(restored).collect(),
             skipped: skipped.map(|(it, _)| it.name).collect(),
+            outlines: descent.histories().filter(|(_, it)| it.has_begun()).map(outline).collect(),
         })
     }
 
     /// Makes history `name` the default for restores, by recording that it replaces all others. The choice
-    /// holds until another history gets a new section.
+    /// holds until another history gets a new section. It permits the cluster that writes `name` to remove the
+    /// others, once the retention has passed from now.
     pub fn choose(&self, name: &str) -> Result<HistoryName, Error> {
-        let (chosen, descent) = (self.history(Some(name))?, self.descent()?);
+        let chosen = self.history(Some(name))?;
+        let descent = self.descent()?;
         // Check that the history is restorable. Planning a restore also shows that the key can decrypt it.
         chosen.plan(Target::Latest)?;
+
         for (other, catalog) in descent.0.iter().filter(|(it, _)| it.name != chosen.name) {
-            descent.record_replaced(&chosen, other.name, catalog.last_number())?;
+            let replaced = descent.record_replaced(&chosen, other.name, catalog.last_number())?;
+            self.bucket.create(&chosen.path(&replaced.below("confirmed")), Bytes::new())?;
         }
         Ok(self.history(None)?.name)
     }
@@ -165,9 +207,53 @@ impl Descent {
             return false;
         };
         let begun = self.0.iter().filter(|(_, it)| it.has_begun());
-        begun
-            .flat_map(|(_, it)| &it.replaced)
-            .any(|it| it.history == name && it.sequence == own.last_number() && it.round > own.round())
+        begun.flat_map(|(_, it)| &it.replaced).any(|it| it.holds_for(name, own))
+    }
+
+    /// Returns the replaced histories other than `own`, the oldest first.
+    ///
+    /// Only the confirmations in `own` count. Those in its parent were given to another cluster, which may
+    /// have had a longer retention.
+    pub(crate) fn kept_beside(&self, own: HistoryName) -> Vec<KeptHistory> {
+        let confirmations = self.catalog(own).map_or(&[][..], |it| &it.confirmed);
+        let kept = |(history, catalog): &(HistoryDirectory, Catalog)| {
+            let valid = confirmations.iter().filter(|(it, _)| it.holds_for(history.name, catalog));
+            KeptHistory {
+                history: history.name,
+                bytes: catalog.bytes,
+                has_more: catalog.listed_from > 0,
+                confirmed_secs: valid.map(|(_, secs)| catalog.written_secs.max(*secs)).max(),
+            }
+        };
+        self.histories().filter(|(it, _)| it.name != own && self.is_replaced(it.name)).map(kept).collect()
+    }
+
+    /// Returns the moments of its ancestors that a restore of history `name` reaches, the oldest first. It
+    /// leaves out those that can't be read.
+    pub(crate) fn inherited_spans(&self, name: HistoryName) -> Vec<Span> {
+        let fork = self.catalog(name).and_then(|it| it.parent).map(|it| it.fork);
+        let Some(fork) = fork.filter(|it| it.parent.generation < name.generation) else {
+            return Vec::new();
+        };
+        let Some((parent, catalog)) = self.histories().find(|(it, _)| it.name == fork.parent) else {
+            return Vec::new();
+        };
+        let mut problems = Vec::new();
+        let Ok(of_parent) = parent.spans(catalog, &mut problems) else {
+            return Vec::new();
+        };
+
+        // A restore does not look past a history whose start has an unknown key or is in cold storage.
+        let looks_further = problems.iter().all(Error::is_damage);
+        let mut spans = if looks_further { self.inherited_spans(parent.name) } else { Vec::new() };
+        spans.extend(Span::without_failed(of_parent, catalog));
+
+        spans.retain(|it| it.first.revision <= fork.revision && it.first.secs <= fork.secs);
+        for span in &mut spans {
+            span.last.revision = span.last.revision.min(fork.revision);
+            span.last.secs = span.last.secs.min(fork.secs);
+        }
+        spans
     }
 
     fn named(&self, name: &str) -> Result<HistoryDirectory, Error> {
@@ -202,7 +288,7 @@ impl Descent {
     /// If the cluster was restored from this archive, returns the fork that the restore noted in `tables`.
     /// After a restore of the parent's very end, also returns the number of the parent's last section.
     pub(crate) fn restored_from(&self, tables: &Tables) -> Option<(Fork, Option<u64>)> {
-        let (fork, sequence) = Fork::parse(meta_row(tables, FORK_ROW)?)?;
+        let (fork, sequence) = Fork::noted_in(tables)?;
         self.catalog(fork.parent)?;
         Some((fork, u64::try_from(sequence).ok().filter(|it| *it > 0)))
     }
@@ -222,10 +308,11 @@ impl Descent {
         by: &HistoryDirectory,
         history: HistoryName,
         sequence: u64,
-    ) -> Result<(), Error> {
+    ) -> Result<ReplacedName, Error> {
         let round = self.0.iter().map(|(_, it)| it.round()).max().unwrap_or(0);
         let name = ReplacedName { history, sequence, round: round.saturating_add(1) };
-        by.create(&name.to_string(), Vec::new()).map(drop)
+        by.create(&name.to_string(), Vec::new())?;
+        Ok(name)
     }
 }
 
@@ -233,11 +320,18 @@ impl HistoryDirectory {
     /// Finds the objects that restore `target`. They are in this history or, if the target precedes the fork,
     /// in one of its ancestors.
     pub(crate) fn locate(&self, target: Target) -> Result<(HistoryDirectory, ReplayPlan), Error> {
-        let error = match self.follow_parents(target) {
+        let mut error = match self.follow_parents(target) {
             Err(error) if error.precedes_history() => error,
             result => return result,
         };
-        let mut others = self.archive.histories()?;
+
+        let descent = self.archive.descent()?;
+        if let Error::Outside { nearest, .. } = &mut error {
+            let inherited = target.nearest(&descent.inherited_spans(self.name));
+            *nearest = Nearest { before: inherited.before, after: inherited.after.or(nearest.after) };
+        }
+
+        let mut others = Vec::from_iter(descent.histories().map(|(it, _)| it));
         others.retain(|it| it.name != self.name && it.plan(target).is_ok());
         if others.is_empty() {
             return Err(error);
@@ -250,7 +344,7 @@ impl HistoryDirectory {
         loop {
             let catalog = history.catalog()?;
             let fork = catalog.parent.map(|it| it.fork);
-            let error = match history.plan_of(catalog, target) {
+            let error = match history.shortest_plan(catalog, target) {
                 Err(error) if error.precedes_history() => error,
                 Err(error @ Error::Outside { .. }) => return Err(own_error.unwrap_or(error)),
                 plan => return Ok((history, plan?)),
@@ -266,6 +360,11 @@ impl HistoryDirectory {
 }
 
 impl Fork {
+    /// Returns the fork and the section number that a restore has noted in `tables`.
+    pub(crate) fn noted_in(tables: &Tables) -> Option<(Fork, i64)> {
+        Fork::parse(meta_row(tables, FORK_ROW)?)
+    }
+
     fn includes(&self, target: Target) -> bool {
         match target {
             Target::Latest => false,
@@ -302,11 +401,20 @@ impl ReplacedName {
         let (history, [sequence, round]) = name_and_numbers(text)?;
         Some(ReplacedName { history, sequence: sequence.unsigned_abs(), round: round.unsigned_abs() })
     }
+
+    /// Whether this replaces `history` as it is now: it has neither gone on nor been chosen since.
+    fn holds_for(&self, history: HistoryName, catalog: &Catalog) -> bool {
+        self.history == history && self.sequence == catalog.last_number() && self.round > catalog.round()
+    }
+
+    fn below(&self, dir: &str) -> String {
+        format!("{dir}/{}-{}-{}", self.history, self.sequence, self.round)
+    }
 }
 
 impl fmt::Display for ReplacedName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "replaces/{}-{}-{}", self.history, self.sequence, self.round)
+        f.write_str(&self.below("replaces"))
     }
 }
 

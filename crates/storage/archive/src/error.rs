@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use human_time::timeline::{Mark, Nearest};
 
+use crate::HistoryName;
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The bucket can't be reached, or has refused a request.
@@ -23,6 +25,16 @@ pub enum Error {
     KeyAsFile,
     #[error("cannot read object {name}: {problem}")]
     WrongKey { name: String, problem: &'static str },
+    /// A [`WrongKey`](Self::WrongKey) that keeps a member from writing.
+    #[error(
+        "{0}. This member writes nothing until its key setting fits the archive. If the key is lost, or to \
+         turn encryption on or off, give all members a new, empty URL"
+    )]
+    LockedOut(Box<Error>),
+    #[error(
+        "object {0} is in cold storage; bring it back, and exempt this prefix from the rule that has moved it"
+    )]
+    Cold(String),
     #[error("object {0} is missing")]
     Missing(String),
     #[error("object {name} is damaged: {problem}")]
@@ -47,10 +59,18 @@ pub enum Error {
     #[error("a copy of this cluster has taken over history {0}; stop the copy, or give it another URL")]
     Diverged(String),
     #[error(
-        "history {0} has vanished from this URL, so nothing is written there; mount the volume or put the \
-         objects back, or give all members another URL to begin anew"
+        "history {} has vanished from this URL, so nothing is written there; mount the volume or put the \
+         objects back. If they are gone for good, run `{}`",
+        .0.history, .0.command()
     )]
-    Vanished(String),
+    Vanished(Loss),
+    #[error(
+        "history {} ends earlier than what members have written to this URL, so nothing is written there; it \
+         may be an old copy. Mount the volume or put the newer objects back. If they are gone for good, run \
+         `{}`",
+        .0.history, .0.command()
+    )]
+    EndsEarly(Loss),
     #[error("the archive lacks the changes of the last {secs} s")]
     Behind { secs: i64 },
     #[error("{error}; use --history for one that has it, in etcdctl with --from=URL: {names}")]
@@ -96,6 +116,21 @@ pub enum Error {
     Interrupted,
 }
 
+/// A history that should be at the URL up to section `sequence`, but is not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Loss {
+    pub history: HistoryName,
+    /// 0 if no member has recorded a section number.
+    pub sequence: u64,
+}
+
+impl Loss {
+    /// Returns the command with which an operator accepts the loss.
+    fn command(&self) -> String {
+        format!("etcdutl archive resume URL --history={} --after-section={}", self.history, self.sequence)
+    }
+}
+
 impl Error {
     /// Whether an object is missing or damaged. Other objects may still have the same data.
     pub fn is_damage(&self) -> bool {
@@ -111,9 +146,10 @@ impl Error {
         }
     }
 
-    /// Whether one object is missing, damaged or encrypted with another key, while the bucket itself works.
+    /// Whether one object is missing, damaged, in cold storage or encrypted with another key, while the
+    /// bucket itself works.
     pub(crate) fn is_unreadable(&self) -> bool {
-        self.is_damage() || matches!(self, Error::WrongKey { .. })
+        self.is_damage() || matches!(self, Error::WrongKey { .. } | Error::Cold(_))
     }
 
     /// Whether the error is about a missing or damaged object whose path contains `object`. The name of a

@@ -18,6 +18,10 @@ pub(crate) struct Findings {
     /// The operator may remove the old key at any time, so a base at or after `old_key_end` is needed.
     pub written: u64,
     pub old_key_end: u64,
+    /// The seconds, by this member's clock, in which the upload of section `written` began and ended.
+    written_between: [i64; 2],
+    /// The seconds by which this member's clock is at least ahead of the object store's; negative if behind.
+    pub clock_error: i64,
     /// The error of the last attempt to remove old objects, if it failed.
     pub removal_error: Option<Error>,
     /// The bytes and the number of the objects that a [recent catalog](HistoryDirectory::recent_catalog)
@@ -29,6 +33,21 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
+    pub(crate) fn note_upload(&mut self, sequence: u64, between: [i64; 2]) {
+        self.written = sequence;
+        self.written_between = between;
+    }
+
+    /// Updates `clock_error`, if `catalog` ends with this member's last upload. With equal clocks, the object
+    /// store dates a section between the start and the end of its upload, however slow that is.
+    pub(crate) fn compare_clocks(&mut self, catalog: &Catalog) {
+        let (sequence, stored_secs) = catalog.newest_section;
+        let [began, ended] = self.written_between;
+        if sequence == self.written && began <= ended {
+            self.clock_error = stored_secs.clamp(began, ended).saturating_sub(stored_secs);
+        }
+    }
+
     /// Fails if an object that a restore from `base` reads has changed, as shown by its tag. Forgets the tags
     /// of all other objects.
     pub(crate) fn compare_tags(

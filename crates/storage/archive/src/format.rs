@@ -42,6 +42,9 @@ pub(crate) struct Section {
     /// The digest of the tables at the end of the section, if the writer knew it.
     #[prost(fixed64, optional, tag = "8")]
     pub tables: Option<u64>,
+    /// The name and peer address of the member that wrote the section. Empty before release 0.6.0.
+    #[prost(string, tag = "10")]
+    pub writer: String,
 }
 
 /// A position in a history: the boundary between two sections.

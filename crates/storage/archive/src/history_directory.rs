@@ -53,7 +53,24 @@ impl HistoryDirectory {
     }
 
     pub fn summary(&self) -> Result<HistorySummary, Error> {
-        self.summary_of(&self.catalog()?)
+        let catalog = self.catalog()?;
+        let summary = self.summary_of(&catalog)?;
+        Ok(HistorySummary { spans: Span::without_failed(summary.spans, &catalog), ..summary })
+    }
+
+    /// Describes the member that wrote the oldest base, if that can be read.
+    pub fn first_writer(&self) -> Option<String> {
+        let catalog = self.recent_catalog().ok()?;
+        let base = catalog.complete_bases().next()?;
+        let section = self.read(&base.part(base.last_part?)).ok()?.pop()?;
+        Some(describe_writer(&section.writer, base.name.member))
+    }
+
+    /// Describes the member that wrote the last section, if that can be read.
+    pub fn last_writer(&self) -> Option<String> {
+        let changes = self.recent_catalog().ok()?.needed().last()?;
+        let section = self.read_changes(changes).ok()?.pop()?;
+        Some(describe_writer(&section.writer, section.to.uploader))
     }
 
     pub(crate) fn summary_of(&self, catalog: &Catalog) -> Result<HistorySummary, Error> {
@@ -228,8 +245,8 @@ impl HistoryDirectory {
                 }
                 Some(position) => last = position.gap.min(last) - 1,
                 None if problems.last().is_some_and(Error::is_damage) => last = changes.first - 1,
-                // The object is encrypted with an unknown key. Stop, because the known keys would not fit the
-                // earlier objects either.
+                // The object has an unknown key or is in cold storage. Stop, because the same would hold for
+                // the earlier objects.
                 None => break,
             }
         }
@@ -294,6 +311,27 @@ impl HistoryDirectory {
     }
 }
 
+impl Span {
+    /// Cuts out the moments from each base that has failed a check up to the next base. Their objects are all
+    /// listed, but some can't be replayed. A restore still tries them; they are only not promised.
+    pub(crate) fn without_failed(spans: Vec<Span>, catalog: &Catalog) -> Vec<Span> {
+        let mut sound = Vec::new();
+        for mut rest in spans {
+            while let Some(failed) = rest.bases.windows(2).position(|it| catalog.has_failed_check(it[0].name))
+            {
+                let bases = Vec::from_iter(rest.bases.drain(..=failed));
+                if failed > 0 {
+                    sound.push(Span { last: bases[failed].mark(), bases, ..rest });
+                }
+                rest.first = rest.bases[0].mark();
+                rest.last.secs = rest.last.secs.max(rest.first.secs);
+            }
+            sound.push(rest);
+        }
+        sound
+    }
+}
+
 impl LastSection {
     /// Whether the member's current tables (leases, users and so on) differ from those at the end of this
     /// section. Returns false if the section has no digest of them.
@@ -310,6 +348,11 @@ impl SectionEnd {
         let first = spans.first()?.bases.first()?.name.sequence;
         self.repeated.filter(|it| first <= it.sequence)
     }
+}
+
+/// Releases before 0.6.0 recorded only the member's ID. The text is escaped because it goes to a terminal.
+fn describe_writer(writer: &str, id: u64) -> String {
+    if writer.is_empty() { format!("member {id:x}") } else { format!("member {}", writer.escape_debug()) }
 }
 
 /// Returns the directory of a merge level, and the name after which a listing must start to get the objects

@@ -8,14 +8,15 @@
 //! A [`HistoryDirectory`] is a sequence of numbered *sections*, which hold key changes, table rows and marks
 //! of time. Each section begins at the position where the previous one ends. A *base* is the whole state at
 //! the end of a section. All members compute the same changes, so any of them can write the next section.
-//! `docs/formats/archive.md` describes the objects.
+//! `docs/internals/histories.md` explains the design, and `docs/formats/archive.md` describes the objects.
 //!
 //! Invariants:
 //! * an object never changes, and is created only if its name is free. That is the only lock between members;
 //! * a member appends to a history only if the member's store agrees with the history's last section;
 //! * an object is removed only after the objects that replace it were read back;
-//! * a member adds sections and bases only to its own history, and removes another history only once that
-//!   history is replaced and has expired;
+//! * a member adds sections and bases only to its own history, and removes another history only a retention
+//!   period after an operator has chosen the member's history over it;
+//! * a member whose keys do not open its history writes nothing;
 //! * the names of objects alone decide which history a restore reads.
 //!
 //! All calls block. The crate reads the clock only through [`ArchivingMember`], and reaches object storage
@@ -32,6 +33,8 @@ mod findings;
 mod format;
 mod history_directory;
 mod history_name;
+mod key_check;
+mod loss;
 mod member;
 mod repeated;
 mod replay;
@@ -45,9 +48,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use bucket::{Bucket, Listed};
-pub use descent::{Fork, RestoredHistory, Selection};
+pub use descent::{Fork, HistoryOutline, KeptHistory, RestoredHistory, Selection};
 pub use envelope::{Keys, generate_key, is_secret_key};
-pub use error::Error;
+pub use error::{Error, Loss};
 pub use format::{LastChange, RepeatedTimes, SectionEnd};
 pub use history_directory::{HistoryDirectory, HistorySummary, Span};
 pub use history_name::HistoryName;

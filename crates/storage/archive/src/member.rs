@@ -10,6 +10,8 @@ use crate::{Error, HistoryName};
 
 pub struct ArchivingMember<'a> {
     pub id: u64,
+    /// The member's name and peer address, by which an operator recognizes who wrote a history.
+    pub writer: &'a str,
     pub cluster_id: u64,
     /// The ID of the cluster's lineage (its descent from one bootstrap or restore), if it has one.
     pub history_id: Option<u64>,
@@ -43,6 +45,8 @@ pub struct Recorded {
     pub history: HistoryName,
     /// Whether the member continued `history` at the URL that is configured now.
     pub is_here: bool,
+    /// A section that the member has recently seen in `history`, or 0 if its release records none.
+    pub sequence: u64,
 }
 
 #[derive(Clone, Copy, Debug)]

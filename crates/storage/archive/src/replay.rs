@@ -72,6 +72,31 @@ impl HistoryDirectory {
         self.plan_with(catalog, &spans, &problems, target)
     }
 
+    /// Like `plan_of`, but reads nothing older than the newest base before `target` if that base will do. The
+    /// plan then has no other base; [`Self::all_bases`] finds them.
+    pub(crate) fn shortest_plan(&self, catalog: Catalog, target: Target) -> Result<ReplayPlan, Error> {
+        let newest = catalog.complete_bases().rfind(|it| target.cmp(it.mark()).is_ge()).map(|it| it.name);
+        if let Some(newest) = newest {
+            let mut later = catalog.clone();
+            later.bases.retain(|it| it.name >= newest);
+            let spans = self.spans(&later, &mut Vec::new())?;
+
+            // After a clock was set back, only the whole history shows whether a time occurs twice.
+            let may_repeat =
+                matches!(target, Target::Time(_)) && spans.iter().any(|it| it.end.repeated.is_some());
+            later.bases.clone_from(&catalog.bases);
+            if !may_repeat && let Ok(plan) = self.plan_with(later, &spans, &[], target) {
+                return Ok(plan);
+            }
+        }
+        self.plan_of(catalog, target)
+    }
+
+    /// Returns all bases from which the target of `plan` can be reached, the oldest first.
+    pub(crate) fn all_bases(&self, plan: &ReplayPlan) -> Result<Vec<Base>, Error> {
+        Ok(self.plan_of(plan.catalog.clone(), plan.target)?.bases)
+    }
+
     /// Like `plan`, but with `spans` already known. `problems` are the errors that occurred while the spans
     /// were read.
     pub(crate) fn plan_with(
@@ -204,9 +229,12 @@ impl HistoryDirectory {
         request: &ArchiveReadRequest,
         send: &mut dyn FnMut(ArchiveReadResponse) -> bool,
     ) -> Result<(), Error> {
-        let (history, plan) = self.locate(Target::of(request))?;
+        let (history, mut plan) = self.locate(Target::of(request))?;
         let is_early =
             |base: &&Base| request.since_revision == 0 || base.name.revision <= request.since_revision;
+        if !plan.bases.iter().any(|it| is_early(&it)) {
+            plan.bases = history.all_bases(&plan)?;
+        }
         let base = plan.bases.iter().rev().find(is_early).or(plan.bases.first()).ok_or(Error::NoBase)?;
         let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
         let empty = || ArchiveReadResponse { first_revision: base.name.revision, ..Default::default() };
@@ -281,11 +309,16 @@ impl Target {
         }
     }
 
+    pub(crate) fn nearest(self, spans: &[Span]) -> Nearest {
+        Nearest {
+            before: spans.iter().rev().map(|span| span.last).find(|last| self.cmp(*last).is_ge()),
+            after: spans.iter().map(|span| span.first).find(|first| self.cmp(*first).is_lt()),
+        }
+    }
+
     fn outside(self, spans: &[Span]) -> Error {
-        self.between(
-            spans.iter().rev().map(|span| span.last).find(|last| self.cmp(*last).is_ge()),
-            spans.iter().map(|span| span.first).find(|first| self.cmp(*first).is_lt()),
-        )
+        let Nearest { before, after } = self.nearest(spans);
+        self.between(before, after)
     }
 
     fn between(self, before: Option<Mark>, after: Option<Mark>) -> Error {

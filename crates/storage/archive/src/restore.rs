@@ -63,18 +63,40 @@ impl HistoryDirectory {
     ) -> Result<RestoredArchive, Error> {
         let (history, mut plan) = self.locate(restore.target)?;
         plan.last_sequence = restore.last_section.unwrap_or(plan.last_sequence);
-        plan.bases.retain(|it| it.name.sequence <= plan.last_sequence);
-        let mut damage: Vec<Error> = Vec::new();
-        for base in plan.bases.iter().rev() {
-            match history.load(restore, &plan, base, report) {
-                Ok(restored) => return Ok(RestoredArchive { damage, ..restored }),
+
+        // Older bases are looked up only if those of the plan do not serve.
+        let mut damage = Vec::new();
+        let mut restored = history.load_newest(restore, &plan, &mut damage, report)?;
+        if restored.is_none() {
+            let mut older = history.all_bases(&plan)?;
+            older.retain(|it| !plan.bases.contains(it));
+            plan.bases = older;
+            restored = history.load_newest(restore, &plan, &mut damage, report)?;
+        }
+
+        match restored {
+            Some(restored) => Ok(RestoredArchive { damage, ..restored }),
+            None => Err(damage.into_iter().next().unwrap_or(Error::NoBase)),
+        }
+    }
+
+    /// Restores from the newest intact base of `plan`, and adds an error to `damage` for each newer one.
+    fn load_newest(
+        &self,
+        restore: &Restore<'_>,
+        plan: &ReplayPlan,
+        damage: &mut Vec<Error>,
+        report: OnReplayProgress<'_>,
+    ) -> Result<Option<RestoredArchive>, Error> {
+        for base in plan.bases.iter().rev().filter(|it| it.name.sequence <= plan.last_sequence) {
+            match self.load(restore, plan, base, report) {
                 // Try an older base only if this base is the damaged object. A damaged section would be
                 // needed by the older base too.
                 Err(error) if error.is_damage_of(&base.name.to_string()) => damage.push(error),
-                Err(error) => return Err(error),
+                result => return result.map(Some),
             }
         }
-        Err(damage.into_iter().next().unwrap_or(Error::NoBase))
+        Ok(None)
     }
 
     fn load(

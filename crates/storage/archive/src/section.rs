@@ -49,7 +49,8 @@ pub(crate) fn next_section(
     bytes_max: usize,
 ) -> Result<Section, Error> {
     let to = SectionEnd { sequence: head.sequence + 1, uploader: member.id, ..*head };
-    let mut section = Section { from: *head, to, run: member.run, ..Section::default() };
+    let mut section =
+        Section { from: *head, to, run: member.run, writer: member.writer.to_owned(), ..Section::default() };
     match snapshot.all_changes_from(head.next()).filter(|_| head.gap > 0) {
         Some(changes) => section.fill(member, snapshot, changes, bytes_max)?,
         None => section.skip_to(snapshot, member.now().secs)?,

@@ -6,16 +6,24 @@ use crate::catalog::Catalog;
 use crate::choice::Fit;
 use crate::format::SectionEnd;
 use crate::history_directory::LastSection;
-use crate::{Archived, ArchivingMember, Error, HistorySummary, Repair, Settings, Target};
+use crate::{Archived, ArchivingMember, Error, HistorySummary, KeptHistory, Repair, Settings, Span, Target};
 
 /// The archive may lag by one upload interval plus this time before the status fails. Any usable link uploads
 /// the largest object within this time.
 const UPLOAD_SECS_MAX: i64 = 30;
+/// Two right clocks can seem to differ by this much, because times are cut to whole seconds.
+const CLOCK_ERROR_SECS_MAX: u64 = 1;
 
 #[derive(Clone, Debug, Default)]
 pub struct ArchiveStatus {
     /// The summary of this member's history.
     pub summary: HistorySummary,
+    /// The earlier moments that a restore takes from the history's ancestors.
+    pub inherited: Vec<Span>,
+    pub kept: Vec<KeptHistory>,
+    /// The seconds by which this member's clock is ahead of the storage's, if it is the uploader and they
+    /// differ. Negative if it is behind.
+    pub clock_error: Option<i64>,
     /// The number of revisions that a restore would lack, and the age of the first change that it would lack.
     pub lag_revisions: i64,
     pub lag_secs: i64,
@@ -45,8 +53,8 @@ impl ArchiveStatus {
 }
 
 impl Archived {
-    /// Computes the status by listing all histories and reading a few objects of this member's history.
-    /// Writes nothing to the archive, and does not wait for an upload.
+    /// Computes the status by listing all histories and reading a few objects of this member's history and of
+    /// its ancestors. Writes nothing to the archive, and does not wait for an upload.
     pub fn status(&self, member: &ArchivingMember<'_>, settings: &Settings) -> Result<ArchiveStatus, Error> {
         let is_current = (member.catch_up)();
         let history = &self.history;
@@ -87,16 +95,33 @@ impl Archived {
                 return Err(Error::KeyChanged);
             }
             self.findings.lock().compare_tags(history, catalog, base)?;
-            if self.awaits_check(member.id) {
+            // Only a copy of this member writes under its ID. `fit` can't judge the tables of that section if
+            // this member has changed its own since; the check after its next upload does.
+            let is_of_copy = head.position.uploader == member.id
+                && head.run != member.run
+                && head.position.sequence > self.position.sequence;
+            if self.awaits_check(member.id) || is_of_copy && head.has_other_tables(member)? {
                 return Err(Error::NotCompared);
             }
             Ok(())
         };
         let problem = find_problem().err();
-        let findings = self.findings.lock();
+
+        summary.spans = Span::without_failed(summary.spans, catalog);
+        // A restore does not look past a history whose start has an unknown key or is in cold storage.
+        let reaches_parent = !summary.spans.is_empty() && summary.problems.iter().all(Error::is_damage);
+        let inherited = if reaches_parent { descent.inherited_spans(history.name) } else { Vec::new() };
+
+        let mut findings = self.findings.lock();
+        findings.compare_clocks(catalog);
+        let has_wrong_clock =
+            summary.uploader == member.id && findings.clock_error.unsigned_abs() > CLOCK_ERROR_SECS_MAX;
         summary.bytes += findings.unlisted.0;
         summary.objects += findings.unlisted.1;
         Ok(ArchiveStatus {
+            inherited,
+            kept: descent.kept_beside(history.name),
+            clock_error: has_wrong_clock.then_some(findings.clock_error),
             removal_error: findings.removal_error.clone(),
             is_shortened: is_shortened(member, catalog),
             lag_revisions: (revision - end.revision).max(0),

@@ -17,16 +17,14 @@ use crate::descent::{Descent, ParentName};
 use crate::findings::Findings;
 use crate::format::SectionEnd;
 use crate::history_directory::{LastSection, if_readable};
+use crate::key_check::check_keys;
+use crate::loss::{self, UNSEEN_SECTIONS_MAX};
 use crate::section::{QUIET_MARK_SECS, has_news, next_section, unmarked_secs};
-use crate::{Archive, ArchivingMember, Error, Fork, HistoryDirectory, HistoryName, Settings};
+use crate::{Archive, ArchivingMember, Error, Fork, HistoryDirectory, HistoryName, Loss, Settings};
 
-/// The number of upload intervals for which a history must end in an unreadable section before a member skips
+/// The number of upload intervals for which a history must end in a damaged section before a member skips
 /// that section with a gap.
 const UNREADABLE_INTERVALS: u32 = 5;
-
-/// The number of section numbers to skip after sections were lost. Another member may have written sections
-/// that this member never saw, and their numbers must not be reused.
-const UNSEEN_SECTIONS_MAX: u64 = 1000;
 
 pub struct Uploader {
     archive: Archive,
@@ -44,9 +42,6 @@ pub struct Uploader {
     gap_after: Option<u64>,
     /// The number of the last section if that can't be read, and the time when this was first noticed.
     unreadable: Option<(u64, Duration)>,
-    /// A member skips a section with an unknown key only once. Otherwise, members with different keys would
-    /// take turns writing gaps and bases forever.
-    has_skipped_other_key: bool,
     /// The public key that the key file had at the last step.
     pub key: String,
     /// The histories that this member has abandoned because a copy of the cluster took them over.
@@ -82,7 +77,6 @@ impl Uploader {
             waiting_since: None,
             gap_after: None,
             unreadable: None,
-            has_skipped_other_key: false,
             key: String::new(),
             left: Vec::new(),
             findings: Arc::default(),
@@ -217,6 +211,7 @@ impl Uploader {
             let is_of_other = (from.uploader, end.run) != (member.id, member.run);
             self.findings.lock().checked.take_if(|it| is_gap || is_of_other && *it != from.sequence);
             let name = Changes::single(to.sequence).to_string();
+            let began_secs = member.now().secs;
             if !end.history.create(&name, vec![section])? {
                 let now = self.refresh(member, end.clone(), true)?;
                 if (now.history.name, now.position.sequence) == (end.history.name, from.sequence) {
@@ -240,7 +235,7 @@ impl Uploader {
                     history = %end.history.name, revision = to.revision, "this member uploads the archive"
                 );
             }
-            self.findings.lock().written = to.sequence;
+            self.findings.lock().note_upload(to.sequence, [began_secs, member.now().secs]);
             end = self.remember(member, end.history, to, member.run);
             if (to.revision, to.index) == (snapshot.commit().revision, snapshot.commit().applied_index) {
                 return Ok(Some(Aligned { snapshot, secs, end }));
@@ -310,7 +305,8 @@ impl Uploader {
         if key != self.key {
             let mut findings = self.findings.lock();
             (findings.old_key_end, findings.checked) = (findings.written, None);
-            (self.key, self.end, self.has_skipped_other_key) = (key, None, false);
+            self.key = key;
+            self.end = None;
         }
         if let Some(end) = self.end.clone() {
             return Ok(end);
@@ -335,19 +331,31 @@ impl Uploader {
                         "the archive begins anew, because this URL has none of the cluster's earlier objects"
                     );
                 }
-                (new, facts.predecessor.or(restored))
+                // Do not reuse the name that the history has at the earlier URL. Its objects may still be
+                // copied here, and would overwrite those with the same numbers.
+                let after_recorded = records.iter().map(|it| it.history.generation.saturating_add(1));
+                let generation = after_recorded.fold(new.generation, u32::max);
+                (HistoryName { generation, ..new }, facts.predecessor.or(restored))
             }
             Choice::Leave(name) => (new, Some((self.leave(name), None))),
-            Choice::Vanished(name) => return Err(Error::Vanished(name.to_string())),
+            Choice::Vanished(name) => return Err(Error::Vanished(Loss::of(name, &records))),
             Choice::Foreign(name) => return Err(Error::OtherHistory(name.to_string())),
         };
         let history = HistoryDirectory::new(self.archive.clone(), name);
         let empty = Catalog::default();
         let catalog = descent.catalog(name).unwrap_or(&empty);
+        // A member that has seen the history since its start has the right place, and repairs a loss itself.
+        if self.seen_in(name).is_none() {
+            loss::check_end(name, catalog, &records)?;
+        }
+        let head = history.head_of(catalog);
+        if !matches!(head, Ok(Some(_))) {
+            check_keys(&history, parent.map(|(fork, _)| fork.parent), &descent)?;
+        }
         if let Some(parent) = parent.filter(|_| catalog.last_number() == 0 && catalog.parent.is_none()) {
             record_parent(&history, &descent, member.store.appended().revision, parent)?;
         }
-        let head = match history.head_of(catalog) {
+        let head = match head {
             Ok(head) => head.unwrap_or_default(),
             Err(error) => LastSection {
                 position: self.skip_unreadable(member, catalog.last_sequence(), error)?,
@@ -364,7 +372,9 @@ impl Uploader {
     /// Notes that this member no longer continues `parent`. Returns the last point that the member provably
     /// shares with `parent`; its new history forks there.
     fn leave(&mut self, parent: HistoryName) -> Fork {
-        self.left.push(parent);
+        if !self.left.contains(&parent) {
+            self.left.push(parent);
+        }
         let SectionEnd { revision, secs, .. } = self.seen_in(parent).unwrap_or_default();
         Fork { parent, revision, secs }
     }
@@ -373,13 +383,14 @@ impl Uploader {
     /// numbers that may have been used, and the next section will be a gap.
     fn skip_lost(&self, name: HistoryName, catalog: &Catalog, head: SectionEnd) -> SectionEnd {
         let seen = self.seen_in(name).unwrap_or_default();
-        if catalog.last_number().max(seen.sequence) <= head.sequence {
+        let last_number = catalog.last_number().max(catalog.resumed_after);
+        if last_number.max(seen.sequence) <= head.sequence {
             return head;
         }
         // If `seen.gap` is 0, `seen` is an earlier result of this function, and already lies beyond the lost
         // sections.
         let after_seen = seen.sequence + if seen.gap == 0 { 0 } else { UNSEEN_SECTIONS_MAX };
-        let sequence = after_seen.max(catalog.last_number() + UNSEEN_SECTIONS_MAX);
+        let sequence = after_seen.max(last_number + UNSEEN_SECTIONS_MAX);
         SectionEnd { sequence, secs: head.secs, repeated: head.repeated, ..SectionEnd::default() }
     }
 
@@ -391,14 +402,12 @@ impl Uploader {
         sequence: u64,
         error: Error,
     ) -> Result<SectionEnd, Error> {
-        let has_other_key = matches!(error, Error::WrongKey { .. });
-        let may_skip = matches!(error, Error::Damaged { .. }) || has_other_key && !self.has_skipped_other_key;
+        let may_skip = matches!(error, Error::Damaged { .. });
         self.unreadable.take_if(|(known, _)| *known != sequence);
         let (_, since) = *self.unreadable.get_or_insert((sequence, member.now().uptime));
         if !may_skip || member.since(since) < self.settings.intervals(UNREADABLE_INTERVALS) {
             return Err(error);
         }
-        self.has_skipped_other_key |= has_other_key;
         Ok(SectionEnd { sequence, ..SectionEnd::default() })
     }
 }
@@ -443,6 +452,8 @@ fn record_parent(
     }
     // Write the parent object last: once it exists, this function is not called again. So a failed attempt is
     // repeated in full.
-    last_sequence.map_or(Ok(()), |it| descent.record_replaced(history, fork.parent, it))?;
+    if let Some(sequence) = last_sequence {
+        descent.record_replaced(history, fork.parent, sequence)?;
+    }
     history.create(&ParentName { fork, first_revision }.to_string(), Vec::new()).map(drop)
 }

@@ -23,6 +23,10 @@ use crate::{
 
 const WRITE_BYTES: usize = 1 << 20;
 
+/// The row of bucket `meta` in which a restore from the archive notes the moment that it has read. See
+/// `docs/formats/archive.md`.
+const ARCHIVE_FORK: &[u8] = b"keelsonArchiveFork";
+
 /// The members of a new cluster that starts with this file.
 #[derive(Clone, Debug)]
 pub struct NewCluster<'a> {
@@ -182,9 +186,23 @@ pub(crate) fn apply(change: &Change<'_>, tables: &mut Tables, last: i64) -> Opti
                 (Bytes::from(format!("{:x}", member.id.0)), json.into())
             });
             tables.insert(Table::Members, rows.collect());
+            forget_earlier_fork(tables, last);
             lower_versions(tables);
             bump
         }
+    }
+}
+
+/// Empties the note of a restore from the archive, unless the file is that restore's own result. A later
+/// backup still has the note, but a cluster that starts from it does not continue that moment of the archive.
+fn forget_earlier_fork(tables: &mut Tables, last: i64) {
+    let Some(fork) = tables.get_mut(&Table::Meta).and_then(|rows| rows.get_mut(ARCHIVE_FORK)) else {
+        return;
+    };
+    // The revision follows the three parts of the history's name.
+    let revision = str::from_utf8(fork).ok().and_then(|text| text.split('-').nth(3)?.parse::<i64>().ok());
+    if revision.is_some_and(|it| it < last) {
+        fork.clear();
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use archive::{Archive, Bucket, Error, HistoryDirectory, Span};
+use archive::{Archive, Bucket, Error, HistoryDirectory, HistoryName, Loss, Span};
 use cli::output::Format;
 use cli::progress::Steps;
 use data_dir::removal::NewDir;
@@ -26,6 +26,9 @@ pub fn run(command: ArchiveCommand, format: Format) -> Result<String, Failure> {
         ArchiveCommand::List(source) => list(&source, format),
         ArchiveCommand::Verify(source) => verify(&source, format),
         ArchiveCommand::Choose(source) => choose(&source, format),
+        ArchiveCommand::Resume { url, history, after_section } => {
+            resume(&url, &history, after_section, format)
+        }
         ArchiveCommand::Keygen { file } => keygen(&file),
     }
 }
@@ -72,10 +75,30 @@ fn choose(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
     let Some(name) = &source.history else {
         return Err(Failure::arguments("name the history with --history; `etcdutl archive list` shows all"));
     };
-    let name = source.open()?.choose(name)?;
-    let text =
+    let archive = source.open()?;
+    let name = archive.choose(name)?;
+
+    let mut text =
         format!("A restore without flags now means history {name}, as long as no other one goes on.\n");
+    for other in archive.histories()?.iter().filter(|it| it.name != name) {
+        text += &format!("Its cluster deletes history {} one retention period from now.\n", other.name);
+    }
     Ok(report(format, json!({ "history": name.to_string() }), text))
+}
+
+fn resume(url: &str, history: &str, after_section: u32, format: Format) -> Result<String, Failure> {
+    let Some(history) = HistoryName::parse(history) else {
+        return Err(Failure::arguments(
+            "--history needs the history's full name; `etcdctl archive status` prints the command",
+        ));
+    };
+    Archive::new(bucket::open(url)?, None).resume(Loss { history, sequence: after_section.into() })?;
+
+    let text = format!(
+        "Members may go on without the lost part of history {history}. Confirm that they do with `etcdctl \
+         archive status`.\n"
+    );
+    Ok(report(format, json!({ "history": history.to_string() }), text))
 }
 
 fn is_wrong_key(error: &Error) -> bool {
@@ -115,6 +138,12 @@ fn list(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
         });
         notes += &format!("{name}: {} in {} objects, {check}\n", print::size(summary.bytes), summary.objects);
         notes.extend(summary.fork.map(|fork| format!("  {fork}\n")));
+        let first_writer = history.first_writer();
+        let last_writer = history.last_writer();
+        if first_writer != last_writer {
+            notes.extend(first_writer.iter().map(|it| format!("  oldest full copy written by {it}\n")));
+        }
+        notes.extend(last_writer.iter().map(|it| format!("  last written by {it}\n")));
         let problems: Vec<String> = summary.problems.iter().map(Error::to_string).collect();
         for problem in &problems {
             notes += &format!("  {problem}\n");
@@ -126,6 +155,8 @@ fn list(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
                 "revision": it.revision })),
             "spans": summary.spans.iter().map(|it| json!({ "first": mark(it.first), "last": mark(it.last) }))
                 .collect::<Vec<_>>(),
+            "first_writer": first_writer,
+            "last_writer": last_writer,
             "bytes": summary.bytes,
             "objects": summary.objects,
             "last_check": summary.last_check.map(|it| json!({ "secs": it.secs, "revision": it.revision,
@@ -183,6 +214,8 @@ fn verify(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
     print_before_failure(&report(format, result, problems.join("\n") + "\n"));
     let advice = if errors.iter().all(is_wrong_key) {
         "Name a file with all keys that the archive was written with: --archive-key-file."
+    } else if errors.iter().all(|it| matches!(it, Error::Cold(_))) {
+        "Only the moments that need these objects are affected. Bring them back with your storage's tools."
     } else {
         "Moments from the next base on can still be restored. `etcdctl archive check` makes the cluster \
          write one."

@@ -144,8 +144,19 @@ pub enum ArchiveCommand {
     List(ArchiveSource),
     /// Reads all objects, and names those that are missing or damaged
     Verify(ArchiveSource),
-    /// Makes the history given by --history the default for restores
+    /// Makes the history given by --history the default for restores, and lets all others expire
     Choose(ArchiveSource),
+    /// Lets members write again to a URL whose objects, or newest objects, are gone for good
+    Resume {
+        /// The value of the cluster's --archive-url.
+        url: String,
+        /// The full name of the history, as in the command that `etcdctl archive status` prints.
+        #[arg(long)]
+        history: String,
+        /// The last lost section, as in that command.
+        #[arg(long, value_name = "NUMBER")]
+        after_section: u32,
+    },
     /// Generates a key for --archive-key-file
     Keygen {
         /// The file to create.

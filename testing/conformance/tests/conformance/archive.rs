@@ -51,6 +51,10 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("restored_members_are_equal_or_form_no_cluster", |tools: &Tools| {
             trial::runtime()?.block_on(restore::three_members(&tools.with_our_tools()))
         }),
+        Trial::new(
+            "rehearsal_is_named_and_keeps_its_source_and_its_backup_adds_no_history",
+            |tools: &Tools| trial::runtime()?.block_on(restore::after_a_rehearsal(&tools.with_our_tools())),
+        ),
         Trial::new("killed_restore_is_not_served_and_can_be_repeated", |tools: &Tools| {
             trial::runtime()?.block_on(restore::after_a_kill(&tools.with_our_tools()))
         }),

@@ -87,7 +87,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::ArchiveFails { error, lag_secs } => Text::new(
             format!("{member} 無法寫入封存"),
             format!(
-                "上一次成功的上傳開始於 {} 前。原因：{}。",
+                "已有 {} 沒有成功的上傳。原因：{}。",
                 span(*lag_secs, UNITS),
                 error.as_deref().unwrap_or("儲存服務沒有回應")
             ),

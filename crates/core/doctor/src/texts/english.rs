@@ -93,7 +93,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::ArchiveFails { error, lag_secs } => Text::new(
             format!("{member} cannot write the archive"),
             format!(
-                "Its last upload that succeeded began {} ago. Reason: {}.",
+                "No upload has succeeded for {}. Reason: {}.",
                 span(*lag_secs, UNITS),
                 error.as_deref().unwrap_or("the storage does not respond")
             ),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{ArchiveStatus, Error};
+use archive::{ArchiveStatus, Error, KeptHistory};
 use metrics::Text;
 use proto::keelson::v1::{ArchiveSpan, ArchiveStatusResponse, Mark};
 
@@ -22,7 +22,8 @@ impl Archiver {
     pub fn facts(&self) -> doctor::Archive {
         let (has_leader, state) = (self.replica.leader().is_some(), self.state.lock());
         let (status, summary) = (&state.status, &state.status.summary);
-        let first = summary.spans.first().map(|span| span.first).unwrap_or_default();
+        let first =
+            status.inherited.first().or(summary.spans.first()).map(|span| span.first).unwrap_or_default();
         let last = summary.spans.last().map(|span| span.last).unwrap_or_default();
         let end = state.archived.as_ref().filter(|_| status.problem.is_none());
         let later = end.map(|it| it.position).unwrap_or_default();
@@ -58,7 +59,7 @@ impl Archiver {
         let error = self.state.lock().error();
         let history = match self.state.lock().archived() {
             Err(early) if error.is_none() => return Err(early),
-            archived => archived.map(|it| it.history.name.to_string()),
+            archived => archived.map(|it| it.history.name.to_string()).unwrap_or_default(),
         };
         let mut problems = Vec::from_iter(error.map(|it| it.to_string()));
         // If the bucket fails, both the uploader and the status report an error. Show only one.
@@ -76,6 +77,7 @@ impl Archiver {
         let in_data_dir = self.opened.get().is_some_and(|it| it.is_in_data_dir);
         let others = [
             repeated,
+            status.clock_error.map(describe_clock),
             in_data_dir.then(|| IN_DATA_DIR.into()),
             status.removal_error.map(|error| format!("old objects are not removed: {error}")),
             status.is_shortened.then(|| SHORTENED.into()),
@@ -83,14 +85,16 @@ impl Archiver {
         ];
         let mut notes =
             Vec::from_iter(summary.problems.iter().map(Error::to_string).chain(others.into_iter().flatten()));
+        notes.extend(status.kept.iter().map(|kept| self.describe_kept(kept, &history)));
         notes.retain(|note| !problems.contains(note));
         let mark = |it: human_time::timeline::Mark| Some(Mark { secs: it.secs, revision: it.revision });
         Ok(ArchiveStatusResponse {
             url: self.config.url.clone(),
-            history: history.unwrap_or_default(),
-            spans: summary
-                .spans
+            history,
+            spans: status
+                .inherited
                 .iter()
+                .chain(&summary.spans)
                 .map(|span| ArchiveSpan { first: mark(span.first), last: mark(span.last) })
                 .collect(),
             bytes: summary.bytes,
@@ -105,10 +109,33 @@ impl Archiver {
         })
     }
 
+    fn describe_kept(&self, kept: &KeptHistory, own: &str) -> String {
+        let over = if kept.has_more { "over " } else { "" };
+        let subject =
+            format!("the replaced history {} ({over}{})", kept.history, types::print::size(kept.bytes));
+        match kept.confirmed_secs {
+            Some(secs) => {
+                format!("{subject} is deleted one retention period after {}", human_time::format(secs))
+            }
+            None => format!(
+                "{subject} is kept. If this cluster is the one that counts, let it expire with `etcdutl \
+                 archive choose {} --history={own}`",
+                self.config.url
+            ),
+        }
+    }
+
     fn describe_retention(&self) -> String {
         match self.retention() {
             Duration::MAX => "nothing expires until each member has reported its retention".to_owned(),
-            _ if self.record.get().retention_secs > self.config.retention.as_secs() => NOT_LOWERED.to_owned(),
+            _ if self.record.get().retention_secs > self.config.retention.as_secs() => {
+                let earlier = types::go::duration(Duration::from_secs(self.record.get().retention_secs));
+                let lower = types::go::duration(self.config.retention);
+                format!(
+                    "this member's retention falls from {earlier} to {lower}, and moments older than that \
+                     will be deleted unless another member has a longer one; {NOT_LOWERED}"
+                )
+            }
             longest => {
                 format!("the retention is {}, the longest of any member", types::go::duration(longest))
             }
@@ -145,6 +172,15 @@ impl Archiver {
             ..status
         }
     }
+}
+
+fn describe_clock(error_secs: i64) -> String {
+    let direction = if error_secs > 0 { "ahead of" } else { "behind" };
+    format!(
+        "the uploader's clock is {} s {direction} the storage's. It dates the archive, so --at may give \
+         another moment than you mean; set the clock, and restore with --revision",
+        error_secs.unsigned_abs()
+    )
 }
 
 pub fn write_metrics(archive: &doctor::Archive, out: &mut Text) {

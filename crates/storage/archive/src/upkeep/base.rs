@@ -40,7 +40,7 @@ pub(super) fn is_due(
     }
     // After a key rotation, the latest revision must be restorable with the new key alone.
     match history.read_with(&history.archive.keys()?.current(), &base.part(base.last_part.unwrap_or(0))) {
-        Err(Error::WrongKey { .. } | Error::Damaged { .. }) => Ok(true),
+        Err(Error::WrongKey { .. } | Error::Damaged { .. } | Error::Cold(_)) => Ok(true),
         read => read.map(|_| false),
     }
 }
@@ -63,8 +63,9 @@ pub(super) fn write(
     let mut upload = |events, is_last| {
         let part = name.part(number, is_last);
         number += 1;
-        let is_new =
-            end.history.create(&part, vec![Section { to: end.position, events, ..Section::default() }])?;
+        let section =
+            Section { to: end.position, events, writer: member.writer.to_owned(), ..Section::default() };
+        let is_new = end.history.create(&part, vec![section])?;
         // No other member uses this name, so a taken name means that the request was retried after a lost
         // response. It is then enough to check that the part can be read.
         if is_new { Ok(()) } else { end.history.read(&part).map(drop) }

@@ -2,7 +2,6 @@
 
 use crate::catalog::{Base, BaseName, Catalog, Changes, CheckName};
 use crate::descent::Descent;
-use crate::history_directory::if_readable;
 use crate::section::CLOCK_SKEW_MAX_SECS;
 use crate::{ArchivingMember, Error, HistoryDirectory, Listed};
 
@@ -33,7 +32,20 @@ pub(super) fn remove_outdated(
     let (checks, future): (Vec<&CheckName>, Vec<&CheckName>) =
         catalog.checks.iter().partition(|it| it.secs <= now + CLOCK_SKEW_MAX_SECS);
     let future = future.iter().filter(|it| !checks.is_empty() && !it.has_failed);
-    let checks = checks.iter().rev().skip(CHECKS_MAX).chain(future);
+    // A failed check stays as long as its base, because it marks the moments after that base as doubtful.
+    let marks_base =
+        |check: &CheckName| check.has_failed && catalog.bases.iter().any(|it| it.name == check.base);
+    let checks = checks.iter().rev().skip(CHECKS_MAX).filter(|it| !marks_base(it)).chain(future);
+
+    if let Some(oldest) = oldest {
+        tracing::info!(
+            history = %history.name,
+            retention = %types::go::duration(member.retention),
+            "before-revision" = oldest.revision,
+            "before-time" = human_time::format(oldest.secs),
+            "removing expired moments from the archive"
+        );
+    }
     history.remove(last_parts)?;
     history.remove(parts.chain(checks.map(ToString::to_string)))?;
     let Some(oldest) = oldest else {
@@ -42,15 +54,18 @@ pub(super) fn remove_outdated(
     remove_listed(history, "changes", |it| Changes::of(it).is_some_and(|it| it.last < oldest.sequence))
 }
 
-/// Removes the replaced histories that were last written before `cutoff`. It does nothing unless a restore
-/// without flags would read `own`.
+/// Removes the histories whose replacement an operator confirmed before `cutoff`. It does nothing unless a
+/// restore without flags would read `own`.
 pub(super) fn remove_replaced(own: &HistoryDirectory, descent: &Descent, cutoff: i64) -> Result<(), Error> {
     if !descent.default().is_ok_and(|it| it.name == own.name) {
         return Ok(());
     }
     // The oldest history is removed first, because a later one may hold the only record that it was replaced.
-    let replaced = descent.histories().filter(|(it, _)| descent.is_replaced(it.name));
-    for (history, catalog) in replaced.take_while(|(_, it)| it.written_secs < cutoff) {
+    for kept in descent.kept_beside(own.name) {
+        let has_expired = kept.confirmed_secs.is_some_and(|secs| secs < cutoff);
+        let found = descent.histories().find(|(it, _)| it.name == kept.history);
+        let Some((history, catalog)) = found.filter(|_| has_expired) else { break };
+
         // Remove the objects named after the last section last, in case the removal is interrupted. The
         // history counts as replaced only while an object's name has that number.
         let last = format!("{:012}", catalog.last_number());
@@ -106,9 +121,12 @@ fn oldest_needed(
         if catalog.has_failed_check(base.name) || damaged.contains(&base.name) {
             continue;
         }
-        match if_readable(history.keys_at(member, catalog, base, base.name.sequence))? {
-            Some(_) => return Ok(Some(base.name)),
-            None => damaged.push(base.name),
+        match history.keys_at(member, catalog, base, base.name.sequence) {
+            Ok(_) => return Ok(Some(base.name)),
+            // Each later base will be cold too by the time it is this old, so the status has to report it.
+            Err(error @ Error::Cold(_)) => return Err(error),
+            Err(error) if error.is_unreadable() => damaged.push(base.name),
+            Err(error) => return Err(error),
         }
     }
     Ok(None)

@@ -68,3 +68,14 @@ fn time_that_a_clock_has_only_jumped_over_is_restored() {
     assert_eq!(restore(&node.history(), Target::Time(secs)), Ok(state));
     assert!(node.status().unwrap().summary.repeated_secs.is_some());
 }
+
+#[test]
+fn status_notes_that_the_clock_of_the_uploader_differs_from_the_storage() {
+    let (_, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    for (error, noted) in [(-30, Some(-30)), (0, None), (1, None), (5, Some(5))] {
+        node.clock_error = error;
+        write(&mut node, 1);
+        assert_eq!(node.status().unwrap().clock_error, noted);
+    }
+}

@@ -31,8 +31,8 @@ pub(crate) const RETENTION: Duration = Duration::from_secs(1000);
 pub(crate) const SETTINGS: Settings =
     Settings { interval: Duration::from_secs(1), section_bytes: 8000, merged_objects: 5 };
 
-/// The history that a member has last continued, and its URL then.
-pub(crate) type Record = (HistoryName, u32);
+/// The history that a member has last continued, its URL then, and its last section.
+pub(crate) type Record = (HistoryName, u32, u64);
 
 pub(crate) struct Node {
     pub id: u64,
@@ -177,6 +177,11 @@ impl Node {
         (self.history_id, self.secs) = (other.history_id, other.secs);
     }
 
+    /// An upload within the present second.
+    pub(crate) fn upload(&self) -> Result<(), Error> {
+        self.as_member(|member| self.uploader.lock().step(member, false))
+    }
+
     /// The last upload before a stop.
     pub(crate) fn flush(&mut self) -> Result<(), Error> {
         self.mark();
@@ -259,7 +264,7 @@ impl Node {
     /// Updates the record, as a member does after each step.
     pub(crate) fn note_end(&mut self) {
         let archived = self.uploader.lock().archived().filter(|it| it.has_begun());
-        let own = archived.map(|it| (it.history.name, self.url));
+        let own = archived.map(|it| (it.history.name, self.url, it.position.sequence));
         self.record = own.or(self.record).or(self.peer_records.first().copied());
     }
 
@@ -280,6 +285,7 @@ impl Node {
     fn as_member<T>(&self, work: impl FnOnce(&ArchivingMember<'_>) -> T) -> T {
         let member = ArchivingMember {
             id: self.id,
+            writer: &format!("m{}", self.id),
             cluster_id: 1,
             history_id: self.history_id,
             is_migrated: self.is_migrated || self.history_id.is_none(),
@@ -290,7 +296,11 @@ impl Node {
             catch_up: &|| self.has_quorum,
             is_connected: &|id| id != 0 && self.has_peers && !self.unreachable.contains(&id),
             records: &|| {
-                let seen = |&(history, url): &Record| Recorded { history, is_here: url == self.url };
+                let seen = |&(history, url, sequence): &Record| Recorded {
+                    history,
+                    is_here: url == self.url,
+                    sequence,
+                };
                 self.record.iter().chain(&self.peer_records).map(seen).collect()
             },
             proceed: &|| true,

@@ -82,6 +82,7 @@ fn restore_warns_if_it_has_rows_of_a_copy_and_a_new_base_follows() {
     // Its own later row keeps the origin from comparing its tables with those of the last section.
     origin.commit();
     origin.set_row(Table::AuthUsers, b"of the origin", true);
+    assert_eq!(origin.problem(), Some(Error::NotCompared));
     (0..3).for_each(|_| origin.flush().unwrap());
     assert!(!load(&origin.history(), Target::Latest).unwrap().has_tables);
     assert_eq!(origin.problem(), Some(Error::NotCompared));

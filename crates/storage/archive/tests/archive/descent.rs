@@ -6,7 +6,7 @@ use sim_bucket::Fault;
 use state_transfer::restored_digest;
 
 use crate::common::{
-    BUMP, Node, TestArchive, flip_bit, load, load_until, names, new_archive, remove_all, restore,
+    BUMP, Node, TestArchive, flip_bit, load, load_until, names, nearest, new_archive, remove_all, restore,
     restore_default,
 };
 
@@ -179,6 +179,7 @@ fn replaced_history_is_removed_once_it_has_expired_wherever_that_is_interrupted(
     let (bucket, archive) = new_archive();
     let origin = production(&archive);
     let mut node = started(&started(&origin, Target::Latest, 8), Target::Latest, 9);
+    archive.inner.choose("3").unwrap();
     for requests in 0..45 {
         node.secs += 60;
         node.put("key", "value");
@@ -225,4 +226,64 @@ fn last_section_of_a_restore_gives_its_state_again_after_the_archive_has_grown()
     };
     assert_eq!(digest(first.last_section), restored_digest(first.snapshot.tables()));
     assert_ne!(digest(first.last_section), digest(None));
+}
+
+#[test]
+fn replaced_history_is_kept_until_a_retention_period_after_the_choice() {
+    let (bucket, archive) = new_archive();
+    let origin = production(&archive);
+    let prefix = format!("{}/", origin.history().name);
+    let objects = names(&bucket, &prefix);
+    let pass = |node: &mut Node, secs| {
+        node.secs += secs;
+        node.put("key", "value");
+        node.wait(70);
+    };
+
+    let mut node = started(&origin, Target::Latest, 8);
+    pass(&mut node, 100_000);
+    let status = node.status().unwrap();
+    assert!(status.passes() && status.kept[0].bytes > 0 && status.kept[0].confirmed_secs.is_none());
+
+    archive.inner.choose("2").unwrap();
+    assert_eq!(node.status().unwrap().kept[0].confirmed_secs, Some(node.secs));
+    pass(&mut node, 900);
+    assert_eq!(names(&bucket, &prefix), objects);
+
+    // A cluster does not inherit the permission that its parent got.
+    let mut next = started(&node, Target::Latest, 9);
+    pass(&mut next, 100_000);
+    assert_eq!(names(&bucket, &prefix), objects);
+
+    archive.inner.choose("3").unwrap();
+    pass(&mut next, 1000);
+    assert_eq!(archive.inner.histories().unwrap().len(), 1);
+}
+
+#[test]
+fn restored_cluster_needs_only_the_history_that_it_was_restored_from() {
+    let (bucket, archive) = new_archive();
+    let origin = production(&archive);
+    let first_attempt = started(&origin, Target::Revision(3), 8);
+    let mut node = restored(&origin, Target::Revision(2), 9);
+    remove_all(&bucket, &format!("{}/", first_attempt.history().name));
+    node.wait(2);
+    assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+}
+
+#[test]
+fn status_and_errors_include_the_inherited_moments() {
+    let (_, archive) = new_archive();
+    let child = started(&production(&archive), Target::Revision(2), 8);
+    let node = started(&child, Target::Latest, 9);
+    let inherited = node.status().unwrap().inherited;
+    let revisions = Vec::from_iter(inherited.iter().map(|it| [it.first.revision, it.last.revision]));
+    assert_eq!(revisions, [[1, 2], [BUMP + 3; 2]]);
+    for mark in inherited.iter().flat_map(|it| [it.first, it.last]) {
+        restore(&node.history(), Target::Revision(mark.revision)).unwrap();
+        restore(&node.history(), Target::Time(mark.secs)).unwrap();
+    }
+
+    assert_eq!(nearest(restore(&node.history(), Target::Revision(50))), [Some(2), Some(BUMP + 3)]);
+    assert_eq!(nearest(restore(&node.history(), Target::Time(1))), [None, Some(1)]);
 }

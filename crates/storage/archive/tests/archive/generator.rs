@@ -2,7 +2,10 @@
 //!
 //! * if a member's status passes, a restore without flags gives the state of its cluster, up to the stated
 //!   lag;
-//! * a restore that succeeds gives a state that its history has had, with the tables unless it warns.
+//! * a restore that succeeds gives a state that its history has had, with the tables unless it warns;
+//! * no cluster has removed an object of a history that it did not write, unless an operator chose against
+//!   that history at least a retention period earlier;
+//! * an encrypted archive has no plain text.
 //!
 //! In the end the faults stop, the status of the chosen cluster has to pass, and its uploads have to be
 //! merged. `KEELSON_ARCHIVE_SEEDS=FIRST..END` selects other seeds.
@@ -21,11 +24,14 @@ use parking_lot::Mutex;
 use sim_bucket::{Fault, MemoryBucket};
 use store::Snapshot;
 
-use crate::common::{Node, START_SECS, State, TestArchive, load, names, noise, remove_all};
+use crate::common::{Node, RETENTION, START_SECS, State, TestArchive, load, names, noise, remove_all};
 
 const SEEDS: std::ops::Range<u64> = 0..48;
 const STEPS: usize = 50;
 const CLUSTERS_MAX: usize = 3;
+const RETENTION_SECS: i64 = RETENTION.as_secs() as i64;
+/// An index beyond [`World::keys`].
+const NO_KEY: usize = 2;
 
 #[test]
 fn generated_faults_never_let_a_wrong_archive_pass() {
@@ -38,10 +44,14 @@ fn generated_faults_never_let_a_wrong_archive_pass() {
         let mut world = World::new(seed);
         for _ in 0..STEPS {
             world.step();
+            world.check_removals();
+            world.check_encryption();
             passes += world.check_statuses();
             restores += usize::from(world.check_restore());
         }
         world.check_recovery();
+        world.check_removals();
+        world.check_encryption();
     }
     println!("{passes} statuses have passed, and {restores} restores have succeeded");
     assert!(is_selected || passes > 0 && restores > 0);
@@ -72,6 +82,8 @@ struct Faulty {
     below_mount: MemoryBucket,
     /// The objects that were removed, as a bucket with versioning keeps them.
     versions: Mutex<BTreeMap<String, Bytes>>,
+    /// The histories from which objects were removed since this list was last taken.
+    removed_from: Mutex<Vec<HistoryName>>,
     storage: Mutex<Storage>,
 }
 
@@ -127,6 +139,7 @@ impl Bucket for Faulty {
         }
         let version = |name: &String| Some((name.clone(), self.inner.objects.lock().get(name)?.clone()));
         self.versions.lock().extend(names.iter().filter_map(version));
+        self.removed_from.lock().extend(names.iter().filter_map(|name| history_of(name)));
         self.request(|it| it.remove(names))
     }
 }
@@ -160,6 +173,16 @@ struct Cluster {
     histories: Vec<HistoryName>,
     /// Whether all its members have recorded a history on the volume of the present URL.
     knows_volume: bool,
+    /// The histories from which its members have removed objects in this step, each with the second.
+    removals: Vec<(HistoryName, i64)>,
+}
+
+/// An operator's `archive choose`.
+struct Decision {
+    secs: i64,
+    chosen: HistoryName,
+    /// All histories that the archive had then.
+    among: Vec<HistoryName>,
 }
 
 struct World {
@@ -175,6 +198,7 @@ struct World {
     /// None, or that of most members and another.
     keys: Vec<PathBuf>,
     clusters: Vec<Cluster>,
+    decisions: Vec<Decision>,
     has_wrong_clocks: bool,
     steps: Vec<String>,
     _dir: tempfile::TempDir,
@@ -203,7 +227,7 @@ impl Cluster {
     fn note_records(&mut self) {
         for Process { node, .. } in &mut self.members {
             node.note_end();
-            let name = node.record.map(|(name, _)| name);
+            let name = node.record.map(|(name, ..)| name);
             self.histories.extend(name.filter(|it| !self.histories.contains(it)));
         }
     }
@@ -233,6 +257,7 @@ impl World {
             url: 0,
             keys: if seed.is_multiple_of(8) { keys.into() } else { Vec::new() },
             clusters: Vec::new(),
+            decisions: Vec::new(),
             has_wrong_clocks: false,
             steps: Vec::new(),
             _dir: dir,
@@ -287,6 +312,7 @@ impl World {
             is_running: true,
             histories: Vec::new(),
             knows_volume: false,
+            removals: Vec::new(),
         });
     }
 
@@ -307,6 +333,7 @@ impl World {
             is_running: true,
             histories: Vec::new(),
             knows_volume: false,
+            removals: Vec::new(),
         };
         self.clusters.push(cluster);
         self.note(format!("cluster {} is a copy of {at}", self.clusters.len() - 1));
@@ -350,7 +377,8 @@ impl World {
                     let _ = node.tick();
                 }
                 cluster.note_records();
-                let is_here = |it: &Process| it.node.record.is_some_and(|(_, url)| url == self.url);
+                cluster.removals.extend(self.bucket.removed_from.lock().drain(..).map(|it| (it, self.secs)));
+                let is_here = |it: &Process| it.node.record.is_some_and(|(_, url, _)| url == self.url);
                 // A history that has begun below the volume looks like an earlier state of it.
                 let is_mounted = *self.bucket.storage.lock() != Storage::Absent
                     && self.bucket.below_mount.objects.lock().is_empty();
@@ -392,6 +420,9 @@ impl World {
             23..27 => {
                 *self.bucket.storage.lock() = Storage::Works;
                 self.note("the storage works".into());
+                if !self.seed.is_multiple_of(2) {
+                    self.follow_advice(at);
+                }
             }
             27 | 28 => self.lose_objects(),
             29 | 30 => self.roll_back(),
@@ -413,6 +444,9 @@ impl World {
                 *self.bucket.inner.faults.lock() = faults.into();
             }
             37 if self.clusters[at].members.len() > 1 => self.empty(at, member),
+            38 => self.lie_dormant(),
+            39 => self.choose(at),
+            43 | 44 => self.run_without_key(at, member),
             41 | 42 => (0..=self.below(5)).for_each(|_| self.move_archive(at)),
             45 => {
                 let versions = std::mem::take(&mut *self.bucket.versions.lock());
@@ -433,6 +467,47 @@ impl World {
         node.has_quorum = has_quorum;
         self.clusters[at].members.insert(member, Process { node, applied });
         self.note(format!("cluster {at}, member {member}: restart"));
+    }
+
+    /// Lets more than the retention pass while no member runs.
+    fn lie_dormant(&mut self) {
+        self.note("all clusters lie dormant".into());
+        self.secs += 2 * RETENTION_SECS;
+        self.wait(1);
+    }
+
+    fn choose(&mut self, at: usize) {
+        let Some(&chosen) = self.clusters[at].histories.last() else { return };
+        let among = self.stored_histories();
+        let result = self.archive(0).inner.choose(&chosen.to_string());
+        self.note(format!("{chosen} is chosen: {result:?}"));
+        // A command that fails may have taken effect.
+        self.decisions.push(Decision { secs: *self.bucket.inner.secs.lock(), chosen, among });
+    }
+
+    fn stored_histories(&self) -> Vec<HistoryName> {
+        self.bucket.inner.top_level().unwrap().iter().filter_map(|name| history_of(name)).collect()
+    }
+
+    /// Runs a member without its key setting, for long enough that it could take over.
+    fn run_without_key(&mut self, at: usize, member: usize) {
+        // Nothing shows that an archive without objects is meant to be encrypted.
+        let is_encrypted = self.bucket.inner.objects.lock().iter().any(|(name, content)| {
+            history_of(name).is_some() && !content.is_empty() && !self.keys.is_empty()
+        });
+        if !is_encrypted {
+            return;
+        }
+
+        self.note(format!("cluster {at}, member {member}: runs without a key"));
+        let keyless = self.archive(NO_KEY);
+        let usual = std::mem::replace(&mut self.clusters[at].members[member].node.archive, keyless);
+        self.restart(at, member);
+        self.write(at);
+        self.wait(40);
+
+        self.clusters[at].members[member].node.archive = usual;
+        self.restart(at, member);
     }
 
     /// Removes the data of a member, which gets that of the others without their records.
@@ -531,6 +606,37 @@ impl World {
             ));
             self.clusters[at].is_running = !is_lost;
             self.add_cluster(Some(Arc::new(restored.snapshot)));
+            match self.below(4) {
+                0 => self.lie_dormant(),
+                1 => self.run_without_key(self.clusters.len() - 1, 0),
+                _ => {}
+            }
+        }
+    }
+
+    fn check_removals(&mut self) {
+        for (at, cluster) in self.clusters.iter_mut().enumerate() {
+            for (history, secs) in cluster.removals.drain(..) {
+                let permits = |it: &Decision| {
+                    cluster.histories.contains(&it.chosen)
+                        && it.among.contains(&history)
+                        && it.secs + RETENTION_SECS <= secs
+                };
+                assert!(
+                    cluster.histories.contains(&history) || self.decisions.iter().any(permits),
+                    "cluster {at} has removed objects of {history}, which it did not write"
+                );
+            }
+        }
+    }
+
+    fn check_encryption(&self) {
+        if self.keys.is_empty() {
+            return;
+        }
+        for (name, content) in self.bucket.inner.objects.lock().iter() {
+            let is_plain = !content.is_empty() && !content.starts_with(b"age-encryption.org/");
+            assert!(!is_plain, "{name} is not encrypted");
         }
     }
 
@@ -608,10 +714,7 @@ impl World {
         }
         (0..cluster.members.len()).for_each(|member| self.restart(at, member));
         self.wait(1);
-        let has_vanished = |it: &mut Process| matches!(it.node.tick(), Err(Error::Vanished(_)));
-        if self.clusters[at].members.iter_mut().any(has_vanished) {
-            self.change_url();
-        }
+        self.follow_advice(at);
         for round in 0..4 {
             self.apply(at, Write::Put(0, round));
             self.wait(70);
@@ -632,6 +735,28 @@ impl World {
         }
     }
 
+    /// Does what the errors of members that write nothing ask of an operator.
+    fn follow_advice(&mut self, at: usize) {
+        // One cure can reveal the need for another.
+        for member in (0..self.clusters[at].members.len()).cycle().take(6) {
+            self.wait(1);
+            let result = self.clusters[at].members[member].node.upload();
+            self.clusters[at].note_records();
+            self.note(format!("cluster {at}, member {member}: {result:?}"));
+            match result {
+                Err(Error::Vanished(_) | Error::EndsEarly(_)) if self.below(2) == 0 => self.change_url(),
+                Err(Error::Vanished(loss) | Error::EndsEarly(loss)) => {
+                    self.archive(0).inner.resume(loss).unwrap()
+                }
+                Err(Error::LockedOut(_)) => {
+                    let all = self.keys.iter().map(|path| std::fs::read_to_string(path).unwrap());
+                    std::fs::write(&self.keys[0], all.collect::<String>()).unwrap();
+                }
+                _ => {}
+            }
+        }
+    }
+
     /// Only the uploads of the last two rounds of upkeep may be objects of their own, whatever their sizes.
     fn check_merging(&mut self, at: usize) {
         let before = names(&self.bucket.inner, "changes/0/");
@@ -643,6 +768,10 @@ impl World {
         added.retain(|it| !before.contains(it));
         assert!(added.len() < 150, "{} uploads are not merged", added.len());
     }
+}
+
+fn history_of(object: &str) -> Option<HistoryName> {
+    HistoryName::parse(object.split('/').next()?)
 }
 
 fn fits(real: &State, restored: &State, has_tables: bool) -> bool {

@@ -374,3 +374,41 @@ fn copy_that_was_lost_before_its_first_base_does_not_stop_the_expiry() {
     }
     assert!(restore(&node.history(), Target::Revision(2)).is_err());
 }
+
+#[test]
+fn old_copy_or_emptied_url_is_written_only_after_each_loss_is_accepted() {
+    for is_emptied in [false, true] {
+        let (bucket, archive) = new_archive();
+        let mut node = first_member(&archive, Some(7));
+        let mut left = if is_emptied { Default::default() } else { bucket.objects.lock().clone() };
+        for _ in 0..2 {
+            node.put("key", "on the volume");
+            node.wait(2);
+            node = node.restart();
+            bucket.objects.lock().clone_from(&left);
+            (0..70).for_each(|_| assert!(node.tick().is_err()));
+            assert_eq!(*bucket.objects.lock(), left);
+
+            let Err(Error::Vanished(loss) | Error::EndsEarly(loss)) = node.tick() else { panic!("no loss") };
+            archive.inner.resume(loss).unwrap();
+            left = bucket.objects.lock().clone();
+            node.wait(2);
+            assert_eq!((restore(&node.history(), Target::Latest), node.problem()), (Ok(node.state()), None));
+        }
+    }
+}
+
+#[test]
+fn history_at_a_new_url_is_not_overwritten_by_a_late_copy_of_the_old_one() {
+    let (bucket, archive) = new_archive();
+    let mut node = first_member(&archive, Some(7)).restart();
+    let old = std::mem::take(&mut *bucket.objects.lock());
+    node.url += 1;
+    node.wait(2);
+    assert!(names(&bucket, "").iter().all(|name| !old.contains_key(name)));
+
+    bucket.objects.lock().extend(old);
+    assert!(matches!(node.problem(), Some(Error::Rivals(_))));
+    archive.inner.choose("2").unwrap();
+    assert_eq!(node.problem(), None);
+}

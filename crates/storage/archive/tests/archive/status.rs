@@ -207,6 +207,9 @@ struct Observed {
     retag: AtomicU32,
     /// The next list that reaches an object with this ending leaves it out.
     overlooked: Mutex<Option<&'static str>>,
+    /// Objects in cold storage, and the number of attempts to read them.
+    cold: Mutex<Vec<String>>,
+    cold_reads: AtomicU32,
 }
 
 impl Observed {
@@ -225,6 +228,10 @@ impl Bucket for Observed {
     }
 
     fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
+        if self.cold.lock().iter().any(|it| it == name) {
+            self.cold_reads.fetch_add(1, Ordering::Relaxed);
+            return Err(Error::Cold(name.to_owned()));
+        }
         self.inner.get(name)
     }
 
@@ -278,4 +285,51 @@ fn section_that_is_written_during_a_list_does_not_count_as_lost() {
     overlook("changes/0/000000000004");
     let history = node.history();
     assert_eq!(restore(&history, Target::Latest), Ok(node.state()));
+}
+
+#[test]
+fn cold_objects_affect_only_the_moments_that_need_them() {
+    let (bucket, mut archive) = new_archive();
+    let observed = Arc::new(Observed::of(bucket.clone()));
+    archive.inner = Archive::new(observed.clone(), None);
+    let mut node = Node::start(&archive);
+    write(&mut node, 3);
+    let old = [names(&bucket, "bases/"), names(&bucket, "changes/")].concat();
+    node.secs += 600;
+    write(&mut node, 3);
+    *observed.cold.lock() = old;
+
+    for target in [Target::Latest, Target::Revision(7), Target::Time(node.secs)] {
+        assert_eq!(restore_default(&archive, target), Ok(node.state()));
+    }
+    assert_eq!(observed.cold_reads.load(Ordering::Relaxed), 0);
+
+    assert!(matches!(restore_default(&archive, Target::Revision(2)), Err(Error::Cold(_))));
+    let status = node.status().unwrap();
+    assert!(status.passes() && matches!(status.summary.problems[..], [Error::Cold(_)]), "{status:?}");
+    assert_eq!(status.summary.spans[0].first.revision, 5);
+}
+
+#[test]
+fn status_shows_no_moment_that_a_failed_check_has_put_in_doubt() {
+    let (bucket, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    write(&mut node, 2);
+    node.secs += 600;
+    write(&mut node, 5);
+    flip_bit(&bucket, &names(&bucket, "changes/0/000000000006")[0]);
+    assert_ne!(node.check().failure, "");
+
+    // More checks pass than are kept.
+    for _ in 0..10 {
+        write(&mut node, 1);
+        node.check();
+    }
+    node.wait(70);
+
+    let status = node.status().unwrap();
+    assert!(status.passes() && status.summary.spans.len() == 2, "{status:?}");
+    for revision in status.summary.spans.iter().flat_map(|it| it.first.revision..=it.last.revision) {
+        restore_default(&archive, Target::Revision(revision)).unwrap();
+    }
 }

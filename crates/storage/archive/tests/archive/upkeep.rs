@@ -9,8 +9,8 @@ use archive::{Error, Target};
 use sim_bucket::Fault;
 
 use crate::common::{
-    Node, RETENTION, SETTINGS, TestArchive, flip_bit, names, nearest, new_archive, noise, restore,
-    restore_default,
+    Node, RETENTION, SETTINGS, TestArchive, flip_bit, load, names, nearest, new_archive, noise, remove_all,
+    restore, restore_default,
 };
 
 #[test]
@@ -223,6 +223,42 @@ fn key_that_was_in_the_file_for_a_while_is_not_needed_for_the_latest_revision() 
         }
         assert_eq!(node.problem(), None);
         assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+    }
+}
+
+#[test]
+fn member_with_a_missing_or_wrong_key_writes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let [right, wrong] = ["right", "wrong"].map(|name| dir.path().join(name));
+    for path in [&right, &wrong] {
+        std::fs::write(path, archive::generate_key()).unwrap();
+    }
+
+    for key in [None, Some(wrong)] {
+        for case in ["intact", "damaged end", "lost sections", "restored"] {
+            let (bucket, _) = new_archive();
+            let first = Node::start(&TestArchive::new(bucket.clone(), Some(right.clone())));
+            let archive = TestArchive::new(bucket.clone(), key.clone());
+            let mut node = Node::new(&archive, 2);
+            match case {
+                "damaged end" => {
+                    let last = names(&bucket, "changes/").pop().unwrap();
+                    bucket.objects.lock().insert(last, "damaged".into());
+                }
+                "lost sections" => remove_all(&bucket, "changes/"),
+                "restored" => {
+                    let snapshot = load(&first.history(), Target::Latest).unwrap().snapshot;
+                    node = Node::restored(&archive, 2, &snapshot, 8);
+                }
+                _ => {}
+            }
+
+            let objects = bucket.objects.lock().clone();
+            node.has_peers = false;
+            node.put("key", "secret");
+            (0..10).for_each(|_| assert!(matches!(node.tick(), Err(Error::LockedOut(_))), "{case}"));
+            assert_eq!(*bucket.objects.lock(), objects, "{case}");
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::SystemTime;
 
-use archive::{Error, Fork, RestoredArchive, Selection, Target};
+use archive::{Error, Fork, HistoryName, RestoredArchive, Selection, Target};
 use bytes::Bytes;
 use cli::output::Format;
 use cli::progress::Steps;
@@ -82,6 +82,7 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     }
     let scratch = workspace.scratch()?;
     let restored = load(&selection, (target, flags.last_section), &scratch, true, &mut progress)?;
+    warn_of_other_histories(source, &selection, restored.history);
     let revision = restored.reached.revision;
     let least = bump_above(revision, selection.highest_revision);
     let is_same_place = |fork: &Fork| (fork.parent, fork.revision) == (restored.history, revision);
@@ -198,6 +199,7 @@ fn create_backup(
     let selection = select(source, target, progress)?;
     let scratch = scratch(&file.to_string_lossy())?;
     let restored = load(&selection, (target, last_section), &scratch, false, progress)?;
+    warn_of_other_histories(source, &selection, restored.history);
     let mut done = Done::new(&restored, target, file);
     let bump = bump_above(restored.reached.revision, selection.highest_revision);
     done.text += &format!(
@@ -246,6 +248,34 @@ fn load(
         );
     }
     Ok(restored)
+}
+
+/// Says whose data a restore without `--history` has given, if that may not be the original cluster. The
+/// default history can be that of a rehearsal, which nothing distinguishes from a real restore.
+fn warn_of_other_histories(source: &ArchiveSource, selection: &Selection, restored: HistoryName) {
+    let Some(own) = selection.outlines.iter().find(|it| it.history.name == restored) else { return };
+    let is_original = own.fork.is_none() && selection.outlines.len() == 1;
+    if source.history.is_some() || is_original {
+        return;
+    }
+
+    let began = human_time::format(own.began_secs);
+    let fork = own.fork.map(|it| format!(" ({it})")).unwrap_or_default();
+    let writer = own.history.last_writer().unwrap_or_else(|| "an unknown member".to_owned());
+    eprintln!(
+        "Warning: this is the data of history {restored}{fork}, which began at {began} and was last written \
+         by {writer}. Make sure that this is the cluster that you mean, and not a rehearsal or a copy."
+    );
+
+    let typed = Vec::from_iter(std::env::args_os().skip(1).map(|it| quoted(&it.to_string_lossy()))).join(" ");
+    for other in selection.outlines.iter().filter(|it| it.history.name != restored) {
+        let name = other.history.name;
+        let written = human_time::format(other.written_secs);
+        eprintln!(
+            "For history {name}, last written at {written}, move this result away and run: etcdutl {typed} \
+             --history={name}"
+        );
+    }
 }
 
 /// The report that a restore prints, as text and as JSON.

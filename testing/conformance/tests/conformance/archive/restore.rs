@@ -86,6 +86,46 @@ pub(crate) async fn three_members(tools: &Tools) -> Result<(), String> {
     Ok(())
 }
 
+pub(crate) async fn after_a_rehearsal(tools: &Tools) -> Result<(), String> {
+    let place = Place::directory(tools)?;
+    let start_from = async |backup: &str| {
+        let mut server = new_server(&tools.ours)?;
+        place.add_to(&mut server);
+        let mut restore = tokio::process::Command::new(&place.etcdutl);
+        restore.args(["snapshot", "restore", &place.path(backup)]).args(member_flags(&server));
+        let output = restore.output().await.map_err(text)?;
+        expect(output.status.success(), &format!("{output:?}"))?;
+        server.launch().await?;
+        Ok::<_, String>(server)
+    };
+    start_archived(tools, &place).await?.stop().await?;
+    let printed = place.etcdutl("restore", &["--output=first.db"]).await?;
+    expect(!printed.contains("this is the data of"), &printed)?;
+
+    let mut spare = start_from("first.db").await?;
+    let address = spare.address();
+    etcdctl(tools, address, &["put", "key", "junk"]).await?;
+    eventually("the status passes, and names the kept history", async || {
+        let status = etcdctl(tools, address, &["archive", "status"]).await?;
+        expect(status.contains("is kept") && status.contains("--history=002-"), &status)
+    })
+    .await?;
+    etcdctl(tools, address, &["snapshot", "save", &place.path("backup.db")]).await?;
+    spare.stop().await?;
+
+    let writer = format!("last written by member {} at {}", spare.name(), spare.peer_url());
+    let printed = place.etcdutl("restore", &["--output=second.db"]).await?;
+    expect(printed.contains(&writer) && printed.contains("--output=second.db --history=001-"), &printed)?;
+    let listed = place.etcdutl("list", &[]).await?;
+    expect(listed.contains(&writer), &listed)?;
+
+    let from_backup = start_from("backup.db").await?;
+    eventually("the cluster from the backup is refused", async || {
+        expect(from_backup.has_logged("was not restored from it"), &from_backup.log_end())
+    })
+    .await
+}
+
 pub(crate) async fn after_a_kill(tools: &Tools) -> Result<(), String> {
     let place = Place::directory(tools)?;
     start_archived(tools, &place).await?.stop().await?;
