@@ -158,3 +158,17 @@ groups:
         annotations:
           summary: Some changes were never archived
           description: etcdctl archive status shows which moments can be restored.
+      - alert: etcdArchiveGrows
+        expr: max by (job) (keelson_archive_removal_failing{job=~".*etcd.*"}) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Old objects are not removed from the archive
+          description: etcdctl archive status tells why. Usually the members lack the permission to delete.
+      - alert: etcdArchiveShortened
+        expr: max by (job) (keelson_archive_shortened{job=~".*etcd.*"}) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The archive does not reach back as far as its retention
+          description: Unless you have raised the retention, look for a lifecycle rule that expires objects.

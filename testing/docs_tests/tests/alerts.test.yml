@@ -217,6 +217,17 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="etcdArchiveHasGap", severity="warning"}', value: 1}
+  # Members may not delete, and a rule of the storage expires objects instead.
+  - interval: 1m
+    input_series:
+      - {series: 'keelson_archive_removal_failing{job="etcd", instance="etcd1"}', values: '1x70'}
+      - {series: 'keelson_archive_shortened{job="etcd", instance="etcd1"}', values: '1x70'}
+    promql_expr_test:
+      - expr: group by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 65m
+        exp_samples:
+          - {labels: '{alertname="etcdArchiveGrows", severity="warning"}', value: 1}
+          - {labels: '{alertname="etcdArchiveShortened", severity="warning"}', value: 1}
   # A check has failed, and none has followed.
   - interval: 1m
     input_series:
