@@ -23,6 +23,8 @@ const DRAIN: Duration = Duration::from_secs(5);
 const HOLD: Duration = Duration::from_secs(45);
 /// A stopping member waits at most this long to learn whether its pod was scaled away.
 const WAIT_MAX: Duration = Duration::from_secs(45);
+/// A network plugin rejects a connection within this time. The search for a pod that is gone takes seconds.
+const REJECTION_TIME_MAX: Duration = Duration::from_millis(500);
 /// All members must have been connected for this long before one of them leaves.
 const CONNECTED_FOR: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(250);
@@ -32,6 +34,9 @@ pub async fn linger(replica: &Replica, context: &Context) {
     let Ok(url) = std::env::var("KEELSON_HOLD_URL") else {
         return;
     };
+    // A node that shuts down may kill the pod before the delay is over.
+    replica.raft_group().transfer_leader_on_shutdown().await;
+
     let began = Instant::now();
     let mut until = began + DRAIN;
     while Instant::now() < until {
@@ -56,11 +61,22 @@ async fn is_held(url: &str) -> Option<bool> {
     // Each request uses a new client, because a reused connection would hide a change of the Kubernetes
     // service.
     let client = Client::new(None, DRAIN);
+    let began = Instant::now();
     match client.call(url, request, DRAIN, RESPONSE_BYTES_MAX).await {
         Ok(response) => (response.status() == 200).then_some(true),
+        Err(error) => is_closed(&error, began.elapsed()).then_some(false),
+    }
+}
+
+/// Whether a request that failed after `elapsed` shows that the hold URL leads to no pod.
+fn is_closed(error: &CallError, elapsed: Duration) -> bool {
+    match error {
         // If the host name no longer exists, the Helm chart was uninstalled.
-        Err(CallError::Refused | CallError::NotFound(_)) => Some(false),
-        Err(_) => None,
+        CallError::Refused | CallError::NotFound(_) => true,
+        // Cilium gives this error for a port without endpoints. But an open port gives it too, after a delay,
+        // if the request was routed to a pod that has just gone.
+        CallError::Unreachable(_) => elapsed < REJECTION_TIME_MAX,
+        _ => false,
     }
 }
 
@@ -91,6 +107,14 @@ async fn leave(replica: &Replica, context: &Context) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unreachable_service_is_closed_only_if_it_fails_at_once() {
+        let unreachable = CallError::Unreachable("no route to host".into());
+        assert!(is_closed(&unreachable, Duration::from_millis(1)));
+        assert!(!is_closed(&unreachable, Duration::from_secs(3)));
+        assert!(!is_closed(&CallError::Broken("server misbehaving".into()), Duration::from_millis(1)));
+    }
 
     #[tokio::test]
     async fn pod_is_not_held_by_a_service_that_no_longer_exists() {

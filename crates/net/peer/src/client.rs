@@ -56,7 +56,10 @@ pub enum CallError {
     /// The host name or the Unix socket does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// The connection could not be opened, or it broke.
+    /// There is no route to the host, or the system forbids the connection.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The connection could not be opened for another reason, or it broke.
     #[error("{0}")]
     Broken(String),
     #[error("request timed out")]
@@ -181,6 +184,11 @@ fn classify(error: &(dyn Error + 'static)) -> CallError {
         match cause.downcast_ref::<io::Error>().map(io::Error::kind) {
             Some(ErrorKind::ConnectionRefused) => return CallError::Refused,
             Some(ErrorKind::NotFound) => return CallError::NotFound(cause.to_string()),
+            Some(
+                ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable | ErrorKind::PermissionDenied,
+            ) => {
+                return CallError::Unreachable(cause.to_string());
+            }
             Some(ErrorKind::TimedOut) => return CallError::TimedOut,
             _ => {}
         }
@@ -283,6 +291,15 @@ mod tests {
     use tower_service::Service;
 
     use super::*;
+
+    #[test]
+    fn unreachable_host_differs_from_a_broken_connection() {
+        let classified = |kind| classify(&io::Error::from(kind));
+        for kind in [ErrorKind::HostUnreachable, ErrorKind::NetworkUnreachable, ErrorKind::PermissionDenied] {
+            assert!(matches!(classified(kind), CallError::Unreachable(_)), "{kind}");
+        }
+        assert!(matches!(classified(ErrorKind::ConnectionReset), CallError::Broken(_)));
+    }
 
     #[tokio::test]
     async fn connector_uses_the_configured_local_address() {

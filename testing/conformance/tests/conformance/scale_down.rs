@@ -23,6 +23,9 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("member_that_restarts_stays_in_the_cluster", |tools| {
             trial::runtime()?.block_on(restart(tools))
         }),
+        Trial::new("leader_hands_over_before_it_delays_its_stop", |tools| {
+            trial::runtime()?.block_on(hand_over(tools))
+        }),
     ]
 }
 
@@ -88,4 +91,29 @@ async fn restart(tools: &Tools) -> Result<(), String> {
     members.launch().await?;
     members.0[2].stop().await?;
     has_members(tools, &members, 0, 3).await
+}
+
+/// The first member is held, but may not leave before the others. So it delays its stop without end.
+async fn hand_over(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::new([tools.ours.as_path(); 3], &[])?;
+    let hold = metrics_url(members.0[0].ports);
+    members.0[0].set_variable("KEELSON_HOLD_URL", &hold);
+    members.launch().await?;
+
+    let has_role = async |leads: bool| {
+        let status = members.etcdctl(tools, 0, &["endpoint", "status"]).await?;
+        expect(status.contains(", true, ") == leads, &status)
+    };
+    eventually("the first member leads", async || {
+        let first = members.id_of(tools, 0).await?;
+        for asked in [1, 2] {
+            // Only the leader accepts this.
+            let _ = members.etcdctl(tools, asked, &["move-leader", &first]).await;
+        }
+        has_role(true).await
+    })
+    .await?;
+
+    members.0[0].terminate()?;
+    eventually("the first member still serves, as a follower", async || has_role(false).await).await
 }
