@@ -1,28 +1,48 @@
-//! Generates the tables of `docs/reference/flags.md` from the flag definitions, and tests that the page is up
-//! to date.
+//! Generates the tables of `docs/reference/flags.md` and the Helm chart's list of flags from the flag
+//! definitions, and tests that both are up to date.
 
+use std::collections::BTreeSet;
 use std::{env, fs};
 
+use super::removed::REMOVED;
 use super::{FLAGS, Flag, Support};
 
 /// The page's path, relative to this crate's directory, where Cargo runs the tests.
 const PAGE: &str = "../../../docs/reference/flags.md";
 /// The line of the page that separates the handwritten introduction from the generated tables.
 const MARK: &str = "<!-- The rest of this page is generated from crates/member/settings/src/flags.rs. -->\n";
+/// The keys that the chart accepts in its value `config`.
+const CHART_LIST: &str = "../../../deploy/helm/files/flags.txt";
+/// Settings that have a variable, but are in neither the table of flags nor that of removed flags.
+const OTHER_SETTINGS: [&str; 4] =
+    ["log-output", "root-password", "root-password-file", "wait-for-all-founders"];
 
 #[test]
 fn flags_page_is_up_to_date() {
     let page = fs::read_to_string(PAGE).expect("the page exists");
     let (introduction, _) = page.split_once(MARK).expect("the page has the mark");
-    let generated = format!("{introduction}{MARK}{}", tables());
+    check_or_update(PAGE, &format!("{introduction}{MARK}{}", tables()));
+    check_or_update(CHART_LIST, &chart_list());
+}
+
+fn check_or_update(path: &str, generated: &str) {
     if env::var_os("KEELSON_UPDATE_DOCS").is_some() {
-        return fs::write(PAGE, generated).expect("the page is writable");
+        return fs::write(path, generated).expect("the file is writable");
     }
     assert!(
-        page == generated,
-        "docs/reference/flags.md is stale; run `KEELSON_UPDATE_DOCS=1 cargo test -p etcd --bin etcd \
-         flags_page`"
+        fs::read_to_string(path).expect("the file exists") == generated,
+        "{} is stale; run `KEELSON_UPDATE_DOCS=1 cargo test -p etcd --bin etcd flags_page`",
+        path.trim_start_matches("../")
     );
+}
+
+/// The chart looks a key up without the prefix `experimental-`. Names with a dot exist only in configuration
+/// files.
+fn chart_list() -> String {
+    let removed = REMOVED.iter().map(|(name, _)| name.trim_start_matches("experimental-"));
+    let others = removed.filter(|name| !name.contains('.')).chain(OTHER_SETTINGS);
+    let names: BTreeSet<String> = FLAGS.iter().map(Flag::name).chain(others.map(str::to_owned)).collect();
+    names.into_iter().map(|name| name + "\n").collect()
 }
 
 fn tables() -> String {

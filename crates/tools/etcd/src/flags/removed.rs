@@ -59,7 +59,7 @@ impl Replacement {
 }
 
 /// Removed flags, except those that only lost the prefix `experimental-`.
-const REMOVED: [(&str, Replacement); 25] = [
+pub const REMOVED: [(&str, Replacement); 25] = [
     ("experimental-initial-corrupt-check", Replacement::Gate(Gate::InitialCorruptCheck)),
     ("experimental-compact-hash-check-enabled", Replacement::Gate(Gate::CompactHashCheck)),
     ("experimental-enable-lease-checkpoint", Replacement::Gate(Gate::LeaseCheckpoint)),
