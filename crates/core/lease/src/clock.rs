@@ -57,6 +57,7 @@ impl Clock {
             .take(max)
             .map(|&(_, id)| id)
             .collect();
+
         for id in &ids {
             self.retry(*id, retry_at_ms);
         }
@@ -81,6 +82,7 @@ impl Clock {
         if !leases.eq(self.times.keys().copied()) {
             return Err("the clock's leases differ from the existing ones".into());
         }
+
         let mut queue: Vec<_> = self.times.iter().map(|(id, times)| (times.due_ms, *id)).collect();
         queue.sort_unstable();
         if !queue.iter().eq(&self.queue) {

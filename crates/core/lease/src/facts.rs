@@ -70,13 +70,17 @@ impl LeaseTable {
         if !self.leases.contains_key(&id) {
             return Err(ErrorKind::LeaseNotFound);
         }
-        if self.lease_of(key) != Some(id) {
-            self.detach(key);
-            self.key_bytes += key.len();
-            let key = AttachedKey::from(key);
-            self.keys_of.insert((id, AttachedKey::clone(&key)));
-            self.lease_of.insert(key, id);
+        if self.lease_of(key) == Some(id) {
+            return Ok(());
         }
+
+        // A key has at most one lease.
+        self.detach(key);
+
+        let key = AttachedKey::from(key);
+        self.key_bytes += key.len();
+        self.keys_of.insert((id, AttachedKey::clone(&key)));
+        self.lease_of.insert(key, id);
         Ok(())
     }
 
@@ -127,6 +131,7 @@ impl LeaseTable {
         if self.key_bytes != self.lease_of.keys().map(|key| key.len()).sum::<usize>() {
             return Err("the bytes of the attached keys are miscounted".into());
         }
+
         for (id, key) in &self.keys_of {
             if self.lease_of.get(key) != Some(id) {
                 return Err(format!("{key:?} is listed by lease {id} but not attached to it"));

@@ -157,10 +157,12 @@ impl Lessor {
         if ttl_secs > TTL_SECS_MAX {
             return Err(ErrorKind::LeaseTTLTooLarge);
         }
+
         let lease = Lease { id, ttl_secs: ttl_secs.max(self.config.min_ttl_secs), remaining_secs: 0 };
         if !self.facts.insert(lease) {
             return Err(ErrorKind::LeaseExist);
         }
+
         if let Some(clock) = &mut self.clock {
             clock.set(id, deadline_ms(now_ms, lease.ttl_secs));
         }
@@ -258,6 +260,7 @@ impl Lessor {
             .map(|lease| (deadline_ms(now_ms, lease.restart_secs()).saturating_add(extend_ms), lease.id))
             .collect();
         deadlines.sort_unstable();
+
         if deadlines.len() >= SPREAD_FROM {
             spread(&mut deadlines);
         }
@@ -277,6 +280,7 @@ impl Lessor {
         if clock.deadline_ms(id).is_none_or(|deadline| deadline <= now_ms) {
             return Err(RenewError::Expired);
         }
+
         clock.set(id, deadline_ms(now_ms, lease.ttl_secs));
         Ok(Renewed { ttl_secs: lease.ttl_secs, clear_checkpoint: lease.remaining_secs > 0 })
     }
@@ -286,6 +290,8 @@ impl Lessor {
         let clock = self.clock.as_ref().ok_or(ErrorKind::NotPrimary)?;
         let lease = self.facts.get(id).ok_or(ErrorKind::LeaseNotFound)?;
         let deadline = clock.deadline_ms(id).ok_or(ErrorKind::LeaseNotFound)?;
+
+        // The result is negative if the lease has expired, but is not revoked yet.
         let remaining_ms = i128::from(deadline) - i128::from(now_ms);
         let remaining_secs = i64::try_from(remaining_ms / 1000).unwrap_or(TTL_SECS_MAX);
         Ok(TimeToLive { granted_secs: lease.ttl_secs, remaining_secs })
@@ -317,15 +323,24 @@ impl Lessor {
         let Some(clock) = &self.clock else {
             return (Vec::new(), None);
         };
-        let left = |lease: Lease| {
-            let left_ms = clock.deadline_ms(lease.id)?.checked_sub(now_ms)?;
-            let left_secs = i64::try_from(left_ms.div_ceil(1000)).unwrap_or(TTL_SECS_MAX);
-            let has_news =
-                lease.restart_secs() > interval_secs && (1..lease.restart_secs()).contains(&left_secs);
-            has_news.then_some((lease.id, left_secs))
-        };
-        let leases = || self.facts.after(after).take(max);
-        (leases().filter_map(left).collect(), leases().last().map(|lease| lease.id))
+
+        let mut checkpoints = Vec::new();
+        let mut last_examined = None;
+        for lease in self.facts.after(after).take(max) {
+            last_examined = Some(lease.id);
+
+            // An expired lease gets no checkpoint, because a remaining TTL of 0 stands for the whole TTL.
+            let Some(deadline_ms) = clock.deadline_ms(lease.id).filter(|deadline| *deadline > now_ms) else {
+                continue;
+            };
+
+            let left_secs = i64::try_from((deadline_ms - now_ms).div_ceil(1000)).unwrap_or(TTL_SECS_MAX);
+            let recorded_secs = lease.restart_secs();
+            if recorded_secs > interval_secs && recorded_secs > left_secs {
+                checkpoints.push((lease.id, left_secs));
+            }
+        }
+        (checkpoints, last_examined)
     }
 
     /// Checks the invariants listed in the crate's header. O(n).
@@ -348,14 +363,19 @@ fn deadline_ms(now_ms: u64, ttl_secs: i64) -> u64 {
 fn spread(deadlines: &mut [(u64, LeaseId)]) {
     // Compute each slot from the start of its run of closely spaced deadlines, so that rounding errors do not
     // accumulate.
-    let (mut run_start_ms, mut position) = (0, 0);
+    let mut run_start_ms = 0;
+    let mut run_length = 0;
+
     for (deadline_ms, _) in deadlines {
-        let slot_ms = run_start_ms + position * 1000 / SPREAD_PER_SEC;
-        if *deadline_ms > slot_ms {
-            (run_start_ms, position) = (*deadline_ms, 0);
+        let next_slot_ms = run_start_ms + run_length * 1000 / SPREAD_PER_SEC;
+        if *deadline_ms > next_slot_ms {
+            // This deadline is far enough from the previous one, so it stays, and begins a new run.
+            run_start_ms = *deadline_ms;
+            run_length = 1;
+        } else {
+            *deadline_ms = next_slot_ms;
+            run_length += 1;
         }
-        *deadline_ms = (*deadline_ms).max(slot_ms);
-        position += 1;
     }
 }
 

@@ -15,7 +15,7 @@ use http::StatusCode;
 use replica::Replica;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
-use types::{ErrorKind, LeaseId};
+use types::{ErrorKind, LeaseId, MemberId};
 
 use crate::leader_requests::{AttemptError, check_leadership, retry, try_renew};
 use crate::member_client::{MemberClient, Unanswered};
@@ -29,6 +29,9 @@ const BATCH_MAX: usize = 2048;
 const SINGLES_MAX: usize = peer::IDLE_CONNECTIONS_MAX;
 /// The capacity of each queue of renewals. A renewal that finds its queue full is retried after a pause.
 const QUEUE_MAX: usize = 65_536;
+
+/// The TTL in seconds of each lease of a batch, or `None` for a lease that the batch has skipped.
+type BatchTtls = Vec<Option<i64>>;
 
 struct Renewal {
     id: LeaseId,
@@ -64,6 +67,8 @@ impl Renewals {
             if self.replica.status.has_every_acknowledged_write() {
                 return try_renew(&self.replica, id).await;
             }
+
+            // A full queue drops the renewal, which counts as a temporary failure.
             let (ttl_secs, result) = oneshot::channel();
             let _ = self.queue.try_send(Renewal { id, ttl_secs });
             result.await.unwrap_or(Err(AttemptError::Temporary))
@@ -84,13 +89,16 @@ pub async fn respond(replica: &Replica, body: &[u8]) -> HttpResponse {
     }
 }
 
+/// Sends one batch at a time. The renewals that arrive meanwhile form the next batch.
 async fn send_batches(
     replica: Arc<Replica>,
     mut queue: mpsc::Receiver<Renewal>,
     singles: mpsc::Sender<Renewal>,
 ) {
     let mut batch = Vec::new();
+    // The term whose leader is known to run etcd, or a release without batches.
     let mut term_without_batches = None;
+
     while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
         let ids = Vec::from_iter(batch.iter().map(|renewal| renewal.id.0));
         let raft = replica.status.raft();
@@ -101,28 +109,32 @@ async fn send_batches(
             if term_without_batches == Some(raft.term) {
                 return None;
             }
-            let (members, body) = (replica.status.replicated(), serde_json::to_vec(&ids).ok()?);
-            let leader = members.membership.get(raft.leader?)?;
-            let ttls = MemberClient::of(&replica).get_json(leader, RENEWALS_PATH, body.into()).await;
-            if ttls == Err(Unanswered::NoSuchPath) {
+
+            let response = renew_batch_at(&replica, raft.leader?, &ids).await;
+            if response == Err(Unanswered::NoSuchPath) {
                 term_without_batches = Some(raft.term);
             }
-            ttls.ok()
+            response.ok()
         };
+
+        // Give up when the leader changes, because the former leader may never respond.
         let ttls = tokio::select! {
             ttls = attempt => ttls,
             () = replica.status.leader_change(raft.leader) => None,
         };
-        let mut ttls = ttls.into_iter().flatten();
-        for renewal in batch.drain(..) {
-            match ttls.next().flatten() {
-                Some(ttl_secs) => drop(renewal.ttl_secs.send(Ok(ttl_secs))),
-                None => drop(singles.try_send(renewal)),
+
+        // Leases that the batch has not renewed are sent one by one. After a failure, that is all of them.
+        let ttls = ttls.unwrap_or_default();
+        for (position, renewal) in batch.drain(..).enumerate() {
+            match ttls.get(position) {
+                Some(&Some(ttl_secs)) => drop(renewal.ttl_secs.send(Ok(ttl_secs))),
+                _ => drop(singles.try_send(renewal)),
             }
         }
     }
 }
 
+/// Sends each renewal in a request of its own, as etcd does.
 async fn send_singles(replica: Arc<Replica>, mut queue: mpsc::Receiver<Renewal>) {
     let replica = &replica;
     let send = |mut renewal: Renewal| async move {
@@ -135,23 +147,38 @@ async fn send_singles(replica: Arc<Replica>, mut queue: mpsc::Receiver<Renewal>)
             result = try_renew(replica, renewal.id) => drop(renewal.ttl_secs.send(result)),
         }
     };
+
     let renewals = stream::poll_fn(|context| queue.poll_recv(context));
     renewals.for_each_concurrent(SINGLES_MAX, send).await;
 }
 
-/// Returns the TTL of each lease in `ids`, or `None` for a lease that was not renewed. The whole result is
-/// `None` if this member is not the leader.
-async fn renew_batch_here(replica: &Replica, ids: Vec<i64>) -> Option<Vec<Option<i64>>> {
+async fn renew_batch_at(replica: &Replica, leader: MemberId, ids: &[i64]) -> Result<BatchTtls, Unanswered> {
+    let replicated = replica.status.replicated();
+    let leader = replicated.membership.get(leader).ok_or(Unanswered::Unreachable)?;
+
+    let body = serde_json::to_vec(ids).map_err(|_| Unanswered::Failed)?;
+    MemberClient::of(replica).get_json(leader, RENEWALS_PATH, body.into()).await
+}
+
+/// Renews a batch on this member. Returns `None` if a quorum does not confirm it as the leader.
+async fn renew_batch_here(replica: &Replica, ids: Vec<i64>) -> Option<BatchTtls> {
     check_leadership(replica, replica.reads().confirm_leader().await).ok()?;
+
     let committed = replica.status.raft().committed;
     let renew = |id| {
-        if replica.status.unapplied_revocation(LeaseId(id), committed).is_some() {
+        // A revocation has to be applied first, because a follower may already have acknowledged it.
+        if replica.status.unapplied_revocation(id, committed).is_some() {
             return None;
         }
-        // Skip a lease with a checkpoint, because the checkpoint has to be cleared through the log first.
-        let renewed = replica.leases().renew(LeaseId(id)).ok().filter(|renewed| !renewed.clear_checkpoint)?;
+
+        // A checkpoint has to be cleared through the log before the renewal is confirmed.
+        let renewed = replica.leases().renew(id).ok()?;
+        if renewed.clear_checkpoint {
+            return None;
+        }
+
         replica.metrics.debugging_lease_renewed_total.inc();
         Some(renewed.ttl_secs)
     };
-    Some(ids.into_iter().map(renew).collect())
+    Some(ids.into_iter().map(LeaseId).map(renew).collect())
 }

@@ -48,16 +48,18 @@ impl lease_server::Lease for Leases {
         self.access.admit(&head)?;
         self.replica.proposals().check_quota(check::LEASE_COST_BYTES).await.map_err(status)?;
         let identity = self.access.require_user(&head).await.map_err(status)?;
+
         let requester = || Requester::new(TurnKind::LeaseGrant, &identity, &head, None);
         let _write = self.admission.writes.begin(false, requester).await.map_err(status)?;
-        let is_chosen = grant.id != 0;
+
+        let generates_id = grant.id == 0;
         loop {
-            if !is_chosen {
+            if generates_id {
                 grant.id = self.replica.leases().new_id().0;
             }
             match propose_grant(&self.replica, &head, identity.clone(), grant).await {
-                // Another request has just used the same random ID, so try again with a new one.
-                Err(ErrorKind::LeaseExist) if !is_chosen => {}
+                // Another request has just used the same ID, so try again with a new one.
+                Err(ErrorKind::LeaseExist) if generates_id => {}
                 Ok(Done { outcome: Outcome::LeaseGrant(lease), revision, .. }) => {
                     return Ok(Response::new(LeaseGrantResponse {
                         header: Some(self.replica.header(revision)),
@@ -76,16 +78,16 @@ impl lease_server::Lease for Leases {
         let (head, request) = audit::split(request);
         self.access.admit(&head)?;
         let identity = self.access.require_user(&head).await.map_err(status)?;
+
         let requester = || Requester::new(TurnKind::LeaseRevoke, &identity, &head, None);
         let _write = self.admission.writes.begin(true, requester).await.map_err(status)?;
+
         let mut span = traces::begin_span(&head, "lease_revoke", || [("id", Value::IntValue(request.id))]);
         let revoke = InternalRaftRequest { lease_revoke: Some(request), ..Default::default() };
-        let done = span
-            .record_proposal(
-                self.replica.proposals().propose_as(Proposer::user(identity, audit::witness(&head)), revoke),
-            )
-            .await
-            .map_err(status)?;
+        let proposer = Proposer::user(identity, audit::witness(&head));
+        let proposal = self.replica.proposals().propose_as(proposer, revoke);
+        let done = span.record_proposal(proposal).await.map_err(status)?;
+
         Ok(Response::new(LeaseRevokeResponse { header: Some(self.replica.header(done.revision)) }))
     }
 
@@ -120,11 +122,13 @@ impl lease_server::Lease for Leases {
     ) -> Reply<LeaseTimeToLiveResponse> {
         let (head, request) = access::split(request);
         self.access.admit(&head)?;
+
         if request.keys && self.replica.status.auth_enabled() {
             self.permissions.try_to_catch_up(LeaseId(request.id)).await;
         }
         let identity = self.access.require_user(&head).await.map_err(status)?;
         let response = leader_requests::time_to_live(&self.replica, request).await.map_err(status)?;
+
         // Check the keys in the leader's response, because this member may lag and not know all of them.
         self.permissions.may_see(&identity, &response.keys).map_err(status)?;
         Ok(Response::new(LeaseTimeToLiveResponse { header: Some(self.replica.header(0)), ..response }))
@@ -134,8 +138,10 @@ impl lease_server::Lease for Leases {
         let (head, _) = access::split(request);
         self.access.admit(&head)?;
         let identity = self.access.require_user(&head).await.map_err(status)?;
+
         let leases = self.replica.leases().view().list();
         self.permissions.may_list(&identity, &leases).map_err(status)?;
+
         let leases = leases.into_iter().map(|id| LeaseStatus { id: id.0 }).collect();
         Ok(Response::new(LeaseLeasesResponse { header: Some(self.replica.header(0)), leases }))
     }
@@ -151,10 +157,8 @@ async fn propose_grant(
         [("id", Value::IntValue(grant.id)), ("ttl", Value::IntValue(grant.ttl))]
     });
     let grant = InternalRaftRequest { lease_grant: Some(grant), ..Default::default() };
-    span.record_proposal(
-        replica.proposals().propose_as(Proposer::user(identity, audit::witness(head)), grant),
-    )
-    .await
+    let proposer = Proposer::user(identity, audit::witness(head));
+    span.record_proposal(replica.proposals().propose_as(proposer, grant)).await
 }
 
 /// The state that the renewals of one keep-alive stream share.

@@ -29,28 +29,36 @@ const CHECKPOINTS_PER_ENTRY: usize = 1000;
 pub(crate) async fn expire_leases(replica: Arc<Replica>, report: impl Fn(LeaseId, &ProposalResult) + Sync) {
     loop {
         tasks::next_period(EXPIRY_INTERVAL).await;
+
+        // Read the term first. If another election follows, it gives all leases new deadlines, and the
+        // revocations of this term are refused.
         let term = replica.status.raft().term;
         let expired = replica.lessor.lock().expired(replica.now_ms(), EXPIRED_PER_INTERVAL);
+
         for leases in expired.chunks(REVOKES_IN_FLIGHT) {
             let revokes = leases.iter().map(|lease| revoke(&replica, term, *lease, &report));
             if may_revoke_together(&replica, leases) {
                 tasks::join_all(revokes).await;
-                continue;
-            }
-            for revoke in revokes {
-                replica.wait_for_large_changes().await;
-                revoke.await;
+            } else {
+                for revoke in revokes {
+                    replica.wait_for_large_changes().await;
+                    revoke.await;
+                }
             }
         }
     }
 }
 
+/// Whether there is enough memory to delete the keys of all these leases at once.
 fn may_revoke_together(replica: &Replica, leases: &[LeaseId]) -> bool {
-    replica.memory_limit().0.is_none() || {
-        let lessor = replica.lessor.lock();
-        let mut keys = leases.iter().flat_map(|lease| lessor.keys(*lease));
-        keys.nth(KEYS_IN_FLIGHT).is_none()
+    if replica.memory_limit().0.is_none() {
+        return true;
     }
+
+    // Stop counting at the limit, because the lock blocks the apply loop.
+    let lessor = replica.lessor.lock();
+    let keys = leases.iter().flat_map(|lease| lessor.keys(*lease));
+    keys.take(KEYS_IN_FLIGHT + 1).count() <= KEYS_IN_FLIGHT
 }
 
 /// Revokes a lease that has expired according to the leader of `term`.
@@ -58,6 +66,7 @@ async fn revoke(replica: &Replica, term: Term, lease: LeaseId, report: &impl Fn(
     let request =
         InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id: lease.0 }), ..Default::default() };
     let result = replica.proposals().propose_as(Proposer::Leader(term), request).await;
+
     match &result {
         Ok(_) => replica.metrics.debugging_server_lease_expired_total.inc(),
         // Nothing to report: the client has revoked the lease, another member leads, or this member is
@@ -75,6 +84,7 @@ pub(crate) async fn checkpoint_leases(replica: Arc<Replica>) {
     if !replica.config.feature_gates.enabled(Gate::LeaseCheckpoint) {
         return;
     }
+
     loop {
         tokio::time::sleep(CHECKPOINT_INTERVAL).await;
         if let Err(error) = checkpoint_all(&replica, CHECKPOINT_INTERVAL).await {
@@ -83,19 +93,22 @@ pub(crate) async fn checkpoint_leases(replica: Arc<Replica>) {
     }
 }
 
+/// Proposes the checkpoints that are due. Works in pages, so that entries stay small and locks brief.
 pub async fn checkpoint_all(replica: &Replica, interval: Duration) -> Result<(), ErrorKind> {
     let interval_secs = interval.as_secs() as i64;
     let term = replica.status.raft().term;
+
     let mut after = None;
     loop {
-        let page =
+        let (checkpoints, last_examined) =
             replica.lessor.lock().checkpoints(replica.now_ms(), interval_secs, after, CHECKPOINTS_PER_ENTRY);
-        let (left, Some(last)) = page else {
+        if last_examined.is_none() {
             return Ok(());
-        };
-        after = Some(last);
-        if !left.is_empty() {
-            replica.proposals().propose_as(Proposer::Leader(term), lease_checkpoints(left)).await?;
+        }
+        after = last_examined;
+
+        if !checkpoints.is_empty() {
+            replica.proposals().propose_as(Proposer::Leader(term), lease_checkpoints(checkpoints)).await?;
         }
     }
 }
