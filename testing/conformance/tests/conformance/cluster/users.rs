@@ -3,6 +3,7 @@
 //! Each member adds a user. The other members accept its password and its tokens. What is removed at one
 //! member is removed everywhere.
 
+use std::cell::Cell;
 use std::path::Path;
 
 use conformance::cluster::Cluster;
@@ -88,12 +89,14 @@ pub(crate) async fn change_during_snapshots(
     let flags = [
         format!("--snapshot-count={snapshot_count}"),
         "--experimental-snapshot-catchup-entries=1".to_owned(),
+        "--bcrypt-cost=4".to_owned(),
     ];
     let mut cluster = Cluster::start(Network::relayed()?, &[binary; 3], &flags).await?;
     cluster.leader().await?;
     add_user(tools, &cluster, 0).await?;
-    for words in ["user add root:pw", "user grant-role root root", "auth enable"] {
-        etcdctl_at(tools, &cluster, 0, words).await?;
+    // A repeated `auth enable` needs a login.
+    for words in ["user add root:pw", "user grant-role root root", &format!("{ROOT} auth enable")] {
+        settle_at(tools, &cluster, 0, words).await?;
     }
     for round in 0..3 {
         for words in [
@@ -101,33 +104,33 @@ pub(crate) async fn change_during_snapshots(
             format!("user grant-role u0 x{round}"),
             format!("role grant-permission x{round} readwrite x{round}"),
         ] {
-            etcdctl_at(tools, &cluster, round, &format!("{ROOT} {words}")).await?;
+            settle_at(tools, &cluster, round, &format!("{ROOT} {words}")).await?;
         }
         let other = (round + 1) % 3;
-        etcdctl_at(tools, &cluster, other, &format!("--user=u0:pw0 put x{round} 1")).await?;
+        settle_at(tools, &cluster, other, &format!("--user=u0:pw0 put x{round} 1")).await?;
         if round % 2 == 0 {
             cluster.kill(other);
         } else {
             cluster.stop(other).await?;
         }
-        // During an election, requests fail, and etcdctl does not repeat a change.
         cluster.leader().await?;
         let revoke = format!("{ROOT} role revoke-permission x{round} x{round}");
-        etcdctl_at(tools, &cluster, round, &revoke).await?;
+        settle_at(tools, &cluster, round, &revoke).await?;
         cluster.launch(other).await?;
     }
     let joined = cluster.add(binary, false).await?;
     if cluster.snapshots_received(joined).await? == 0 {
         return Err("the member has joined without a snapshot".into());
     }
-    etcdctl_at(tools, &cluster, joined, "--user=u0:pw0 put k0 joined").await?;
+    settle_at(tools, &cluster, joined, "--user=u0:pw0 put k0 joined").await?;
     let mut revisions = Vec::new();
     for number in 0..cluster.len() {
-        if etcdctl_at(tools, &cluster, number, "--user=u0:pw0 put x0 1").await.is_ok() {
-            return Err(format!("m{} permits what was taken back", number + 1));
+        match settle_at(tools, &cluster, number, "--user=u0:pw0 put x0 1").await {
+            Err(error) if error.contains("permission denied") => {}
+            other => return Err(format!("m{} does not deny what was taken back: {other:?}", number + 1)),
         }
-        etcdctl_at(tools, &cluster, number, "--user=u0:pw0 put k0 x").await?;
-        revisions.push(etcdctl_at(tools, &cluster, number, &format!("{ROOT} auth status")).await?);
+        settle_at(tools, &cluster, number, "--user=u0:pw0 put k0 x").await?;
+        revisions.push(settle_at(tools, &cluster, number, &format!("{ROOT} auth status")).await?);
     }
     let all = revisions.clone();
     revisions.dedup();
@@ -145,7 +148,7 @@ async fn add_user(tools: &Tools, cluster: &Cluster, number: usize) -> Result<(),
         format!("role grant-permission r{number} readwrite k{number}"),
         format!("user grant-role u{number} r{number}"),
     ] {
-        etcdctl_at(tools, cluster, number, &words).await?;
+        settle_at(tools, cluster, number, &words).await?;
     }
     Ok(())
 }
@@ -181,6 +184,30 @@ async fn check_put_at_all(
         }
     }
     Ok(())
+}
+
+/// Repeats a command until its outcome is known. A follower that gets a snapshot in place of its own entry
+/// has no result for that entry, so the request times out although it has taken effect. The snapshot also
+/// revokes the follower's tokens.
+async fn settle_at(tools: &Tools, cluster: &Cluster, number: usize, words: &str) -> Result<String, String> {
+    const UNSETTLED: [&str; 5] =
+        ["deadline exceeded", "timed out", "leader changed", "no leader", "invalid auth token"];
+    const DONE_ALREADY: [&str; 2] = ["already exists", "is not granted"];
+
+    let is_repeated = Cell::new(false);
+    eventually("the outcome of a command is known", async || {
+        match etcdctl_at(tools, cluster, number, words).await {
+            Err(error) if UNSETTLED.iter().any(|text| error.contains(text)) => {
+                is_repeated.set(true);
+                Err(error)
+            }
+            Err(error) if is_repeated.get() && DONE_ALREADY.iter().any(|text| error.contains(text)) => {
+                Ok(Ok(String::new()))
+            }
+            outcome => Ok(outcome),
+        }
+    })
+    .await?
 }
 
 async fn etcdctl_at(tools: &Tools, cluster: &Cluster, number: usize, words: &str) -> Result<String, String> {
