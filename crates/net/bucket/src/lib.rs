@@ -44,6 +44,9 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 const UPLOAD_BYTES_PER_SEC_MIN: u64 = 32 << 10;
 /// The limit for threads that do blocking file I/O. A call on a hung file system never frees its thread.
 const FILE_THREADS_MAX: usize = 16;
+/// Such a thread ends after this time without work, which frees its memory. Idle threads take turns, so with
+/// a longer time the regular uploads would keep all of them alive.
+const FILE_THREAD_IDLE_MAX: Duration = Duration::from_millis(100);
 /// The maximum number of objects that are removed in one batch, which is retried as a whole.
 const REMOVALS_MAX: usize = 100;
 
@@ -85,6 +88,7 @@ impl Objects {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .thread_name("archive-files")
             .max_blocking_threads(FILE_THREADS_MAX)
+            .thread_keep_alive(FILE_THREAD_IDLE_MAX)
             .enable_all()
             .build();
         Ok(Objects {
@@ -185,6 +189,12 @@ fn create_private_parents(file: PathBuf) -> std::io::Result<()> {
 
 fn inherit_owner(path: &std::path::Path) -> std::io::Result<()> {
     let above = path.parent().unwrap_or(path).metadata()?;
+    let own = path.symlink_metadata()?;
+
+    // A system call filter may end the process for `lchown`, so don't call it in vain.
+    if (own.uid(), own.gid()) == (above.uid(), above.gid()) {
+        return Ok(());
+    }
     lchown(path, Some(above.uid()), Some(above.gid()))
 }
 
@@ -262,6 +272,7 @@ impl Bucket for Objects {
                     Ok(Ok(Some(content.into())))
                 }
                 Err(object_store::Error::NotFound { .. }) => Ok(Ok(None)),
+                Err(error) if errors::is_cold(&error) => Ok(Err(Error::Cold(name.to_owned()))),
                 Err(error) => Err(error),
             }
         })?
@@ -374,5 +385,16 @@ mod tests {
         assert_eq!((bucket.get("c"), bucket.top_level()), (Ok(None), Ok(vec!["a".into()])));
         bucket.close();
         assert_eq!(bucket.get("c"), Err(Error::Interrupted));
+    }
+
+    /// Linux clears the set-user-ID bit in each `lchown`, even if the owner stays the same.
+    #[test]
+    fn directory_bucket_does_not_set_an_owner_that_is_right() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("object");
+        File::create(&path).unwrap().set_permissions(Permissions::from_mode(0o4700)).unwrap();
+
+        inherit_owner(&path).unwrap();
+        assert_eq!(path.metadata().unwrap().mode() & 0o7777, 0o4700);
     }
 }
