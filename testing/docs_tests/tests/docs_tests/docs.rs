@@ -55,7 +55,7 @@ pub(crate) fn trials(
 }
 
 /// Every page for users.
-fn pages() -> Result<Vec<PathBuf>, String> {
+pub(crate) fn pages() -> Result<Vec<PathBuf>, String> {
     let mut pages = files("docs", "md")?;
     pages.push(repository("README.md"));
     pages.sort();
@@ -91,12 +91,12 @@ fn files(folder: &str, extension: &str) -> Result<Vec<PathBuf>, String> {
 }
 
 /// A page's name in the repository.
-fn shown(page: &Path) -> String {
+pub(crate) fn shown(page: &Path) -> String {
     let root = repository("");
     page.strip_prefix(root).unwrap_or(page).display().to_string()
 }
 
-fn page_blocks(page: &Path) -> Result<Vec<Block>, String> {
+pub(crate) fn page_blocks(page: &Path) -> Result<Vec<Block>, String> {
     let text = fs::read_to_string(page).map_err(|error| error.to_string())?;
     blocks(&text)
 }
