@@ -1,4 +1,5 @@
-//! Tests of `deploy/zeabur`, and of the service on the ports pages, on an imitation of the [`platform`].
+//! Tests of `deploy/zeabur`, its guide, and the service on the ports pages, on an imitation of the
+//! [`platform`].
 //!
 //! | variable | effect |
 //! |---|---|
@@ -32,7 +33,9 @@ const PASSWORD: &str = "open se$ame's: &1";
 
 const PORTS_GUIDE: &str = include_str!("zeabur/ports-guide.sh");
 
-const SCENARIOS: [Scenario; 8] = [
+const GUIDE: &str = "docs/operating/zeabur.md";
+
+const SCENARIOS: [Scenario; 9] = [
     ("zeabur_members_start_apart_and_restart_at_once", start_and_restart),
     ("zeabur_templates_serve_the_ports_guide", templates_serve),
     ("zeabur_service_of_the_ports_pages_forms_a_cluster", ports_pages),
@@ -41,6 +44,7 @@ const SCENARIOS: [Scenario; 8] = [
     ("zeabur_member_refuses_an_empty_password", empty_password),
     ("zeabur_outside_clients_reach_only_the_client_port", outside),
     ("zeabur_members_fill_an_archive_and_are_restored", archive),
+    ("zeabur_backup_file_is_saved_and_restored", backup_file),
 ];
 
 /// `lacks` says why the servers can't run on this machine, if so.
@@ -57,9 +61,13 @@ pub(crate) fn trials(programs: &'static Result<Programs, String>, lacks: &Option
         Trial::test("zeabur_forwards_no_port_of_a_member", no_forwarding),
         Trial::test("zeabur_templates_name_this_version_of_the_image", image),
         Trial::test("zeabur_templates_are_translated", translation),
+        Trial::test("zeabur_guide_is_translated", guide_translation),
         schema,
     ];
-    files.into_iter().chain(scenarios).collect()
+    let swap = needs::trial_with_etcd("zeabur_image_of_etcd_is_swapped_member_by_member", move || {
+        swap_image(programs.as_ref().map_err(Failed::from)?)
+    });
+    files.into_iter().chain(scenarios).chain([swap]).collect()
 }
 
 fn template_path(name: &str) -> PathBuf {
@@ -143,6 +151,18 @@ fn translation() -> Outcome {
         let template = template(name)?;
         assert_eq!(facts(&template["spec"]), facts(&template["localization"]["zh-TW"]));
     }
+    Ok(())
+}
+
+/// Both languages have the same commands, variables and messages.
+fn guide_translation() -> Outcome {
+    let code = Regex::new("(?s)```.*?```|`[^`]+`")?;
+    let code_of = |page| -> Result<Vec<String>, Failed> {
+        let mut found: Vec<_> = code.find_iter(&read(page)?).map(|it| it.as_str().to_owned()).collect();
+        found.sort();
+        Ok(found)
+    };
+    assert_eq!(code_of(GUIDE)?, code_of("docs/zh-TW/zeabur.md")?);
     Ok(())
 }
 
@@ -278,19 +298,36 @@ fn lost_volume(programs: &Programs) -> Outcome {
     play(programs, &project, &commands)
 }
 
-/// The README's command that begins with these words, for three members.
-fn command_of_readme(beginning: &str) -> Result<String, Failed> {
-    let readme = read("deploy/zeabur/README.md")?;
-    let found = Regex::new(&format!("{beginning}[^`]+"))?.find(&readme);
-    let command = found.ok_or(format!("the README lacks `{beginning}`"))?.as_str();
+/// The first group of the pattern in the guide, with the list of three members filled in.
+fn find_in_guide(pattern: &str) -> Result<String, Failed> {
+    let guide = read(GUIDE)?;
+    let found = Regex::new(pattern)?.captures(&guide).ok_or(format!("the guide lacks `{pattern}`"))?;
     let members = &template("3")?["spec"]["services"][0]["spec"]["env"]["ETCD_INITIAL_CLUSTER"];
-    Ok(command.trim().replace("MEMBERS", &text(&members["default"])))
+    Ok(found[1].replace("MEMBERS", &text(&members["default"])))
+}
+
+/// The guide's command that begins with these words.
+fn command_of_guide(beginning: &str) -> Result<String, Failed> {
+    find_in_guide(&format!(r"\$ ({beginning}.*)"))
+}
+
+/// The guide's list that makes a service run this subcommand of `etcdutl`, as one line.
+fn service_command_of_guide(subcommand: &str) -> Result<String, Failed> {
+    let list = find_in_guide(&format!(r#"(\["etcdutl", "{subcommand}"[^`]+)"#))?;
+    Ok(serde_json::from_str::<Vec<String>>(&list)?.join(" "))
+}
+
+/// The settings with which the guide starts the members after a restore.
+fn after_restore(project: Project) -> Result<String, Failed> {
+    let directory = find_in_guide("`ETCD_DATA_DIR=([^`]+)`")?;
+    Ok(project.with_variable("ETCD_DATA_DIR", &directory).settings()?)
 }
 
 fn lost_majority(programs: &Programs) -> Outcome {
     let with = |name, value| Ok::<_, Failed>(project("3")?.with_variable(name, value).settings()?);
     let (forced, joining) = (with("ETCD_FORCE_NEW_CLUSTER", "true")?, with("ETCD_JOIN_TIMEOUT", "1h")?);
-    let (usual, add) = (project("3")?.settings()?, command_of_readme("etcdctl --endpoints")?);
+    let usual = project("3")?.settings()?;
+    let add = command_of_guide("etcdctl member set")?.replace("ENDPOINT", "etcd3:2379");
     let commands = format!(
         "{THREE_MEMBERS}
         halt KILL etcd1 etcd2 etcd3
@@ -332,7 +369,7 @@ fn empty_password(programs: &Programs) -> Outcome {
     play(programs, &Project::new(&[template("3")?], ""), commands)
 }
 
-/// Does what the README says for clients outside the project.
+/// Does what the guide says for clients outside the project.
 fn outside(programs: &Programs) -> Outcome {
     let mut single = template("1")?;
     single["spec"]["services"][0]["spec"]["portForwarding"]["enabled"] = true.into();
@@ -356,7 +393,7 @@ fn outside(programs: &Programs) -> Outcome {
     play(programs, &project, &commands)
 }
 
-/// The variables are those of the README.
+/// The variables are those of the guide.
 fn archive(programs: &Programs) -> Outcome {
     let work = tempfile::tempdir()?;
     let (key_file, bucket) = (work.path().join("key"), work.path().join("bucket"));
@@ -371,21 +408,24 @@ fn archive(programs: &Programs) -> Outcome {
         let project = project("3")?.with_variable("KEELSON_ARCHIVE_KEY", key.ok_or("no key")?);
         Ok(project.with_variable("ETCD_ARCHIVE_URL", &url))
     };
-    let restore = command_of_readme("etcdutl archive restore")?.replace("s3://BUCKET/PREFIX", &url);
-    let (project, restoring) = (archiving()?, archiving()?.with_command(&restore).settings()?);
-    let usual = project.settings()?;
+    let restore = service_command_of_guide("archive")?.replace("s3://BUCKET/PREFIX", &url);
+    let save = command_of_guide("etcdutl archive restore")?.replace("s3://BUCKET/PREFIX", &url);
+    let get = command_of_guide("etcdctl get")?.replace("KEY", "key");
+    let project = archiving()?;
+    let restoring = archiving()?.with_command(&restore).settings()?;
+    let restored = after_restore(archiving()?)?;
     let commands = format!(
         "{THREE_MEMBERS}
+        cp {key_file} archive.key
         is_archived() {{
-            rm -f backup
-            etcdutl archive restore file://{bucket} --archive-key-file {key_file} --output backup &&
-                grep acknowledged backup
+            rm -f backup.db
+            {save} && prints acknowledged {get}
         }}
         eventually is_archived
         fails grep -r acknowledged {bucket}
 
         halt KILL etcd1 etcd2 etcd3
-        rm -r volumes/etcd?
+        rm -r volumes/etcd1 volumes/etcd2
         {restoring}
         for name in etcd1 etcd2 etcd3; do
             launch $name
@@ -395,11 +435,82 @@ fn archive(programs: &Programs) -> Outcome {
             launch $name
             wait $(cat $name.pid)
         done
-        {usual}
+        {restored}
         deploy etcd1 etcd2 etcd3
         ready_members etcd1 etcd2 etcd3
         eventually prints acknowledged etcdctl --endpoints=etcd1:2379 get key
         "
     );
     play(programs, &project, &commands)
+}
+
+fn backup_file(programs: &Programs) -> Outcome {
+    let with_gateway = Project::new(&[template("3")?, template("gateway")?], PASSWORD);
+    let endpoint = with_gateway.instruction("Endpoint outside the project")?;
+    let save = command_of_guide("etcdctl snapshot save")?.replace("ENDPOINT", &endpoint);
+    // The imitation has no images, so the containers read the file where it was saved.
+    let restore = service_command_of_guide("snapshot")?.replace("/backup.db", "../../backup.db");
+    let restoring = project("3")?.with_command(&restore).settings()?;
+    let restored = after_restore(project("3")?)?;
+    let commands = format!(
+        r#"{THREE_MEMBERS}
+        deploy gateway
+        for name in etcd1 etcd2; do eventually prints acknowledged etcdctl --endpoints=$name:2379 get key; done
+        eventually env -u ETCDCTL_USER {save} --password="${{root#root:}}"
+        eventually etcdctl --endpoints=etcd1:2379 put key later
+
+        halt TERM etcd1 etcd2 etcd3
+        {restoring}
+        for name in etcd1 etcd2 etcd3; do
+            launch $name
+            wait $(cat $name.pid)
+            grep 'restored snapshot' $name.log
+            launch $name
+            fails wait $(cat $name.pid)
+        done
+        {restored}
+        deploy etcd1 etcd2 etcd3
+        ready_members etcd1 etcd2 etcd3
+        eventually prints acknowledged etcdctl --endpoints=etcd2:2379 get key
+        prints later etcdctl get key --from=volumes/etcd1/data
+        "#
+    );
+    play(programs, &with_gateway, &commands)
+}
+
+/// The services are like those of templates for etcd: they have no password, and the default health check.
+fn swap_image(programs: &Programs) -> Outcome {
+    let mut template = template_of_pages()?;
+    for service in template["spec"]["services"].as_array_mut().ok_or("no services")? {
+        service["spec"]["healthCheck"] = json!({"type": "TCP", "port": "client"});
+        let command = service["spec"]["source"]["command"].as_array_mut().ok_or("no command")?;
+        command.retain(|word| word != "--wait-for-all-bootstrap-members");
+    }
+    let swapped = Project::new(std::slice::from_ref(&template), "").settings()?;
+    for service in template["spec"]["services"].as_array_mut().ok_or("no services")? {
+        let command = service["spec"]["source"]["command"].as_array_mut().ok_or("no command")?;
+        command[0] = "go-etcd".into();
+    }
+
+    let health = command_of_guide("curl")?;
+    let commands = format!(
+        r#"
+        all_are_healthy() {{ test "$({health} | grep -o '"health":"true"' | wc -l)" = 3; }}
+        deploy etcd1 etcd2 etcd3
+        eventually all_are_healthy
+        eventually etcdctl --endpoints=etcd1:2379 put key acknowledged
+
+        {swapped}
+        for name in etcd1 etcd2 etcd3; do
+            halt TERM $name
+            eventually etcdctl --endpoints=etcd1:2379,etcd2:2379,etcd3:2379 put $name written-meanwhile
+            deploy $name
+            eventually all_are_healthy
+            ls volumes/$name/*/member/snap/db.imported
+            eventually prints acknowledged etcdctl --endpoints=$name:2379 get key
+            eventually prints written-meanwhile etcdctl --endpoints=$name:2379 get $name
+        done
+        "#
+    );
+    play(programs, &Project::new(&[template], ""), &commands)
 }
