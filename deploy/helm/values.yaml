@@ -3,11 +3,11 @@ replicaCount: 3
 
 image:
   repository: keelson
-  # The default is the chart's appVersion. A digest can follow: 0.5.0@sha256:…
+  # The default is the chart's appVersion. A digest can follow: 0.6.0@sha256:…
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
-# global.imageRegistry replaces the registry of image.repository.
+# global.imageRegistry replaces the registry of image.repository, unless Helm upgraded the release from chart 0.4.0 with it.
 global: {}
 
 # The name of the StatefulSet and the service. The default is RELEASE-etcd, or RELEASE if that contains "etcd".
@@ -19,7 +19,8 @@ commonAnnotations: {}
 clusterDomain: cluster.local
 
 # If false, pods bootstrap a new cluster when all of them run and none has data. If true, they never do. Set it after the
-# installation; that restarts no pod. In both cases, a pod without data joins a running cluster.
+# installation; that restarts no pod. Once a `helm upgrade` has seen a ready pod, it counts as true until the release is
+# uninstalled. In both cases, a pod without data joins a running cluster.
 existingCluster: false
 
 # Flags of the server (docs/reference/flags.md). A change restarts the pods one by one.

@@ -3,7 +3,8 @@
 #
 #   kubectl apply -k deploy/kubernetes
 #
-# Before an upgrade from 0.4.0 or earlier, label the pods. Otherwise the services reach none until the first is replaced.
+# Before an upgrade from 0.4.0 or earlier, label the pods. Otherwise clients have an outage: the services reach no pod until
+# the first new one is ready. With a GitOps tool, run the command before you commit this file.
 #
 #   kubectl label pod etcd-0 etcd-1 etcd-2 app.kubernetes.io/instance=keelson-kubernetes
 #
@@ -126,7 +127,8 @@ spec:
               value: etcd-0=http://etcd-0.etcd-peers:2380,etcd-1=http://etcd-1.etcd-peers:2380,etcd-2=http://etcd-2.etcd-peers:2380
             - {name: ETCD_INITIAL_CLUSTER_STATE, value: new}
             - {name: ETCD_INITIAL_CLUSTER_TOKEN, value: keelson-kubernetes}
-            - {name: ETCD_WAIT_FOR_ALL_BOOTSTRAP_MEMBERS, value: "true"}
+            # This is --wait-for-all-bootstrap-members, by the name that an image of 0.4.0 knows too.
+            - {name: ETCD_WAIT_FOR_ALL_FOUNDERS, value: "true"}
             - {name: ETCD_JOIN_TIMEOUT, value: 1h}
             - {name: ETCD_AUTO_COMPACTION_MODE, value: periodic}
             - {name: ETCD_AUTO_COMPACTION_RETENTION, value: 1h}

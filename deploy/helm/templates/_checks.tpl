@@ -20,12 +20,12 @@
     {{- fail (printf "tls.%s.requireCertificates needs enabled=true and a caFile." $side) -}}
   {{- end -}}
 {{- end -}}
-{{- if and (not .Values.restore.enabled) (ne (include "keelson.restoreArguments" .) "[]") (not .Values.existingCluster) (not (lookup "apps/v1" "StatefulSet" .Release.Namespace $name)) -}}
-  {{- fail "restore.at, revision and history need restore.enabled=true. Without a restore, remove them, or set existingCluster=true." -}}
-{{- end -}}
 {{- if and .Values.service.nodePort (eq .Values.service.type "ClusterIP") }}{{ fail "service.nodePort needs another service.type." }}{{ end -}}
-{{- range $flag, $_ := .Values.config -}}
-  {{- if not ($.Files.Lines "files/flags.txt" | has (trimPrefix "experimental-" $flag)) -}}
+{{- /* The server only warns about an unknown variable, so one that the pods already have does not stop an upgrade. */ -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "template" "spec" "containers" list | toJson -}}
+{{- range $flag, $value := .Values.config -}}
+  {{- $isKnown := $.Files.Lines "files/flags.txt" | has (trimPrefix "experimental-" $flag) -}}
+  {{- if not (or $isKnown (kindIs "invalid" $value) (contains (include "keelson.variable" $flag | quote) $running)) -}}
     {{- fail (printf "config.%s is no flag of the server. See `etcd --help`." $flag) -}}
   {{- end -}}
 {{- end -}}
@@ -52,13 +52,15 @@ these checks only refuse, and nothing that is rendered depends on them.
 {{- $ := index . 0 }}{{ $name := include "keelson.name" $ }}{{ $namespace := $.Release.Namespace -}}
 {{- $old := lookup "apps/v1" "StatefulSet" $namespace $name -}}
 {{- $context := dict "Top" $ "Values" $.Values "Name" $name "Namespace" $namespace "Old" $old "New" (index . 1)
-  "Size" (dig "metadata" "annotations" "keelson/members" 0 $old | int) -}}
+  "Size" (dig "metadata" "annotations" "keelson/members" 0 $old | int)
+  "AcceptsOutage" (eq (dig "metadata" "annotations" "keelson/outage-in-revision" "" $old) (toString $.Release.Revision)) -}}
 {{- include "keelson.checkLeftovers" $context -}}
 {{- include "keelson.checkRestore" $context -}}
 {{- if $old -}}
   {{- if not $context.Size }}{{ include "keelson.checkTakeover" $context }}{{ end -}}
   {{- include "keelson.checkFixedSettings" $context -}}
   {{- include "keelson.checkRollout" $context -}}
+  {{- include "keelson.checkScaleDown" $context -}}
 {{- end -}}
 {{- end }}
 
@@ -81,12 +83,17 @@ these checks only refuse, and nothing that is rendered depends on them.
 
 {{/* A restore fills only empty volumes, and would silently skip the others. */}}
 {{- define "keelson.checkRestore" -}}
-{{- $moment := "" -}}
+{{- $moment := dig "metadata" "annotations" "keelson/restored-moment" "" .Old -}}
+{{- /* Charts before 0.6.0 have the moment only in the pods. */ -}}
 {{- range dig "spec" "template" "spec" "initContainers" list .Old -}}
   {{- if eq .name "restore" }}{{ $moment = regexFindAll `--(at|revision|history)=\S+` (join " " .command) -1 | default list | toJson }}{{ end -}}
 {{- end -}}
 {{- $hasClaims := or .Old (lookup "v1" "PersistentVolumeClaim" .Namespace (print "data-" .Name "-0")) -}}
-{{- $isSame := and (eq $moment (include "keelson.restoreArguments" .Top)) (eq .Size (int .Values.replicaCount)) -}}
+{{- $wanted := include "keelson.restoreArguments" .Top }}{{ $exists := include "keelson.clusterExists" .Top -}}
+{{- if and (not .Values.restore.enabled) (ne $wanted "[]") (not $exists) (not .Old) (include "keelson.seesKubernetes" .Top) -}}
+  {{- fail "restore.at, revision and history need restore.enabled=true. Without a restore, remove them, or set existingCluster=true." -}}
+{{- end -}}
+{{- $isSame := and (eq $moment $wanted) (or $exists (eq .Size (int .Values.replicaCount))) -}}
 {{- if and .Values.restore.enabled (or $hasClaims .Values.existingCluster) (not $isSame) -}}
   {{- fail "A restore needs a new release without claims, and existingCluster=false. To keep the data or to scale, set restore.enabled=false. To restore again, uninstall, delete the claims, and install." -}}
 {{- end -}}
@@ -132,9 +139,8 @@ these checks only refuse, and nothing that is rendered depends on them.
 {{- $wanted := int .Values.replicaCount }}{{ $members := .Size | default $wanted }}{{ $release := .Top.Release -}}
 {{- $annotations := .Old.metadata.annotations | default dict }}{{ $ready := dig "status" "readyReplicas" 0 .Old | int -}}
 {{- $restarts := and .New.spec.replicas (ne (get $annotations "keelson/pod-checksum") (include "keelson.memberPodChecksum" .Top)) -}}
-{{- $isAccepted := eq (get $annotations "keelson/outage-in-revision") (toString $release.Revision) -}}
 {{- /* A rollout begins with the last pod, whether or not the others are ready. */ -}}
-{{- if and $restarts (not $isAccepted) (gt $members 1) (eq $ready (div $members 2 | add1 | int)) -}}
+{{- if and $restarts (not .AcceptsOutage) (gt $members 1) (eq $ready (div $members 2 | add1 | int)) -}}
   {{- $last := printf "%s-%d" .Name (sub $members 1) -}}
   {{- range lookup "v1" "Pod" .Namespace $last | dig "status" "conditions" list -}}
     {{- if and (eq .type "Ready") (eq .status "True") -}}
@@ -154,4 +160,37 @@ these checks only refuse, and nothing that is rendered depends on them.
 {{- if and (gt $ready $wanted) (ne (dig "metadata" "labels" "status" "deployed" $previous) "deployed") -}}
   {{- fail (printf "The last revision did not succeed, so replicaCount=%d may be an old value. It would remove members that are ready. Upgrade with replicaCount=%d and without --wait first, or roll back." $wanted $members) -}}
 {{- end -}}
+{{- end }}
+
+{{/*
+Kubernetes ends the pods beyond replicaCount even if their members still vote. Members leave only while all others run, so a
+majority of the pods that stay is not enough.
+*/}}
+{{- define "keelson.checkScaleDown" -}}
+{{- $wanted := int .Values.replicaCount -}}
+{{- if and (lt $wanted .Size) (include "keelson.clusterExists" .Top) (not .AcceptsOutage) -}}
+  {{- range $number := until .Size -}}
+    {{- $name := printf "%s-%d" $.Name $number }}{{ $pod := lookup "v1" "Pod" $.Namespace $name -}}
+    {{- $isReady := false -}}
+    {{- range dig "status" "conditions" list $pod -}}
+      {{- if and (eq .type "Ready") (eq .status "True") (not $pod.metadata.deletionTimestamp) }}{{ $isReady = true }}{{ end -}}
+    {{- end -}}
+
+    {{- if and (lt $number $wanted) (not $isReady) -}}
+      {{- fail (printf "Pod %s is not ready, so scaling down could cost the quorum. Keep replicaCount=%d until it is. To accept an outage, run: kubectl -n %s annotate --overwrite statefulset %s keelson/outage-in-revision=%d" $name $.Size $.Namespace $.Name $.Top.Release.Revision) -}}
+    {{- end -}}
+    {{- if and (ge $number $wanted) $isReady (include "keelson.stopsAtOnce" (list $.Top $pod)) -}}
+      {{- fail (printf "Pod %s may stop before its member has left, which would cost the quorum. It waits only with Keelson 0.5.0 and Kubernetes 1.28, or later ones. Upgrade these first. Or remove the members, and scale down when their pods are no longer ready: kubectl -n %s exec deploy/%s-admin -- etcdctl member set %s" $name $.Namespace $.Name (include "keelson.members" (list $.Top $wanted))) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/* Takes the context and a pod. Is not empty if its image may not know KEELSON_HOLD_URL, or that URL lacks the pod's number. */}}
+{{- define "keelson.stopsAtOnce" -}}
+{{- $history := include "keelson.history" (index . 0) | fromJson }}{{ $pod := index . 1 -}}
+{{- $image := "" }}{{ range $pod.spec.containers }}{{ if eq .name "etcd" }}{{ $image = .image }}{{ end }}{{ end -}}
+{{- $isOld := eq $image (get $history "keelson/image-of-0.4.0") -}}
+{{- with regexFind `:v?0\.[0-9]+\.` $image }}{{ $isOld = regexMatch `\.[0-4]\.` . }}{{ end -}}
+{{- if or $isOld (not (hasKey $pod.metadata.labels "apps.kubernetes.io/pod-index")) }}true{{ end -}}
 {{- end }}

@@ -21,7 +21,7 @@ spec:
     {{- end }}
   {{- $zones := dict "maxSkew" 1 "topologyKey" "topology.kubernetes.io/zone" "whenUnsatisfiable" "ScheduleAnyway" "labelSelector" $selector }}
   topologySpreadConstraints: {{ .Values.topologySpreadConstraints | default (list $zones) | toJson }}
-  {{- if and .Values.restore.enabled (not .Values.existingCluster) }}
+  {{- if and .Values.restore.enabled (not (include "keelson.clusterExists" .)) }}
   {{- $archive := list .Values.archive.url }}
   {{- if .Values.archive.keySecret }}{{ $archive = append $archive "--archive-key-file=/etc/etcd/archive/archive.key" }}{{ end }}
   initContainers:

@@ -17,8 +17,9 @@
 
 {{- define "keelson.image" -}}
 {{- $repository := .Values.image.repository -}}
-{{- with (.Values.global).imageRegistry -}}
-  {{- $repository = print . "/" (regexReplaceAll "^([^/]*[.:][^/]*|localhost)/" $repository "") -}}
+{{- $registry := (.Values.global).imageRegistry -}}
+{{- if and $registry (ne $registry (get (include "keelson.history" . | fromJson) "keelson/ignored-registry")) -}}
+  {{- $repository = print $registry "/" (regexReplaceAll "^([^/]*[.:][^/]*|localhost)/" $repository "") -}}
 {{- end -}}
 {{- print $repository ":" (.Values.image.tag | default .Chart.AppVersion) | quote -}}
 {{- end }}

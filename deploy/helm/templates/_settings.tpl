@@ -34,8 +34,13 @@
   {{- $flag = replace "wait-for-all-bootstrap-members" "wait-for-all-founders" $flag -}}
   {{- /* JSON prints a large number without an exponent. Kubernetes expands $(NAME) unless the sign is doubled. */ -}}
   {{- $_ := set $flags $flag (kindIs "string" $value | ternary $value (toJson $value) | replace "$" "$$") -}}
+  {{- /* Helm removes a null only if values.yaml has the same key. */ -}}
+  {{- if kindIs "invalid" $value }}{{ $_ := unset $flags $flag }}{{ end -}}
 {{- end -}}
 {{- $variables := dict -}}
-{{- range $flag, $value := $flags }}{{ $_ := set $variables (print "ETCD_" ($flag | upper | replace "-" "_")) $value }}{{ end -}}
+{{- range $flag, $value := $flags }}{{ $_ := set $variables (include "keelson.variable" $flag) $value }}{{ end -}}
 {{- toJson $variables -}}
 {{- end }}
+
+{{/* Takes the name of a flag. */}}
+{{- define "keelson.variable" }}ETCD_{{ upper . | replace "-" "_" }}{{ end }}

@@ -7,6 +7,9 @@ metadata:
     # The checks of the next upgrade read these. The number of replicas is 0 during a stop.
     keelson/members: {{ quote .Values.replicaCount }}
     keelson/pod-checksum: {{ include "keelson.memberPodChecksum" . | quote }}
+    {{- if .Values.restore.enabled }}
+    keelson/restored-moment: {{ include "keelson.restoreArguments" . | quote }}
+    {{- end }}
 spec:
   serviceName: {{ include "keelson.name" . }}-headless
   replicas: {{ or .Values.returnToEtcd .Values.maintenance | empty | ternary .Values.replicaCount 0 }}

@@ -7,6 +7,7 @@ import subprocess
 import tempfile
 import tomllib
 import unittest
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -27,17 +28,18 @@ def helm(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(["helm", *arguments], capture_output=True, text=True, check=False)
 
 
-def template(values: str, chart: Path = CHART) -> subprocess.CompletedProcess[str]:
-    return helm("template", "etcd", str(chart), "--kube-version=1.34.0", f"--set={values}")
+def template(values: str, chart: Path = CHART, *options: str) -> subprocess.CompletedProcess[str]:
+    return helm("template", "etcd", str(chart), "--kube-version=1.34.0", f"--set={values}", *options)
 
 
-def template_among(objects: dict[str, Any], values: str) -> subprocess.CompletedProcess[str]:
+def template_among(objects: dict[str, Any], values: str, *options: str) -> subprocess.CompletedProcess[str]:
     """Renders a copy of the chart whose `lookup` finds these objects, which are given by kind and name."""
     absent = ["StatefulSet/etcd", "Secret/sh.helm.release.v1.etcd.v0", "PersistentVolumeClaim/data-etcd-0"]
-    absent += ["Job/", "CronJob/", "Pod/", "Pod/etcd-2", "Service/etcd", "NetworkPolicy/etcd", "ServiceAccount/default"]
+    absent += ["CronJob/", "Pod/", "Pod/etcd-2", "Service/etcd", "NetworkPolicy/etcd", "ServiceAccount/default"]
     absent += ["ConfigMap/etcd-members", "Service/etcd-headless", "PodDisruptionBudget/etcd"]
+    absent += ["ConfigMap/etcd-initial-cluster", "Pod/etcd-0", "Pod/etcd-1", "Pod/etcd-3", "Pod/etcd-4"]
     kinds: dict[str, Any] = {}
-    for key, item in ({key: {} for key in absent} | objects).items():
+    for key, item in ({key: {} for key in absent} | {"Job/": {"items": []}} | objects).items():
         kind, name = key.split("/")
         kinds.setdefault(kind, {"default": {}})["default"][name] = item
     groups = json.dumps(dict.fromkeys(["v1", "apps/v1", "batch/v1", "networking.k8s.io/v1", "policy/v1"], kinds))
@@ -45,7 +47,7 @@ def template_among(objects: dict[str, Any], values: str) -> subprocess.Completed
         chart = shutil.copytree(CHART, Path(folder) / "chart")
         for file in (chart / "templates").iterdir():
             file.write_text(file.read_text().replace("lookup ", f"index (fromJson {json.dumps(groups)}) "))
-        return template(values, chart)
+        return template(values, chart, *options)
 
 
 def template_in_parent(values: dict[str, Any]) -> subprocess.CompletedProcess[str]:
@@ -63,11 +65,40 @@ def by_kind_and_name(text: str) -> dict[str, Any]:
     return {f"{item['kind']}/{item['metadata']['name']}": item for item in yaml.safe_load_all(text) if item}
 
 
-def render(values: str) -> dict[str, Any]:
-    result = template(values)
+def render(values: str, among: dict[str, Any] | None = None) -> dict[str, Any]:
+    """The objects from `helm template`, or from a `helm upgrade` that finds those of `among`."""
+    result = template(values) if among is None else template_among(among, values, "--is-upgrade")
     if result.returncode:
         raise AssertionError(result.stderr)
     return by_kind_and_name(result.stdout)
+
+
+def release(objects: dict[str, Any], ready: Sequence[int] = (0, 1, 2)) -> dict[str, Any]:
+    """What Kubernetes has after the objects were applied, if the pods with these numbers are ready."""
+    members = objects["StatefulSet/etcd"] | {"status": {"readyReplicas": len(ready)}}
+    found = {"StatefulSet/etcd": members, "ConfigMap/etcd-members": objects["ConfigMap/etcd-members"]}
+    image = members["spec"]["template"]["spec"]["containers"][0]["image"]
+    for number in range(members["spec"]["replicas"]):
+        found[f"Pod/etcd-{number}"] = {
+            "metadata": {"labels": {"apps.kubernetes.io/pod-index": str(number)}},
+            "spec": {"containers": [{"name": "etcd", "image": image}]},
+            "status": {"conditions": [{"type": "Ready", "status": str(number in ready)}]},
+        }
+    return found
+
+
+def upgraded_from_0_4_0(old_values: str, values: str) -> dict[str, Any]:
+    old = render(old_values)
+    old["StatefulSet/etcd"]["metadata"]["labels"]["app.kubernetes.io/version"] = "0.4.0"
+    return render(values, release(old))
+
+
+def state(objects: dict[str, Any]) -> str:
+    return settings(objects, 0)["ETCD_INITIAL_CLUSTER_STATE"]
+
+
+def images(objects: dict[str, Any]) -> set[str]:
+    return {it for path, it in fields(objects).items() if path.endswith("/image")}
 
 
 def settings(objects: dict[str, Any], pod: int) -> dict[str, str]:
@@ -108,7 +139,6 @@ class Chart(unittest.TestCase):
             ("auth.rbac.create=true", "rbac"),
             ("config.data-dir=/data", "data-dir"),
             ("config.quota-backend-byte=1", "config.quota-backend-byte is no flag"),
-            ("restore.revision=5", "need restore.enabled=true"),
             ("tls.client.requireCertificates=true", "needs enabled=true"),
             ("maintenance=etcd-3", "has to name a pod"),
             ("config.force-new-cluster=true", "a cluster of its own"),
@@ -135,18 +165,100 @@ class Chart(unittest.TestCase):
         flags = re.findall(r"^\| `--([-a-z0-9]+)`", (REPOSITORY / "docs/reference/flags.md").read_text(), re.MULTILINE)
         self.assertIn("quota-backend-bytes", flags)
         accepted = (CHART / "files/flags.txt").read_text().split()
-        self.assertEqual(set(flags) - set(accepted), set(), "add these to deploy/helm/files/flags.txt")
+        self.assertEqual(set(flags) - set(accepted), set(), "generate the flags page again")
 
     def test_old_name_of_a_flag_overrides_its_default(self) -> None:
         for name in ["wait-for-all-founders", "wait-for-all-bootstrap-members"]:
             self.assertEqual(settings(render(f"config.{name}=false"), 0)["ETCD_WAIT_FOR_ALL_FOUNDERS"], "false")
 
-    def test_objects_do_not_depend_on_the_cluster(self) -> None:
+    def test_objects_do_not_depend_on_a_cluster_that_has_not_served(self) -> None:
         running = {"StatefulSet/etcd": render("replicaCount=3")["StatefulSet/etcd"]}
         claim: dict[str, Any] = {"PersistentVolumeClaim/data-etcd-0": {"metadata": {}}}
         for objects in [claim, claim | running]:
             for values in ["replicaCount=1", "replicaCount=5", "existingCluster=true"]:
                 self.assertEqual(template_among(objects, values).stdout, template(values).stdout)
+
+    def test_cluster_that_has_served_is_not_bootstrapped_again(self) -> None:
+        installed = render("")
+        upgraded = render("", release(installed))
+        self.assertEqual([state(installed), state(upgraded)], ["new", "existing"])
+        self.assertEqual([name for name in installed if installed[name] != upgraded[name]], ["ConfigMap/etcd-members"])
+        self.assertEqual(render("", release(upgraded, ready=[])), upgraded)
+        self.assertEqual(by_kind_and_name(template("", CHART, "--is-upgrade").stdout), upgraded)
+
+    def test_upgrade_can_correct_an_installation_or_add_the_chart_to_a_parent(self) -> None:
+        for mistake in ["image.tag=wrong", "existingCluster=true"]:
+            self.assertEqual(state(render("", release(render(mistake), ready=[]))), "new")
+        self.assertEqual(state(render("", {})), "new")
+
+    def test_state_of_chart_0_4_0_counts_only_for_its_own_cluster(self) -> None:
+        earlier, recorded, later = (f"2026-12-0{day}T00:00:00Z" for day in [1, 2, 3])
+        members = render("")["StatefulSet/etcd"]
+        for name, item in {"StatefulSet/etcd": members, "PersistentVolumeClaim/data-etcd-0": {"metadata": {}}}.items():
+            for created, old, expected in [
+                (earlier, "existing", "existing"),
+                (earlier, "new", "new"),
+                (later, "existing", "new"),
+            ]:
+                item["metadata"]["creationTimestamp"] = created
+                record = {"metadata": {"creationTimestamp": recorded}, "data": {"ETCD_INITIAL_CLUSTER_STATE": old}}
+                self.assertEqual(state(render("", {name: item, "ConfigMap/etcd-initial-cluster": record})), expected)
+
+    def test_release_of_chart_0_4_0_keeps_its_registry(self) -> None:
+        own = "image.repository=own.example/keelson,image.tag=v1"
+        upgraded = upgraded_from_0_4_0(own, f"{own},global.imageRegistry=mirror.example")
+        self.assertEqual(images(upgraded), {"own.example/keelson:v1"})
+        for registry, expected in [("mirror.example", "own.example"), ("other.example", "other.example")]:
+            later = render(f"{own},global.imageRegistry={registry}", release(upgraded))
+            self.assertEqual(images(later), {f"{expected}/keelson:v1"})
+
+    def test_null_removes_a_flag_by_either_name(self) -> None:
+        for name in ["wait-for-all-founders", "wait-for-all-bootstrap-members"]:
+            self.assertNotIn("ETCD_WAIT_FOR_ALL_FOUNDERS", settings(render(f"config.{name}=null"), 0))
+
+    def test_unknown_flag_that_the_pods_have_does_not_stop_an_upgrade(self) -> None:
+        old = release(render(""))
+        old["StatefulSet/etcd"]["spec"]["template"]["spec"]["containers"][0]["env"].append({"name": "ETCD_NO_FLAG"})
+        self.assertEqual(template_among(old, "config.no-flag=1").stderr, "")
+        self.assertIn("config.no-fla is no flag", template_among(old, "config.no-fla=1").stderr)
+
+    def test_moment_without_a_restore_is_refused_only_in_a_new_installation(self) -> None:
+        self.assertIn("need restore.enabled=true", template_among({}, "restore.revision=5").stderr)
+        self.assertEqual(template_among(release(render("")), "restore.revision=5").stderr, "")
+        self.assertEqual(render("restore.revision=5"), render(""))
+
+    def test_values_of_a_finished_restore_may_stay(self) -> None:
+        objects = render(EVERYTHING)
+        for change in ["replicaCount=3", "existingCluster=true", "replicaCount=5"]:
+            objects = render(f"{EVERYTHING},{change}", release(objects))
+            self.assertNotIn("initContainers", objects["StatefulSet/etcd"]["spec"]["template"]["spec"])
+        self.assertIn("To restore again", template_among(release(objects), f"{EVERYTHING},restore.revision=7").stderr)
+
+    def test_scaling_down_needs_all_pods_that_stay(self) -> None:
+        five = render("replicaCount=5")
+        self.assertIn("etcd-0 is not ready", template_among(release(five, [1, 2, 3, 4]), "replicaCount=1").stderr)
+        self.assertIn("etcd-2 is not ready", template_among(release(five, [0, 1, 3, 4]), "replicaCount=3").stderr)
+        found = release(five, [0, 1, 2])
+        self.assertEqual(template_among(found, "replicaCount=3").stderr, "")
+        found["Pod/etcd-1"]["metadata"]["deletionTimestamp"] = "2026-12-01T00:00:00Z"
+        self.assertIn("etcd-1 is not ready", template_among(found, "replicaCount=3").stderr)
+
+    def test_scaling_down_needs_pods_that_wait_for_their_removal(self) -> None:
+        def error(found: dict[str, Any], tag: str) -> str:
+            return template_among(found, f"image.tag={tag},replicaCount=1").stderr
+
+        refusal = "etcd-1 may stop before its member has left"
+        for tag in ["0.4.0", "v0.4.0-2@sha256:0a"]:
+            objects = render(f"image.tag={tag}")
+            self.assertIn(refusal, error(release(objects), tag))
+            self.assertEqual(error(release(objects, ready=[0]), tag), "")
+        self.assertIn(refusal, error(release(upgraded_from_0_4_0("image.tag=own", "image.tag=own")), "own"))
+        for old, tag in [("own", "other"), ("0.5.0", "0.5.0"), ("0.4.0", "0.10.0")]:
+            self.assertEqual(error(release(upgraded_from_0_4_0(f"image.tag={old}", f"image.tag={tag}")), tag), "")
+
+        before_kubernetes_1_28 = release(render(""))
+        before_kubernetes_1_28["Pod/etcd-1"]["metadata"]["labels"] = {}
+        self.assertIn(refusal, error(before_kubernetes_1_28, ""))
 
     def test_size_of_claims_is_compared_as_a_quantity(self) -> None:
         running = {"StatefulSet/etcd": render("persistence.size=1536Mi")["StatefulSet/etcd"]}
@@ -190,9 +302,7 @@ class Chart(unittest.TestCase):
             self.assertEqual(
                 [item["metadata"]["labels"]["team"], item["metadata"]["annotations"]["owner"]], ["db"] * 2, name
             )
-        self.assertEqual(
-            {it for path, it in fields(objects).items() if path.endswith("/image")}, {"mirror:5000/a/b:v1"}
-        )
+        self.assertEqual(images(objects), {"mirror:5000/a/b:v1"})
         pod = objects["StatefulSet/etcd"]["spec"]["template"]
         self.assertEqual(pod["metadata"]["labels"]["team"], "db")
         self.assertEqual(pod["spec"]["topologySpreadConstraints"], [{"topologyKey": "rack"}])
@@ -320,7 +430,6 @@ class Chart(unittest.TestCase):
         # The manifest keeps the names, labels and token that its released versions gave to objects and members.
         text = (REPOSITORY / "deploy/kubernetes/statefulset.yaml").read_text()
         text = re.sub(r"etcd-peers(\.\$\(POD_NAMESPACE\)\.svc)?:", "etcd-headless.default.svc.cluster.local:", text)
-        text = text.replace("WAIT_FOR_ALL_BOOTSTRAP_MEMBERS", "WAIT_FOR_ALL_FOUNDERS")
         plain = by_kind_and_name(text.replace("etcd-peers", "etcd-headless").replace("keelson-kubernetes", "etcd"))
         chart = render(f"{ARCHIVE},image.tag=latest")
         labels = r"/app\.kubernetes\.io/(instance|component)$"

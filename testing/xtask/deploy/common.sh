@@ -127,12 +127,24 @@ claims() { kubectl get pvc -o 'jsonpath={.items[*].metadata.name}'; }
 wait_for_deletion() { kubectl wait --for=delete pod "$@" --timeout=${TIMEOUT_SECS}s >/dev/null; }
 member_id() { ctl member list | awk -F ', ' -v name="$1" '$3 == name {print $1}'; }
 
-# Runs a block of commands from docs/operating in this shell, and compares its output with the page.
+# Runs commands in zsh. The variables that they set are kept for the next call, as in a reader's terminal.
+in_zsh() {
+    touch variables.zsh
+    zsh -f -e -o pipefail -c "_given=(\${(k)parameters})
+        . ./variables.zsh
+        $1
+        for _name in \${\${(k)parameters}:|_given}; do [[ \$_name == _* ]] || typeset -p \$_name; done >variables.zsh"
+}
+
+# Runs a block of commands from docs/operating, and compares its output with the page. URL_SCHEME=http adapts it
+# to a release without TLS.
 manual() { # the page, the heading, the number of the block below it
     local commands
     commands=$(python3 -B "$HERE/manual.py" print "$REPOSITORY/docs/operating/$1.md" "${@:2}")
     commands=${commands//.db.svc/.$namespace.svc}
-    eval "${commands//-n db/-n $namespace}" >"$printed" 2>&1
+    commands=${commands//-n db/-n $namespace}
+    commands=${commands//=https:/=${URL_SCHEME:-https}:}
+    if [ "$PART" = manual ]; then in_zsh "$commands"; else eval "$commands"; fi >"$printed" 2>&1
     python3 -B "$HERE/manual.py" compare "$REPOSITORY/docs/operating/$1.md" "${@:2}" <"$printed"
 }
 
@@ -146,6 +158,19 @@ load_go_image() {
     docker build -q -f "$REPOSITORY/deploy/docker/prebuilt.Dockerfile" -t go-etcd:1 "$STATE/go-image" >/dev/null
     load_images go-etcd
 }
+
+# Makes keelson:VERSION for each earlier release, from its own programs.
+load_previous_images() {
+    local release
+    for release in "$STATE"/previous/*; do
+        ! docker image inspect "keelson:${release##*/}" >/dev/null 2>&1 || continue
+        strip "$release"/image/bin/*
+        docker build -q -f "$release/source/deploy/docker/prebuilt.Dockerfile" -t "keelson:${release##*/}" "$release/image" >/dev/null
+        load_images "keelson:${release##*/}"
+    done
+}
+chart_of() { echo "$STATE/previous/$1/source/deploy/helm"; } # a version
+runs_version() { prints "^Keelson Version: $1\$" kubectl exec etcd-0 -c etcd -- etcd --version; }
 
 # Stops pods. A finalizer keeps them from being created again, like a node that is down.
 take_away() {

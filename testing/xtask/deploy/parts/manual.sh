@@ -64,6 +64,12 @@ wait_for_deletion etcd-{3,4}
 kubectl delete pvc data-etcd-{3,4} >/dev/null
 stop_writer
 
+step "pause the admin pod"
+upgrade -f values.yaml --set patches.admin.spec.replicas=0
+wait_for_deletion -l keelson/role=admin
+values=()
+upgrade -f values.yaml
+
 step "change root's password"
 page "Change root's password"
 use_password NEW_PASSWORD
@@ -99,20 +105,25 @@ kubectl delete pod etcd-{0,2} >/dev/null
 eventually prints 'etcdutl recover' kubectl logs etcd-0
 page "Recover from a lost majority" 1
 page "Recover from a lost majority" 2
-use_archive recovered
 page "Recover from a lost majority" 3
+use_archive recovered
+page "Recover from a lost majority" 4
 check_cluster 3
 
 step "restore a backup"
 admin put /app/mode wrong >/dev/null
 page "Recover from a lost majority" 1
 page "Restore a backup"
-use_archive restored
 page "Recover from a lost majority" 3
+use_archive restored
+page "Recover from a lost majority" 4
 write
 check_cluster 3
 stop_writer
 eventually prints 'Lag: +0 revisions' admin archive status
+
+step "the archive is read before anything is deleted"
+ARCHIVE_URL=s3://backups/$namespace-restored page "Restore from the archive" 1
 
 step "all is lost"
 if is_rendered; then kubectl delete statefulset/etcd deploy/etcd-admin; else helm uninstall etcd; fi >/dev/null
@@ -128,7 +139,7 @@ if ! is_rendered; then
 fi
 
 step "restore from the archive"
-page "Restore from the archive"
+page "Restore from the archive" 2
 check_cluster 3
 is_rendered || refuses 'To restore again' helm upgrade etcd "$CHART" --reuse-values --set restore.revision=2
 write

@@ -2,17 +2,16 @@
 # What only Helm itself does with the chart: it reuses values, rolls back, and refuses values that do not fit the release.
 # shellcheck source=../common.sh
 . "$(dirname "$0")/../common.sh"
-RELEASE_0_4_0=bf17849c
 etcdctl_options=(--user=root:secret) writer_options=(--password=secret)
 enter_namespace revisions
 enter_directory
 
 step "the chart of 0.4.0"
-mkdir old
-git -C "$REPOSITORY" archive $RELEASE_0_4_0:deploy/helm | tar -x -C old
+load_previous_images
 kubectl create secret generic root --from-literal=password=secret >/dev/null
 values=(--set auth.existingSecret=root)
-helm install etcd old "${values[@]}" "${WAIT[@]}" >/dev/null
+helm install etcd "$(chart_of 0.4.0)" "${values[@]}" "${WAIT[@]}" >/dev/null
+runs_version 0.4.0
 start_writer http://etcd.revisions.svc.cluster.local:2379
 
 step "an upgrade to today's with the old values, and back"
@@ -21,11 +20,13 @@ helm upgrade etcd "$CHART" --reuse-values "${WAIT[@]}" >/dev/null
 check_cluster 3
 rollback 1
 check_cluster 3
+runs_version 0.4.0
 upgrade
 check_cluster 3
 
-step "the chart renders the same with and without the cluster"
-equal "$(helm get manifest etcd | grep .)" "$(helm template etcd "$CHART" -n revisions --skip-tests "${values[@]}" | grep .)"
+step "the chart renders the same with and without the cluster, except for its note on the old image"
+equal "$(helm get manifest etcd | grep -v keelson/image-of-0.4.0 | grep .)" \
+    "$(helm template etcd "$CHART" -n revisions --is-upgrade --skip-tests "${values[@]}" | grep .)"
 
 step "rollbacks change the size"
 upgrade --set replicaCount=1

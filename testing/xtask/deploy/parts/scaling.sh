@@ -1,13 +1,18 @@
 # shellcheck shell=bash
-# The chart with one, three and five members, under writes. Only replicaCount changes, so the pods may always bootstrap.
+# The chart with one, three and five members, under writes. existingCluster stays false, so the pods of the rendered chart may
+# always bootstrap. Helm ends that with the first upgrade that sees a ready pod.
 # shellcheck source=../common.sh
 . "$(dirname "$0")/../common.sh"
 readiness() { curl -sS "http://$(kubectl get pod "$1" -o 'jsonpath={.status.podIP}'):2381/readyz"; }
 
 check_that_two_wait() {
+    local reason='only when all members' message='waiting for another member'
+    if [ "$(kubectl get configmap etcd-members -o 'jsonpath={.data.ETCD_INITIAL_CLUSTER_STATE}')" = existing ]; then
+        reason='waits for another member to respond' message='waiting to join'
+    fi
     for pod in etcd-{1,2}; do
-        eventually prints 'waiting for another member.*only when all members' kubectl logs "$pod"
-        prints 'only when all members' readiness "$pod"
+        eventually prints "$message.*$reason" kubectl logs "$pod"
+        prints "$reason" readiness "$pod"
         refuses 'Error: ' kubectl exec "$pod" -- etcdctl put key value
     done
 }
@@ -72,6 +77,10 @@ step "down to one, while that one is away and loses its volume"
 start_writer "http://etcd.$namespace.svc.cluster.local:2379"
 take_away etcd-0
 kubectl delete pvc data-etcd-0 --wait=false >/dev/null
+if ! is_rendered; then
+    refusal=$(! begin_upgrade --set replicaCount=1 2>&1)
+    eval "${refusal#*To accept an outage, run: }" >/dev/null
+fi
 begin_upgrade --set replicaCount=1
 bring_back etcd-0
 eventually prints 'has lost its data' kubectl logs etcd-0
