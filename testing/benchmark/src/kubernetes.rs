@@ -1,19 +1,19 @@
-//! Finds the largest Kubernetes that a cluster carries, by sending what its API servers would send.
+//! Measures a cluster under what the API servers of a Kubernetes of one size would send.
 //!
-//! The number of nodes grows in steps, in one store. Each step writes the new objects, and then measures the
-//! load of module `mix`, which includes one compaction and one restart of the leader's API server. A size is
-//! carried if the p99 of the writes is below the limit, no request fails, and the watches keep up. The
-//! search ends at the first size that fails in two attempts.
+//! After the objects are written, the load of module `mix` runs in cycles of five minutes, as in Kubernetes.
+//! In each cycle, the history before the previous cycle is compacted, and each API server lists everything
+//! once, to check its cache. The first cycle only warms up.
 //!
 //! The load is an open loop: requests are sent on a schedule, and their latency counts from the time at which
-//! they were due. It is harder than a real cluster in two ways. There, a compaction happens every five
-//! minutes, and so does each API server's list of everything, which checks its cache. And a real API server
-//! decodes each page of a list before it requests the next.
+//! they were due. Its lists are harder than those of a real API server, which decodes the objects of each
+//! page before it requests the next.
 
 mod api_server;
 mod mix;
 mod objects;
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,146 +22,182 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, sleep_until};
 
-use crate::connect::leader;
 use crate::process::{self, CpuReading, ServerProcess};
 use crate::report::percentile;
 use crate::{Failure, Target};
 use api_server::ApiServer;
-use objects::Objects;
+use objects::{Objects, Writes};
 
-/// The load runs for this time before it is measured.
-const WARM_UP: Duration = Duration::from_secs(2);
-/// The attempts at each size. One pause of a shared disk should not end the search.
-const ATTEMPTS: usize = 2;
+const MEMORY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Args)]
 pub(crate) struct Plan {
-    /// Nodes of the first step.
-    #[arg(long, default_value_t = 625, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Nodes, rounded up to a multiple of 50. Each takes up to 0.5 MB on the disks of three members.
+    #[arg(long, default_value_t = 1_250, value_parser = clap::value_parser!(u32).range(1..))]
     nodes: u32,
-    /// Nodes of the last step at most. Each takes up to 0.5 MB on the disks of three members.
-    #[arg(long, default_value_t = 40_000)]
-    max_nodes: u32,
-    /// Steps in which the number of nodes doubles.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
-    steps_per_doubling: u32,
-    /// Seconds that a step measures; longer if the restart has not ended by then.
-    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..))]
-    seconds: u32,
-    /// The limit for the p99 of writes, in milliseconds.
-    #[arg(long, default_value_t = 50)]
-    limit_ms: u64,
+    /// Seconds between two compactions, and between two lists of an API server.
+    #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
+    cycle_seconds: u32,
+    /// Cycles that are measured, after one that warms up.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    cycles: u32,
+    /// Lists with RangeStream, which needs etcd 3.7, instead of in pages.
+    #[arg(long)]
+    range_stream: bool,
+    /// Writes the latencies of each second to this CSV file.
+    #[arg(long)]
+    timeline: Option<PathBuf>,
 }
 
 impl Plan {
-    /// The nodes of each step.
-    fn sizes(&self) -> impl Iterator<Item = u64> {
-        let size = |step: u32| {
-            let factor = (f64::from(step) / f64::from(self.steps_per_doubling)).exp2();
-            ((f64::from(self.nodes) * factor) as u64).next_multiple_of(mix::GROUP_NODES)
-        };
-        (0..).map(size).take_while(|nodes| *nodes <= self.max_nodes.into())
+    fn whole_nodes(&self) -> u64 {
+        u64::from(self.nodes).next_multiple_of(mix::GROUP_NODES)
+    }
+
+    fn cycle(&self) -> Duration {
+        Duration::from_secs(self.cycle_seconds.into())
     }
 }
 
-/// Prints a line for each attempt, and then the figures of the largest size that was carried.
+/// Figures with their names.
+type Figures = Vec<(&'static str, f64)>;
+
+/// Prints a line for each figure.
 pub(crate) async fn run(target: &Target, plan: Plan) -> Result<(), Failure> {
     // The API servers' caches have their own thread, so that decoding a list does not delay the writes.
     let caches = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let outcome = search(target, &plan, caches.handle()).await;
+    let figures = measure(target, &plan, caches.handle()).await;
     caches.shutdown_background();
-    outcome
-}
 
-async fn search(target: &Target, plan: &Plan, caches: &Handle) -> Result<(), Failure> {
-    let objects = Arc::new(Objects::connect(target).await?);
-    let mut carried = vec![("nodes", 0.0)];
-    'sizes: for nodes in plan.sizes() {
-        objects.grow(nodes).await?;
-        for _ in 0..ATTEMPTS {
-            match measure(target, plan, caches, &objects).await {
-                Ok((p99, figures)) => {
-                    let line = figures.iter().map(|(name, value)| format!("{name}: {value:.0}"));
-                    println!("{}", line.collect::<Vec<_>>().join("; "));
-                    if p99 < Duration::from_millis(plan.limit_ms) {
-                        carried = figures;
-                        continue 'sizes;
-                    }
-                }
-                Err(error) => println!("nodes: {nodes}; failed: {error}"),
-            }
-        }
-        break;
-    }
-    for (name, value) in carried {
-        println!("carried {name}: {value:.0}");
+    for (name, value) in figures? {
+        println!("{name}: {value:.1}");
     }
     Ok(())
 }
 
-/// Each figure of an attempt, with its name.
-type Figures = Vec<(&'static str, f64)>;
-
-/// Makes one attempt at the present size. Returns the p99 of the writes, and the figures to print.
-async fn measure(
-    target: &Target,
-    plan: &Plan,
-    caches: &Handle,
-    objects: &Arc<Objects>,
-) -> Result<(Duration, Figures), Failure> {
+async fn measure(target: &Target, plan: &Plan, caches: &Handle) -> Result<Figures, Failure> {
+    let objects = Arc::new(Objects::connect(target).await?);
+    objects.grow(plan.whole_nodes()).await?;
     let revision = objects.revision().await?;
-    let leader = leader(&target.tls.open_all(&target.endpoints).await?).await?;
-    let start_api_server = |endpoint, revision| ApiServer::start(caches, &target.tls, endpoint, revision);
     let mut api_servers = Vec::new();
     for endpoint in &target.endpoints {
-        api_servers.push(start_api_server(endpoint, Some(revision)).await?);
+        api_servers.push(ApiServer::start(caches, &target.tls, endpoint, revision).await?);
     }
 
-    let (servers, generator) = (target.servers(), [ServerProcess::new(std::process::id())]);
-    let (start, length) = (Instant::now() + WARM_UP, Duration::from_secs(plan.seconds.into()));
+    let start = Instant::now() + plan.cycle();
+    let length = plan.cycle() * plan.cycles;
     let (stop, stopped) = oneshot::channel::<()>();
-    let disturbances = async {
+    let usage = async {
         let _stop_load_at_the_end = stop;
         sleep_until(start.into()).await;
-        let before = (CpuReading::of(&servers), CpuReading::of(&generator));
-        objects.compact(revision).await?;
-        sleep(length / 4).await;
-
-        api_servers.remove(leader);
-        let restart = Instant::now();
-        api_servers.push(start_api_server(&target.endpoints[leader], None).await?);
-        let restart = restart.elapsed();
-
-        sleep_until((start + length).into()).await;
-        let (members, generator) = (before.0.usage_since(), before.1.usage_since());
-        Ok::<_, Failure>((restart, start.elapsed(), members, generator))
+        Ok(usage_until(start + length, &target.servers()).await)
     };
-    let (mut latencies, (restart, elapsed, members, generator)) =
-        tokio::try_join!(objects.send_load(start, stopped), disturbances)?;
+    let (writes, slowest_list, usage) = tokio::try_join!(
+        objects.send_load(start, stopped),
+        compact_and_list(plan, &objects, &api_servers, revision),
+        usage,
+    )?;
     for api_server in &mut api_servers {
-        api_server.catch_up(objects).await?;
+        api_server.catch_up(&objects).await?;
     }
 
-    if latencies.is_empty() {
+    if writes.is_empty() {
         return Err("no write was due".into());
     }
+    if let Some(path) = &plan.timeline {
+        std::fs::write(path, timeline(start, &writes))?;
+    }
+
+    let mut latencies: Vec<_> = writes.iter().map(|(_, latency)| *latency).collect();
     latencies.sort_unstable();
-    let millis = |percent| percentile(&latencies, percent).as_secs_f64() * 1e3;
-    let mebibytes = |field| (process::memory_field(&servers, field) >> 20) as f64;
-    let figures = vec![
-        ("nodes", objects.nodes() as f64),
-        ("writes per second", latencies.len() as f64 / elapsed.as_secs_f64()),
-        ("p50, ms", millis(50.0)),
-        ("p99, ms", millis(99.0)),
-        ("slowest, ms", millis(100.0)),
-        ("restart, ms", restart.as_secs_f64() * 1e3),
-        ("memory, MiB", mebibytes("VmRSS")),
-        ("without mapped files, MiB", mebibytes("RssAnon")),
-        ("CPU, % of a core", members.cores * 100.0),
-        ("busiest thread, % of a core", members.busiest_thread * 100.0),
-        ("generator, % of a core", generator.cores * 100.0),
+    let mut figures = vec![
+        ("writes per second", latencies.len() as f64 / length.as_secs_f64()),
+        ("p50 of writes, ms", millis(percentile(&latencies, 50.0))),
+        ("p99 of writes, ms", millis(percentile(&latencies, 99.0))),
+        ("slowest write, ms", millis(percentile(&latencies, 100.0))),
+        ("slowest list of everything, ms", millis(slowest_list)),
     ];
-    Ok((percentile(&latencies, 99.0), figures))
+    figures.extend(usage);
+    Ok(figures)
+}
+
+/// Spreads the compaction and the lists evenly over each cycle. Returns the time of the slowest list after
+/// the first cycle.
+async fn compact_and_list(
+    plan: &Plan,
+    objects: &Objects,
+    api_servers: &[ApiServer],
+    mut revision: i64,
+) -> Result<Duration, Failure> {
+    let gap = plan.cycle() / (api_servers.len() as u32 + 1);
+    let mut turns = tokio::time::interval_at((Instant::now() + gap / 2).into(), gap);
+    let mut slowest = Duration::ZERO;
+
+    for cycle in 0..=plan.cycles {
+        for api_server in api_servers {
+            turns.tick().await;
+            let began = Instant::now();
+            api_server.list_all(plan.range_stream).await?;
+            if cycle > 0 {
+                slowest = slowest.max(began.elapsed());
+            }
+        }
+
+        // The compaction comes last, so that the first measured one has nearly a whole cycle to remove.
+        turns.tick().await;
+        objects.compact(revision).await?;
+        revision = objects.revision().await?;
+    }
+    Ok(slowest)
+}
+
+/// Measures the CPU time and memory of the servers, summed over all of them.
+async fn usage_until(end: Instant, servers: &[ServerProcess]) -> Figures {
+    let generator = [ServerProcess::new(std::process::id())];
+    let generator_before = CpuReading::of(&generator);
+    let servers_before = CpuReading::of(servers);
+
+    let mut resident = Vec::new();
+    let mut anonymous = Vec::new();
+    while resident.is_empty() || Instant::now() < end {
+        resident.push(process::memory_field(servers, "VmRSS"));
+        anonymous.push(process::memory_field(servers, "RssAnon"));
+        sleep(MEMORY_INTERVAL.min(end.saturating_duration_since(Instant::now()))).await;
+    }
+    resident.sort_unstable();
+    anonymous.sort_unstable();
+
+    let cpu = servers_before.usage_since();
+    let mebibytes = |sorted: &[u64], percent| (percentile(sorted, percent) >> 20) as f64;
+    vec![
+        ("memory with mapped files, median MiB", mebibytes(&resident, 50.0)),
+        ("memory with mapped files, peak MiB", mebibytes(&resident, 100.0)),
+        ("memory without mapped files, median MiB", mebibytes(&anonymous, 50.0)),
+        ("memory without mapped files, peak MiB", mebibytes(&anonymous, 100.0)),
+        ("CPU, % of a core", cpu.cores * 100.0),
+        ("busiest thread, % of a core", cpu.busiest_thread * 100.0),
+        ("generator, % of a core", generator_before.usage_since().cores * 100.0),
+    ]
+}
+
+/// A CSV table of the latencies, by the second in which the writes were due.
+fn timeline(start: Instant, writes: &Writes) -> String {
+    let mut seconds: BTreeMap<u64, Vec<Duration>> = BTreeMap::new();
+    for (due, latency) in writes {
+        seconds.entry((*due - start).as_secs()).or_default().push(*latency);
+    }
+
+    let mut table = "second,median_ms,slowest_ms\n".to_owned();
+    for (second, mut latencies) in seconds {
+        latencies.sort_unstable();
+        let [median, slowest] = [50.0, 100.0].map(|percent| millis(percentile(&latencies, percent)));
+        table += &format!("{second},{median:.2},{slowest:.2}\n");
+    }
+    table
+}
+
+fn millis(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1e3
 }
 
 #[cfg(test)]
@@ -169,8 +205,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubernetes_grows_in_whole_groups_up_to_the_most_nodes() {
-        let plan = Plan { nodes: 1_250, max_nodes: 5_000, steps_per_doubling: 2, seconds: 1, limit_ms: 50 };
-        assert!(plan.sizes().eq([1_250, 1_800, 2_500, 3_550, 5_000]));
+    fn kubernetes_has_whole_groups_of_nodes() {
+        let plan = |nodes| Plan { nodes, cycle_seconds: 1, cycles: 1, range_stream: false, timeline: None };
+        assert_eq!([1, 1_250, 1_767].map(|nodes| plan(nodes).whole_nodes()), [50, 1_250, 1_800]);
+    }
+
+    #[test]
+    fn kubernetes_timeline_counts_a_write_when_it_was_due() {
+        let start = Instant::now();
+        let write = |(due, latency)| (start + Duration::from_millis(due), Duration::from_millis(latency));
+        let writes = [(2_000, 7), (900, 1_500), (0, 1), (500, 2)].map(write).to_vec();
+        assert_eq!(timeline(start, &writes), "second,median_ms,slowest_ms\n0,2.00,1500.00\n2,7.00,7.00\n");
     }
 }

@@ -217,7 +217,7 @@ enum Command {
     Abuse(abuse::Plan),
     /// Reports the memory that idle connections and watchers take in a server of this machine.
     Idle(idle::Plan),
-    /// Finds the most nodes of a Kubernetes that a new cluster carries.
+    /// Sends a new cluster the load of a Kubernetes with a given number of nodes.
     Kubernetes(kubernetes::Plan),
     /// Reads a backup, and drops it.
     Backup,

@@ -62,7 +62,7 @@ pub(crate) fn print_counts(counts: &Counts, units: u64, unit: &str) {
 }
 
 /// The value below which `percent` of the sorted values lie.
-pub(crate) fn percentile(sorted: &[Duration], percent: f64) -> Duration {
+pub(crate) fn percentile<T: Copy>(sorted: &[T], percent: f64) -> T {
     let rank = (sorted.len() as f64 * percent / 100.0).ceil() as usize;
     sorted[rank.clamp(1, sorted.len()) - 1]
 }

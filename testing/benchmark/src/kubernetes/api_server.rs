@@ -1,4 +1,4 @@
-//! The watch caches of an API server: each lists a resource and then watches it.
+//! The watch caches of an API server: each watches a resource, and lists it to check its content.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -18,7 +18,7 @@ use super::objects::Objects;
 use crate::Failure;
 use crate::connect::TlsFiles;
 
-/// The time for all lists. It is Kubernetes' SLO for a list of a whole resource.
+/// The time in which all watches must be created.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time in which a watch must deliver the last write. A consistent read from the cache waits this long.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,6 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Dropping it closes its connections.
 pub(crate) struct ApiServer {
+    runtime: Handle,
     caches: Vec<Arc<Cache>>,
     tasks: JoinSet<Result<(), Failure>>,
 }
@@ -33,40 +34,53 @@ pub(crate) struct ApiServer {
 struct Cache {
     /// `None` for the many resources that do not change.
     resource: Option<Resource>,
+    range: RangeRequest,
+    channel: Channel,
     /// The revision that the cache has reached; 0 until its watch is created.
     revision: AtomicI64,
 }
 
 impl ApiServer {
-    /// Returns when all watches are created. They begin after `revision`, or after a list if there is none.
+    /// Returns when all watches are created. They begin after `revision`.
     pub(crate) async fn start(
         runtime: &Handle,
         tls: &TlsFiles,
         endpoint: &str,
-        revision: Option<i64>,
+        revision: i64,
     ) -> Result<Self, Failure> {
         let mut changing = Resource::ALL.into_iter().filter(|resource| *resource != Resource::Event);
         let (mut caches, mut tasks) = (Vec::new(), JoinSet::new());
         for number in 0..mix::WATCHES {
             let resource = changing.next();
             let name = resource.map_or(format!("other-{number}"), |resource| resource.name().into());
-            let cache = Arc::new(Cache { resource, revision: AtomicI64::new(0) });
-            caches.push(cache.clone());
+
             // A connection's work runs on the runtime that has opened it.
-            let (tls, endpoint, range) = (tls.clone(), endpoint.to_owned(), mix::all_of(&name));
+            let tls = tls.clone();
+            let endpoint = endpoint.to_owned();
             let channel = runtime.spawn(async move { tls.open(&endpoint).await }).await??;
-            let task = async move {
-                let revision = match revision {
-                    Some(revision) => revision,
-                    None => list(channel.clone(), range.clone()).await?,
-                };
-                cache.watch(channel, range, revision).await
-            };
-            tasks.spawn_on(task, runtime);
+
+            let range = mix::all_of(&name);
+            let cache = Arc::new(Cache { resource, range, channel, revision: AtomicI64::new(0) });
+            caches.push(cache.clone());
+            tasks.spawn_on(async move { cache.watch(revision).await }, runtime);
         }
-        let mut api_server = ApiServer { caches, tasks };
+        let mut api_server = ApiServer { runtime: runtime.clone(), caches, tasks };
         api_server.reach("start", START_TIMEOUT, |_| 1).await?;
         Ok(api_server)
+    }
+
+    /// Lists all resources. With `streams`, it uses `RangeStream` instead of pages.
+    pub(crate) async fn list_all(&self, streams: bool) -> Result<(), Failure> {
+        let mut lists = JoinSet::new();
+        for cache in &self.caches {
+            let channel = cache.channel.clone();
+            let range = cache.range.clone();
+            let read = async move {
+                if streams { stream(channel, range).await } else { list(channel, range).await }
+            };
+            lists.spawn_on(read, &self.runtime);
+        }
+        lists.join_all().await.into_iter().collect()
     }
 
     /// Waits until each watch has delivered the last write of its resource.
@@ -100,10 +114,10 @@ impl ApiServer {
 
 impl Cache {
     /// Follows the changes after `revision`. It returns only with an error.
-    async fn watch(&self, channel: Channel, range: RangeRequest, revision: i64) -> Result<(), Failure> {
+    async fn watch(&self, revision: i64) -> Result<(), Failure> {
         let create = WatchCreateRequest {
-            key: range.key,
-            range_end: range.range_end,
+            key: self.range.key.clone(),
+            range_end: self.range.range_end.clone(),
             start_revision: revision + 1,
             prev_kv: true,
             progress_notify: true,
@@ -111,7 +125,7 @@ impl Cache {
         };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let requests = tokio_stream::once(request).chain(tokio_stream::pending());
-        let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
+        let mut client = WatchClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
         let mut responses = client.watch(requests).await?.into_inner();
         while let Some(response) = responses.message().await? {
             if response.canceled {
@@ -125,8 +139,8 @@ impl Cache {
     }
 }
 
-/// Reads all pages of a range at one revision, and returns that revision.
-async fn list(channel: Channel, mut range: RangeRequest) -> Result<i64, Failure> {
+/// Reads all pages of a range at one revision.
+async fn list(channel: Channel, mut range: RangeRequest) -> Result<(), Failure> {
     let mut kv = KvClient::new(channel).max_decoding_message_size(usize::MAX);
     range.limit = mix::PAGE_KEYS;
     loop {
@@ -136,7 +150,14 @@ async fn list(channel: Channel, mut range: RangeRequest) -> Result<i64, Failure>
         }
         match page.kvs.last() {
             Some(last) if page.more => range.key = [&last.key[..], b"\0"].concat().into(),
-            _ => return Ok(range.revision),
+            _ => return Ok(()),
         }
     }
+}
+
+async fn stream(channel: Channel, range: RangeRequest) -> Result<(), Failure> {
+    let mut kv = KvClient::new(channel).max_decoding_message_size(usize::MAX);
+    let mut chunks = kv.range_stream(range).await?.into_inner();
+    while chunks.message().await?.is_some() {}
+    Ok(())
 }

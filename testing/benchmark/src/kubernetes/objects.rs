@@ -147,12 +147,12 @@ impl Objects {
     }
 
     /// Begins activities at random times until `stop` resolves, and waits for their ends. Returns the
-    /// latencies of the writes that were due between `start` and then.
+    /// writes that were due between `start` and then.
     pub(crate) async fn send_load(
         self: &Arc<Self>,
         start: Instant,
         mut stop: oneshot::Receiver<()>,
-    ) -> Result<Vec<Duration>, Failure> {
+    ) -> Result<Writes, Failure> {
         let rates = mix::rates(self.nodes(), self.collection(Resource::Node).channels.len());
         let gap = |rate: f64| {
             let uniform = ((self.random() >> 11) + 1) as f64 / (1u64 << 53) as f64;
@@ -178,7 +178,7 @@ impl Objects {
             writes.extend(ended??);
         }
         writes.retain(|(due, _)| measured.contains(due));
-        Ok(writes.into_iter().map(|(_, latency)| latency).collect())
+        Ok(writes)
     }
 
     async fn perform(self: Arc<Self>, activity: Activity, due: Instant) -> Result<Writes, Failure> {
@@ -315,7 +315,7 @@ impl Objects {
 }
 
 /// When each write was due, and its latency.
-type Writes = Vec<(Instant, Duration)>;
+pub(crate) type Writes = Vec<(Instant, Duration)>;
 
 /// Reads a key, and returns the store's revision.
 async fn read(channel: Channel, key: Bytes) -> Result<i64, Failure> {
