@@ -190,18 +190,24 @@ impl Archiver {
     /// Computes the status by planning a restore and comparing the plan with the cluster. Keeps the result
     /// for the metrics, and requests a repair if one is needed.
     fn compute_status(&self) -> ArchiveStatus {
-        let (archived, settings) = (self.state.lock().archived(), self.settings());
+        let archived = self.state.lock().archived();
+        let settings = self.settings();
         let computed = self.as_member(false, |member| archived?.status(member, &settings));
-        let (period, mut state) = (settings.upkeep_period(), self.state.lock());
+
+        let mut state = self.state.lock();
         state.repair = computed.as_ref().map_or(Repair::None, ArchiveStatus::repair);
         let status = computed.unwrap_or_else(|error| state.status_with(error));
+
+        // A new failure is looked at again at once, and a lasting one less and less often.
+        let period = settings.upkeep_period();
         state.status_pause = match (state.status.passes(), status.passes()) {
             (_, true) if status.summary.uploader == self.replica.id.0 => period,
             (_, true) => period * STATUS_PERIODS,
             (true, false) => Duration::ZERO,
             (false, false) => (state.status_pause * 2).clamp(settings.intervals(1), period),
         };
-        (state.status, state.computed_at) = (status.clone(), Some(Instant::now()));
+        state.status = status.clone();
+        state.computed_at = Some(Instant::now());
         status
     }
 
@@ -219,10 +225,12 @@ impl Archiver {
             pending.take().unwrap_or_else(|| storage::open(self.config.url.clone(), &self.replica.config));
         let result = storage::wait(&attempt, storage::OPEN_WAIT);
         *pending = matches!(result, Err(Error::NoResponse)).then_some(attempt);
-        let ((bucket, is_in_data_dir), settings) = (result?, self.settings());
+        let (bucket, is_in_data_dir) = result?;
         if is_in_data_dir {
             tracing::warn!("the archive is in the data directory, and would be lost with it");
         }
+
+        let settings = self.settings();
         let archive = Archive::new(bucket.clone(), self.config.key_file.clone());
         Ok(self.opened.get_or_init(|| Opened {
             bucket,
@@ -233,7 +241,8 @@ impl Archiver {
     }
 
     fn upload(&self) {
-        let (mut is_last, mut pending) = (false, None);
+        let mut is_last = false;
+        let mut pending = None;
         loop {
             self.state.lock().behind_since.get_or_insert_with(Instant::now);
             let result = self.as_member(false, |member| {
@@ -242,6 +251,7 @@ impl Archiver {
                 self.note_end(&uploader);
                 result
             });
+
             // Retry a failure within a second. Otherwise, with a long upload interval, the member would not
             // know its history for that whole interval.
             let pause = match result {
@@ -252,6 +262,7 @@ impl Archiver {
             if is_last {
                 return;
             }
+
             is_last = !self.state.wait(pause);
             // Skip the last upload if the bucket was never opened: trying could only delay the stop.
             if is_last && self.opened.get().is_none() {
@@ -261,7 +272,10 @@ impl Archiver {
     }
 
     fn keep_up(&self) {
-        let (settings, mut queried_at, mut found_at) = (self.settings(), Instant::now(), None);
+        let settings = self.settings();
+        let mut queried_at = Instant::now();
+        let mut found_at = None;
+
         // Wake at least once a second even if uploads are rare, so that the first base (full copy) is written
         // soon.
         while self.state.wait(settings.intervals(1)) {
@@ -272,11 +286,13 @@ impl Archiver {
             if self.revision() > 0 && found_at.get_or_insert_with(Instant::now).elapsed() >= LOWERING_DELAY {
                 self.record.lower_retention(self.config.retention.as_secs());
             }
+
             let repair = std::mem::take(&mut self.state.lock().repair);
             let result = self.with_upkeep(|upkeep, member, uploader| {
                 upkeep.request(repair);
                 upkeep.step(member, uploader)
             });
+
             let mut state = self.state.lock();
             let is_due = state.computed_at.is_none_or(|at| at.elapsed() >= state.status_pause);
             // Recompute the status at once after a regular round of maintenance. After a repair, wait for
@@ -321,6 +337,7 @@ impl Archiver {
             !(is_long && is_stopping())
         };
         let barrier = async || tokio::time::timeout(CATCH_UP_TIMEOUT, replica.reads().barrier()).await;
+
         let urls = Vec::from_iter(replica.config.initial_advertise_peer_urls.iter().map(ToString::to_string));
         let writer = format!("{} at {}", replica.config.name, urls.join(","));
         let member = ArchivingMember {
@@ -349,7 +366,8 @@ impl Archiver {
 /// then gets a gap, unless another member still has those changes. After the next successful upload, the
 /// store keeps such changes again.
 pub async fn limit_hold(archiver: Arc<Archiver>) {
-    let (replica, mut full_since) = (&archiver.replica, None);
+    let replica = &archiver.replica;
+    let mut full_since = None;
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let store = replica.store.clone();
@@ -362,6 +380,7 @@ pub async fn limit_hold(archiver: Arc<Archiver>) {
             full_since = None;
             continue;
         };
+
         let is_full = is_disk_full
             || replica.config.quota_backend_bytes.is_some_and(|quota| replica.store.size() > quota / 4 * 3);
         full_since = is_full.then(|| full_since.unwrap_or_else(Instant::now));

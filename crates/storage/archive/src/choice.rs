@@ -79,6 +79,7 @@ impl HistoryFacts {
         };
         let continued = self.histories.iter().filter(can_continue);
         let best = continued.max_by_key(|it| (it.tie, !it.is_replaced, it.name));
+
         let may_add = self.is_restored || self.histories.iter().any(|it| it.fit == Fit::Unknown);
         match (self.vanished, best, own, self.histories.last()) {
             (_, Some(best), ..) if best.tie == Tie::Recorded => Choice::Continue(best.name),
@@ -115,7 +116,8 @@ impl HistoryFacts {
         let mut here = records.iter().filter(|it| it.is_here).map(|it| it.history);
         let vanished = here.find(|name| !is_listed(name)).or(lost_parent);
 
-        let (mut histories, mut predecessor) = (Vec::new(), None);
+        let mut histories = Vec::new();
+        let mut predecessor = None;
         for (history, catalog) in descent.histories() {
             let name = history.name;
             let tie = tie(member, name, records, origin);
@@ -125,7 +127,9 @@ impl HistoryFacts {
                 match history.head_of(catalog) {
                     Ok(head) => {
                         let head = head.unwrap_or_default();
-                        let (mut fit, SectionEnd { revision, secs, .. }) = (head.fit(member)?, head.position);
+                        let SectionEnd { revision, secs, .. } = head.position;
+                        let mut fit = head.fit(member)?;
+
                         // Compare all keys, not just the last change. After a restore under etcd, the last
                         // change can be equal by chance, for example if it is a heartbeat.
                         if tie == Tie::ClusterId
@@ -198,15 +202,20 @@ impl LastSection {
         if !has_reached() && !(member.catch_up)() {
             return Err(Error::Lagging);
         }
+
         let has_same_rows = || member.store.rows_after(index).is_some_and(|rows| rows.is_empty());
         if !has_reached() || self.has_other_tables(member)? && has_same_rows() {
             return Ok(Fit::Contradicts);
         }
+
         let Some(last) = last else {
             let is_empty = self.position.revision <= Revision::FIRST;
             return Ok(if is_empty { Fit::Continues } else { Fit::Unknown });
         };
-        let (snapshot, revision) = (member.snapshot()?, Revision::new(last.main, last.sub));
+
+        // A different change is a contradiction only if the store has compacted nothing from there on.
+        let snapshot = member.snapshot()?;
+        let revision = Revision::new(last.main, last.sub);
         let (mut changes, otherwise) = match snapshot.all_changes_from(revision) {
             Some(all) => (all, Fit::Contradicts),
             None => (snapshot.changes_from(revision), Fit::Unknown),

@@ -150,8 +150,8 @@ impl Archive {
     }
 
     /// Makes history `name` the default for restores, by recording that it replaces all others. The choice
-    /// holds until another history gets a new section. It permits the cluster that writes `name` to remove the
-    /// others, once the retention has passed from now.
+    /// holds until another history gets a new section. It permits the cluster that writes `name` to remove
+    /// the others, once the retention has passed from now.
     pub fn choose(&self, name: &str) -> Result<HistoryName, Error> {
         let chosen = self.history(Some(name))?;
         let descent = self.descent()?;

@@ -30,7 +30,8 @@ const RETRY_INTERVALS: u32 = 5;
 pub struct Upkeep {
     settings: Settings,
     /// The time at which the last round ended, and the number of the last section when that round began.
-    last_round: (Duration, u64),
+    round_ended_at: Duration,
+    round_began_after: u64,
     has_failed: bool,
     /// The objects that had been merged into others by the end of the last round. The next round removes
     /// them.
@@ -77,9 +78,10 @@ impl Upkeep {
         let Some(end) = uploader.lock().archived() else {
             return Ok(false);
         };
-        let ((ended_at, before), position) = (self.last_round, end.position);
+
+        let position = end.position;
         let period = self.settings.upkeep_period();
-        let has_work = position.sequence != before || !self.covered.is_empty();
+        let has_work = position.sequence != self.round_began_after || !self.covered.is_empty();
         let pause = if self.has_failed {
             self.settings.intervals(RETRY_INTERVALS)
         } else if self.repair != Repair::None || end.awaits_check(member.id) {
@@ -89,11 +91,15 @@ impl Upkeep {
         } else {
             period * IDLE_PERIODS
         };
-        if member.since(ended_at) < pause && !ended_at.is_zero() {
+        let is_first_round = self.round_ended_at.is_zero();
+        if member.since(self.round_ended_at) < pause && !is_first_round {
             return Ok(false);
         }
+
         let result = self.round(member, uploader, end);
-        (self.last_round, self.has_failed) = ((member.now().uptime, position.sequence), result.is_err());
+        self.round_ended_at = member.now().uptime;
+        self.round_began_after = position.sequence;
+        self.has_failed = result.is_err();
         result?;
         self.repair = Repair::None;
         Ok(true)
@@ -107,12 +113,14 @@ impl Upkeep {
     ) -> Result<(), Error> {
         let is_requested = self.repair != Repair::None;
         let stands_in = !(member.is_connected)(end.position.uploader);
+
         // Remove before writing anything, so that a full bucket can regain space.
         if end.position.uploader == member.id || stands_in {
             self.remove(member, &end)?;
         } else {
             end.findings.lock().removal_error = None;
         }
+
         if is_requested {
             let mut uploader = uploader.lock();
             uploader.review(member)?;
@@ -121,6 +129,7 @@ impl Upkeep {
         if !end.has_begun() {
             return Ok(());
         }
+
         let history = &end.history;
         let mut catalog = history.recent_catalog()?;
         if catalog.last_sequence() < end.position.sequence {
@@ -128,29 +137,36 @@ impl Upkeep {
             return Err(history.missing_section(end.position.sequence));
         }
         uploader.lock().note_last_section(member, catalog.last_sequence());
+
+        // A standby leaves the rest to the uploader, unless it has found something that can't wait.
         let mut compares = self.repair == Repair::Check || end.awaits_check(member.id);
         let newest_base = catalog.newest_base();
         let needs_old_key = newest_base.is_some_and(|it| it.name.sequence < end.findings.lock().old_key_end);
-        if end.position.uploader != member.id && !(compares || stands_in && is_requested || needs_old_key) {
+        let is_urgent = compares || stands_in && is_requested || needs_old_key;
+        if end.position.uploader != member.id && !is_urgent {
             self.covered.clear();
             return self.count_unlisted(&end, &catalog);
         }
+
         // A check that is dated far in the future counts as old too, because its clock was wrong.
         let is_old = |it: &CheckName| member.now().secs.abs_diff(it.secs) >= CHECK_PERIOD_SECS;
         compares |= catalog.checks.iter().all(is_old);
         let may_recheck = self.rechecked_at.is_none_or(|at| member.since(at) >= HOUR);
         let rechecks = may_recheck && catalog.checks.last().is_some_and(|check| check.has_failed);
+
         if needs_old_key || base::is_due(member, history, &catalog, &end.position, &self.settings)? {
             base::write(member, uploader, &catalog, &self.settings)?;
             // A base that was written as a repair is checked at once.
             compares |= is_requested;
             catalog = history.recent_catalog()?;
         }
+
         if rechecks || compares {
             self.rechecked_at = rechecks.then_some(member.now().uptime).or(self.rechecked_at);
             self.check(member, uploader)?;
             catalog = history.recent_catalog()?;
         }
+
         merge::merge(member, history, &mut catalog, &self.settings)?;
         self.covered = merge::covered(&catalog);
         self.count_unlisted(&end, &catalog)
@@ -161,16 +177,19 @@ impl Upkeep {
     fn count_unlisted(&mut self, end: &Archived, catalog: &Catalog) -> Result<(), Error> {
         let now = (catalog.listed_from, catalog.bases.first().map(|it| it.name));
         if now != self.counted {
-            let (mut bytes, mut objects) = (0, 0);
+            let mut bytes = 0;
+            let mut objects = 0;
             if catalog.listed_from > 0 {
                 end.history.list("changes", "", &mut |it| {
                     if Changes::of(&it).is_some_and(|it| it.first < catalog.listed_from) {
-                        (bytes, objects) = (bytes + it.bytes, objects + 1);
+                        bytes += it.bytes;
+                        objects += 1;
                     }
                     objects < COUNTED_MAX
                 })?;
             }
-            (end.findings.lock().unlisted, self.counted) = ((bytes, objects), now);
+            end.findings.lock().unlisted = (bytes, objects);
+            self.counted = now;
         }
         Ok(())
     }
@@ -187,7 +206,9 @@ impl Upkeep {
             return Err(Error::Lagging);
         }
         let Aligned { snapshot, secs, end } = uploader.lock().align(member, true)?;
-        let (history, position) = (&end.history, end.position);
+        let history = &end.history;
+        let position = end.position;
+
         let catalog = history.recent_catalog()?;
         let is_written = |base: &&Base| {
             base.last_part.is_some() && (position.gap..=position.sequence).contains(&base.name.sequence)
@@ -196,6 +217,7 @@ impl Upkeep {
             base::write(member, uploader, &catalog, &self.settings)?;
             return Err(Error::NoBase);
         };
+
         let compare = || {
             if let Some(number) = base.missing_part() {
                 return Err(Error::Missing(history.path(&base.part(number))));
@@ -210,12 +232,14 @@ impl Upkeep {
             Err(error) => return Err(error),
         };
         drop(snapshot);
+
         let name = CheckName { secs, base: base.name, has_failed: !failure.is_empty() };
         history.create(
             &name.to_string(),
             vec![Section { to: position, failure: failure.clone(), ..Section::default() }],
         )?;
         end.findings.lock().note_check(history, &catalog, base, position.sequence);
+
         if name.has_failed {
             tracing::error!(error = failure, "the check of the archive has failed; a new base follows");
             base::write(member, uploader, &catalog, &self.settings)?;
@@ -232,11 +256,13 @@ impl Upkeep {
         if self.removal_failed_at.is_some_and(|at| member.since(at) < pause) {
             return Ok(());
         }
+
         let history = &end.history;
         let descent = history.archive.descent()?;
         let Some(catalog) = descent.catalog(history.name) else {
             return Ok(());
         };
+
         if self.newest_object.0 != catalog.written_secs {
             self.newest_object = (catalog.written_secs, member.now().uptime);
         }
@@ -245,6 +271,7 @@ impl Upkeep {
         // time since.
         let passed = member.since(self.newest_object.1).as_secs();
         let now = member.now().secs.min(catalog.written_secs.saturating_add_unsigned(passed));
+
         // Nothing expires while a copy of the cluster has a history of its own, because either cluster may
         // need this history. The status fails until an operator chooses between the two.
         let is_of_copy = |it: HistoryName| it != history.name && Some(it.id) == member.history_id;
@@ -253,6 +280,7 @@ impl Upkeep {
             .any(|(it, catalog)| is_of_copy(it.name) && catalog.has_begun() && !descent.is_replaced(it.name));
         let cutoff =
             if has_rival { i64::MIN } else { now.saturating_sub_unsigned(member.retention.as_secs()) };
+
         let mut result = merge::remove_covered(history, catalog, &self.covered).and_then(|()| {
             retention::remove_outdated(member, history, catalog, cutoff, &mut self.damaged_bases)
         });
@@ -264,6 +292,7 @@ impl Upkeep {
         if result == Err(Error::Interrupted) {
             return result;
         }
+
         let error = result.err();
         if self.removal_failed_at.is_none() {
             error.iter().for_each(warn_cannot_remove);

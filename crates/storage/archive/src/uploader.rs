@@ -4,6 +4,9 @@
 //! the archive only when the uploader is disconnected, or when their own changes have waited a long time. If
 //! the listing shows no new section, they take over. If two members try at once, only one can create the next
 //! section's object.
+//!
+//! [`Uploader::step`] decides whether it is this member's turn, `upload` writes the sections, and `find_end`
+//! looks up where they belong. `docs/internals/histories.md` explains the design.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +18,12 @@ use crate::catalog::{Catalog, Changes};
 use crate::choice::{Choice, Fit, HistoryFacts};
 use crate::descent::{Descent, ParentName};
 use crate::findings::Findings;
-use crate::format::SectionEnd;
+use crate::format::{Section, SectionEnd};
 use crate::history_directory::{LastSection, if_readable};
 use crate::key_check::check_keys;
 use crate::loss::{self, UNSEEN_SECTIONS_MAX};
 use crate::section::{QUIET_MARK_SECS, has_news, next_section, unmarked_secs};
-use crate::{Archive, ArchivingMember, Error, Fork, HistoryDirectory, HistoryName, Loss, Settings};
+use crate::{Archive, ArchivingMember, Error, Fork, HistoryDirectory, HistoryName, Loss, Recorded, Settings};
 
 /// The number of upload intervals for which a history must end in a damaged section before a member skips
 /// that section with a gap.
@@ -30,6 +33,7 @@ pub struct Uploader {
     archive: Archive,
     settings: Settings,
     is_probed: bool,
+    /// The position that the next section continues. `None` makes the next step look it up.
     end: Option<Archived>,
     /// The end of the history as this member last saw it. Unlike `end`, this field is never cleared, so that
     /// no section number is reused.
@@ -55,7 +59,9 @@ pub struct Archived {
     pub history: HistoryDirectory,
     pub position: SectionEnd,
     pub(crate) findings: Arc<Mutex<Findings>>,
+    /// The process that wrote the last section.
     run: u64,
+    /// The uptime at which this member wrote or read that section.
     seen_at: Duration,
 }
 
@@ -64,6 +70,18 @@ pub(crate) struct Aligned {
     pub snapshot: Snapshot,
     pub secs: i64,
     pub end: Archived,
+}
+
+/// The fork of a new history. If it replaces its parent, also the number of the parent's last section.
+type Parent = (Fork, Option<u64>);
+
+/// What `refresh` does if the last section is damaged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfDamaged {
+    /// The section stays the end, so that a check can report it.
+    Keep,
+    /// The end is looked up again, which leads to a gap.
+    Skip,
 }
 
 impl Uploader {
@@ -109,37 +127,50 @@ impl Uploader {
         let is_mark_due =
             |end: &Archived| unmarked_secs(member, &end.position).is_some_and(|secs| secs >= quiet_secs);
         let is_due = |end: &Archived| has_news(member, &end.position) || is_mark_due(end);
+        let uploads_elsewhere =
+            |it: &SectionEnd| it.uploader != member.id && (member.is_connected)(it.uploader);
+
         let seen = self.find_end(member)?;
         self.probe(member)?;
         if !is_due(&seen) {
             self.waiting_since = None;
             return Ok(());
         }
+
+        // A standby gives the uploader time before it spends a request on looking.
         let validity = self.settings.head_validity();
-        let uploads_elsewhere =
-            |it: &SectionEnd| it.uploader != member.id && (member.is_connected)(it.uploader);
-        if uploads_elsewhere(&seen.position)
-            && member.since(*self.waiting_since.get_or_insert(member.now().uptime)) < validity
-        {
-            return Ok(());
+        if uploads_elsewhere(&seen.position) {
+            let waiting_since = *self.waiting_since.get_or_insert(member.now().uptime);
+            if member.since(waiting_since) < validity {
+                return Ok(());
+            }
         }
-        let (mut end, gap_after) = (seen.clone(), self.gap_after.take());
-        if end.position.uploader != member.id || member.since(end.seen_at) >= validity || !end.is_stored()? {
-            end = self.refresh(member, end, false)?;
-        }
+
+        // Skip the listing only if this member wrote the last section recently, and it is still there.
+        let earlier_gap_after = self.gap_after.take();
+        let is_own_and_recent = seen.position.uploader == member.id && member.since(seen.seen_at) < validity;
+        let end = if is_own_and_recent && seen.is_stored()? {
+            seen.clone()
+        } else {
+            self.refresh(member, seen.clone(), IfDamaged::Skip)?
+        };
         self.waiting_since = None;
+
         let head = end.position;
-        if (head.sequence > seen.position.sequence && uploads_elsewhere(&head)) || !is_due(&end) {
+        let other_makes_progress = head.sequence > seen.position.sequence && uploads_elsewhere(&head);
+        if other_makes_progress || !is_due(&end) {
             return Ok(());
         }
+
         // Wait one more period before taking over: this member has compacted the next changes, and could only
         // write a gap. The current uploader may still have them, for example after an outage of the bucket.
         if uploads_elsewhere(&head) && member.snapshot()?.all_changes_from(head.next()).is_none() {
             self.gap_after = Some(head.sequence);
-            if self.gap_after != gap_after {
+            if self.gap_after != earlier_gap_after {
                 return Ok(());
             }
         }
+
         self.upload(member, is_mark_due(&end)).map(drop)
     }
 
@@ -158,7 +189,7 @@ impl Uploader {
     pub(crate) fn review(&mut self, member: &ArchivingMember<'_>) -> Result<(), Error> {
         self.forget_end();
         let end = self.find_end(member)?;
-        if end.position.gap == 0 || self.archive.descent()?.is_replaced(end.history.name) {
+        if !end.has_begun() || self.archive.descent()?.is_replaced(end.history.name) {
             self.upload(member, true)?;
         }
         Ok(())
@@ -170,7 +201,7 @@ impl Uploader {
         const ATTEMPTS_MAX: usize = 5;
         for _ in 0..ATTEMPTS_MAX {
             let end = self.find_end(member)?;
-            let end = self.refresh(member, end, true)?;
+            let end = self.refresh(member, end, IfDamaged::Keep)?;
             let insists = adds_mark && unmarked_secs(member, &end.position).is_some();
             if let Some(aligned) = self.upload(member, insists)? {
                 return Ok(aligned);
@@ -184,22 +215,27 @@ impl Uploader {
     fn upload(&mut self, member: &ArchivingMember<'_>, insists: bool) -> Result<Option<Aligned>, Error> {
         let mut end = self.find_end(member)?;
         self.probe(member)?;
+
         // The next section is a gap. A lagging member must catch up first, or the history would resume at an
         // earlier revision than the lost sections had.
-        if end.position.gap == 0 && !(member.catch_up)() {
+        if !end.has_begun() && !(member.catch_up)() {
             return Err(Error::Lagging);
         }
-        let (snapshot, secs) = (member.snapshot()?, member.now().secs);
+
+        let snapshot = member.snapshot()?;
+        let secs = member.now().secs;
         loop {
             let section = next_section(member, &snapshot, &end.position, self.settings.section_bytes)?;
-            let (from, to) = (section.from, section.to);
+            let Section { from, to, .. } = section;
             let is_gap = to.gap == to.sequence;
+
             // Upload a time mark only if it dates earlier events. Any other mark merely shows that the
             // cluster is still running.
             let is_idle = section.events.is_empty() || from.is_timed && section.has_only_marks();
             if is_idle && !is_gap && !insists {
                 return Ok(Some(Aligned { snapshot, secs, end }));
             }
+
             // Before taking over, look for higher section numbers in the names of objects. The previous
             // uploader may have written a base for a section that was then lost, and that number must not be
             // reused.
@@ -208,42 +244,51 @@ impl Uploader {
                 self.forget_end();
                 return self.find_end(member).map(|_| None);
             }
-            let is_of_other = (from.uploader, end.run) != (member.id, member.run);
-            self.findings.lock().checked.take_if(|it| is_gap || is_of_other && *it != from.sequence);
+
+            // The last check no longer vouches for the archive after a gap, or after sections of another
+            // process that it did not cover.
+            let follows_other_process = from.uploader != member.id || end.run != member.run;
+            let is_outdated =
+                |checked: &mut u64| is_gap || follows_other_process && *checked != from.sequence;
+            self.findings.lock().checked.take_if(is_outdated);
+
             let name = Changes::single(to.sequence).to_string();
             let began_secs = member.now().secs;
             if !end.history.create(&name, vec![section])? {
-                let now = self.refresh(member, end.clone(), true)?;
-                if (now.history.name, now.position.sequence) == (end.history.name, from.sequence) {
-                    let name = end.history.path(&name);
-                    return Err(Error::Bucket(format!(
-                        "the storage refuses to create {name}, but does not list it; look for a lock on the \
-                         bucket"
-                    )));
-                }
+                self.follow_other_writer(member, &end, &name)?;
                 return Ok(None);
             }
-            if is_gap && to.sequence > 1 {
-                tracing::warn!(
-                    "archived-revision" = from.revision,
-                    revision = to.revision,
-                    "the archive has a gap: the changes between these revisions cannot be restored; a new \
-                     base follows"
-                );
-            } else if from.uploader != member.id {
-                tracing::info!(
-                    history = %end.history.name, revision = to.revision, "this member uploads the archive"
-                );
-            }
+            log_upload(end.history.name, &from, &to);
             self.findings.lock().note_upload(to.sequence, [began_secs, member.now().secs]);
             end = self.remember(member, end.history, to, member.run);
-            if (to.revision, to.index) == (snapshot.commit().revision, snapshot.commit().applied_index) {
+
+            let commit = snapshot.commit();
+            if to.revision == commit.revision && to.index == commit.applied_index {
                 return Ok(Some(Aligned { snapshot, secs, end }));
             }
             member.step()?;
         }
     }
 
+    /// Reads the new end after the name of the section that follows `end` was found taken. Fails if the end
+    /// has not moved, because every further attempt would go the same way.
+    fn follow_other_writer(
+        &mut self,
+        member: &ArchivingMember<'_>,
+        end: &Archived,
+        taken: &str,
+    ) -> Result<(), Error> {
+        let now = self.refresh(member, end.clone(), IfDamaged::Keep)?;
+        if now.history.name == end.history.name && now.position.sequence == end.position.sequence {
+            let name = end.history.path(taken);
+            return Err(Error::Bucket(format!(
+                "the storage refuses to create {name}, but does not list it; look for a lock on the bucket"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Notes the end of the history, and lets the store drop the compacted changes before it.
     fn remember(
         &mut self,
         member: &ArchivingMember<'_>,
@@ -269,26 +314,29 @@ impl Uploader {
         Some(end.position)
     }
 
-    /// Reads the end of the history again. With `keeps_damaged`, a damaged last section stays the end, so
-    /// that a check can report it.
+    /// Reads the end of the history again, listing only the sections from `end` on.
     fn refresh(
         &mut self,
         member: &ArchivingMember<'_>,
         end: Archived,
-        keeps_damaged: bool,
+        if_damaged: IfDamaged,
     ) -> Result<Archived, Error> {
         let catalog = end.history.catalog_from(end.position.sequence)?;
         let is_last = catalog.last_sequence() == end.position.sequence;
+
         let (position, run) = match end.history.head_of(&catalog) {
             // Compare the positions too, because another section may have reused the number of a lost
             // section.
             Ok(head) if is_last && head.is_none_or(|it| it.position == end.position) => {
                 (end.position, end.run)
             }
+            // Another member has written more, and this store agrees with it.
             Ok(Some(head)) if !is_last && head.fit(member)? != Fit::Contradicts => (head.position, head.run),
+            // The section can't be read now, but this member has read or written it before.
             Err(Error::Missing(_) | Error::WrongKey { .. }) if is_last => (end.position, end.run),
-            Err(Error::Damaged { .. }) if is_last && keeps_damaged => (end.position, end.run),
+            Err(Error::Damaged { .. }) if is_last && if_damaged == IfDamaged::Keep => (end.position, end.run),
             Err(error) if !error.is_unreadable() => return Err(error),
+            // Sections were lost or can't be read, or a copy of the cluster has written here.
             _ => {
                 self.forget_end();
                 return self.find_end(member);
@@ -299,32 +347,83 @@ impl Uploader {
 
     /// Finds the history that this member continues, or begins a new one.
     fn find_end(&mut self, member: &ArchivingMember<'_>) -> Result<Archived, Error> {
-        // If the encryption key has changed, look up the end again as after a restart. The member must
-        // continue only a section that the present keys can decrypt.
-        let key = self.archive.keys()?.public_key();
-        if key != self.key {
-            let mut findings = self.findings.lock();
-            (findings.old_key_end, findings.checked) = (findings.written, None);
-            self.key = key;
-            self.end = None;
-        }
+        self.notice_new_key()?;
         if let Some(end) = self.end.clone() {
             return Ok(end);
         }
+
         // Fetch the members' records before listing the archive. A member records a history after writing its
         // first section, so in the other order a new history could seem to have vanished.
         let records = (member.records)();
         let descent = self.archive.descent()?;
+        let (name, parent) = self.choose_history(member, &records, &descent)?;
+        let history = HistoryDirectory::new(self.archive.clone(), name);
+        let empty = Catalog::default();
+        let catalog = descent.catalog(name).unwrap_or(&empty);
+
+        // A member that has seen the history since its start has the right place, and repairs a loss itself.
+        let is_first_sight = self.seen_in(name).is_none();
+        if is_first_sight {
+            loss::check_end(name, catalog, &records)?;
+        }
+
+        // The keys must be known to fit before anything is written. Reading the last section proves that.
+        let head = history.head_of(catalog);
+        if !matches!(head, Ok(Some(_))) {
+            check_keys(&history, parent.map(|(fork, _)| fork.parent), &descent)?;
+        }
+
+        let is_new = catalog.last_number() == 0 && catalog.parent.is_none();
+        if is_new && let Some(parent) = parent {
+            record_parent(&history, &descent, member.store.appended().revision, parent)?;
+        }
+
+        let head = match head {
+            Ok(head) => head.unwrap_or_default(),
+            Err(error) => LastSection {
+                position: self.skip_unreadable(member, catalog.last_sequence(), error)?,
+                ..LastSection::default()
+            },
+        };
+        if is_first_sight {
+            self.findings = Arc::default();
+        }
+        let position = self.skip_lost(name, catalog, head.position);
+        Ok(self.remember(member, history, position, head.run))
+    }
+
+    /// Forgets the end if the encryption key has changed, as a restart would. The member must continue only a
+    /// section that the present keys can decrypt.
+    fn notice_new_key(&mut self) -> Result<(), Error> {
+        let key = self.archive.keys()?.public_key();
+        if key != self.key {
+            self.key = key;
+            self.forget_end();
+
+            let mut findings = self.findings.lock();
+            findings.old_key_end = findings.written;
+            findings.checked = None;
+        }
+        Ok(())
+    }
+
+    /// Returns the history to write to, and the parent to record if that history is still empty.
+    fn choose_history(
+        &mut self,
+        member: &ArchivingMember<'_>,
+        records: &[Recorded],
+        descent: &Descent,
+    ) -> Result<(HistoryName, Option<Parent>), Error> {
         let new = HistoryName {
             generation: descent.next_generation(),
             cluster_id: member.cluster_id,
             id: member.history_id.unwrap_or(0),
         };
         let restored = descent.restored_from(member.snapshot()?.tables());
-        let facts =
-            HistoryFacts::gather(member, &records, (&self.archive.bucket.url(), &descent), &self.left)?;
-        let (name, parent) = match facts.choose() {
-            Choice::Continue(name) => (name, restored),
+        let facts = HistoryFacts::gather(member, records, (&self.archive.bucket.url(), descent), &self.left)?;
+
+        match facts.choose() {
+            Choice::Continue(name) => Ok((name, restored)),
             Choice::Begin => {
                 if !records.is_empty() {
                     tracing::warn!(
@@ -335,38 +434,12 @@ impl Uploader {
                 // copied here, and would overwrite those with the same numbers.
                 let after_recorded = records.iter().map(|it| it.history.generation.saturating_add(1));
                 let generation = after_recorded.fold(new.generation, u32::max);
-                (HistoryName { generation, ..new }, facts.predecessor.or(restored))
+                Ok((HistoryName { generation, ..new }, facts.predecessor.or(restored)))
             }
-            Choice::Leave(name) => (new, Some((self.leave(name), None))),
-            Choice::Vanished(name) => return Err(Error::Vanished(Loss::of(name, &records))),
-            Choice::Foreign(name) => return Err(Error::OtherHistory(name.to_string())),
-        };
-        let history = HistoryDirectory::new(self.archive.clone(), name);
-        let empty = Catalog::default();
-        let catalog = descent.catalog(name).unwrap_or(&empty);
-        // A member that has seen the history since its start has the right place, and repairs a loss itself.
-        if self.seen_in(name).is_none() {
-            loss::check_end(name, catalog, &records)?;
+            Choice::Leave(name) => Ok((new, Some((self.leave(name), None)))),
+            Choice::Vanished(name) => Err(Error::Vanished(Loss::of(name, records))),
+            Choice::Foreign(name) => Err(Error::OtherHistory(name.to_string())),
         }
-        let head = history.head_of(catalog);
-        if !matches!(head, Ok(Some(_))) {
-            check_keys(&history, parent.map(|(fork, _)| fork.parent), &descent)?;
-        }
-        if let Some(parent) = parent.filter(|_| catalog.last_number() == 0 && catalog.parent.is_none()) {
-            record_parent(&history, &descent, member.store.appended().revision, parent)?;
-        }
-        let head = match head {
-            Ok(head) => head.unwrap_or_default(),
-            Err(error) => LastSection {
-                position: self.skip_unreadable(member, catalog.last_sequence(), error)?,
-                ..LastSection::default()
-            },
-        };
-        if self.seen_in(name).is_none() {
-            self.findings = Arc::default();
-        }
-        let position = self.skip_lost(name, catalog, head.position);
-        Ok(self.remember(member, history, position, head.run))
     }
 
     /// Notes that this member no longer continues `parent`. Returns the last point that the member provably
@@ -387,6 +460,7 @@ impl Uploader {
         if last_number.max(seen.sequence) <= head.sequence {
             return head;
         }
+
         // If `seen.gap` is 0, `seen` is an earlier result of this function, and already lies beyond the lost
         // sections.
         let after_seen = seen.sequence + if seen.gap == 0 { 0 } else { UNSEEN_SECTIONS_MAX };
@@ -435,13 +509,28 @@ impl Archived {
     }
 }
 
+/// Logs a section that is a gap, or with which this member takes over. The gap that begins every history is
+/// no loss.
+fn log_upload(history: HistoryName, from: &SectionEnd, to: &SectionEnd) {
+    if to.gap == to.sequence && to.sequence > 1 {
+        tracing::warn!(
+            "archived-revision" = from.revision,
+            revision = to.revision,
+            "the archive has a gap: the changes between these revisions cannot be restored; a new base \
+             follows"
+        );
+    } else if from.uploader != to.uploader {
+        tracing::info!(%history, revision = to.revision, "this member uploads the archive");
+    }
+}
+
 /// Records the parent of a new history, before the first section is written. If the parent's `last_sequence`
 /// is given, also records that the new history replaces the parent.
 fn record_parent(
     history: &HistoryDirectory,
     descent: &Descent,
     first_revision: i64,
-    (fork, last_sequence): (Fork, Option<u64>),
+    (fork, last_sequence): Parent,
 ) -> Result<(), Error> {
     if last_sequence.is_none() {
         tracing::warn!(
@@ -450,6 +539,7 @@ fn record_parent(
             "this cluster begins a second history in the archive; a restore has to be told which one is meant"
         );
     }
+
     // Write the parent object last: once it exists, this function is not called again. So a failed attempt is
     // repeated in full.
     if let Some(sequence) = last_sequence {
