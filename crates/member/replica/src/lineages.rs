@@ -161,7 +161,9 @@ impl Lineages {
     }
 
     pub fn summary(&self) -> Summary {
-        let (identity, sources) = (self.identity(), &self.sources);
+        let identity = self.identity();
+        let sources = &self.sources;
+
         // Read this flag before the revision, users and leases. A write that is applied in between then shows
         // in at least one of them.
         let has_unapplied_write = sources.status.has_unapplied_write();
@@ -209,7 +211,8 @@ impl Lineages {
     /// another lineage, like [`adopt`](Self::adopt).
     pub(crate) fn skip_entries(&self) -> Vec<MemberId> {
         self.update(|state| {
-            (state.entries, state.has_queried) = (state.entries + 1, false);
+            state.entries += 1;
+            state.has_queried = false;
             self.complete_from_leader(state.identity.after_snapshot(), state)
         })
     }
@@ -259,15 +262,19 @@ impl Lineages {
     fn update(&self, change: impl FnOnce(&mut State) -> LineageIdentity) -> Vec<MemberId> {
         let mut state = self.state.lock();
         let identity = change(&mut state);
-        if std::mem::replace(&mut state.identity, identity) == identity {
+        if state.identity == identity {
             return Vec::new();
         }
+        state.identity = identity;
+
         let others = state
             .contacts
             .values()
             .filter(|contact| contact.summary.is_some_and(|other| other.identity.differs_from(identity)))
             .map(|contact| contact.id)
             .collect();
+
+        // Every raft message needs the lock, so it is not held while the files are synced.
         drop(state);
         if let Some(lineage) = identity.lineage() {
             let id = format!("{:016x}", lineage.id);
@@ -377,7 +384,8 @@ impl Lineages {
     /// Records durably that the other lineages in `meetings()` are obsolete. Returns the IDs of the members
     /// in those meetings.
     pub fn dismiss(&self) -> std::io::Result<Vec<MemberId>> {
-        let (meetings, mut dismissed) = (self.meetings(), self.state.lock().dismissed.clone());
+        let meetings = self.meetings();
+        let mut dismissed = self.state.lock().dismissed.clone();
         dismissed.extend(meetings.iter().map(|meeting| meeting.other.lineage_key()));
         self.sources.files.save_dismissed(&dismissed)?;
         self.state.lock().dismissed.extend(dismissed);
