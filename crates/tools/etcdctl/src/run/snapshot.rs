@@ -184,6 +184,20 @@ fn publish(part: &Path, path: &Path) -> io::Result<()> {
     }
 }
 
+/// Pieces are collected up to this size, because each write costs two switches between threads.
+const WRITE_BYTES: usize = 512 << 10;
+
+/// Writes `buffer` to `file`, and returns it empty.
+async fn write_out(file: &Arc<File>, mut buffer: Vec<u8>) -> io::Result<Vec<u8>> {
+    let file = file.clone();
+    blocking(move || {
+        (&*file).write_all(&buffer)?;
+        buffer.clear();
+        Ok(buffer)
+    })
+    .await
+}
+
 /// Writes the backup to `target` and checks its SHA-256. Returns the version of the server.
 async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
     let broken = |error: client::Error| Failure { status: ExitReason::Interrupted as u8, ..error.into() };
@@ -193,20 +207,28 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
     let mut sum = Checksum::default();
     let mut progress: Option<Progress> = None;
     let (mut received, mut version) = (0, String::new());
+    let mut unwritten = Vec::new();
+
     let mut pieces = client.snapshot();
     while let Some(piece) = pieces.next().await {
         let piece = piece.map_err(broken)?;
-        let (file, blob) = (file.clone(), piece.blob.clone());
         received += piece.blob.len() as u64;
         let total = received + piece.remaining_bytes;
-        blocking(move || (&*file).write_all(&blob)).await.map_err(write(Some(total)))?;
+
+        unwritten.extend_from_slice(&piece.blob);
+        if unwritten.len() >= WRITE_BYTES {
+            unwritten = write_out(&file, unwritten).await.map_err(write(Some(total)))?;
+        }
+
         if !notes::are_held() {
             progress.get_or_insert_with(|| Progress::new("saving", Unit::Bytes, total)).set_done(received);
         }
         sum.add(&piece.blob);
         version = piece.version;
     }
+    write_out(&file, unwritten).await.map_err(write(Some(received)))?;
     drop(progress);
+
     if received % 512 != CHECKSUM_BYTES as u64 || !sum.is_valid() {
         return Err(interrupted(format!("the backup is damaged: wrong SHA-256 after {received} bytes")));
     }
