@@ -4,12 +4,12 @@
 //! first, but only briefly: a lease must not expire because the disk of one follower is slow.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use auth::Principal;
 use bytes::Bytes;
 use call_middleware::access::{Access, CallHead};
+use parking_lot::Mutex;
 use types::{ErrorKind, KeyRange, LeaseId};
 
 /// A check waits for current data for at most the lease's TTL divided by this number.
@@ -17,19 +17,25 @@ const WAITS_PER_TTL: u32 = 20;
 /// The bounds of that wait. The upper one is below the usual timeout of clients, which is five seconds.
 const WAIT_MIN: Duration = Duration::from_millis(50);
 const WAIT_MAX: Duration = Duration::from_secs(3);
-/// After a wait has timed out, no check waits for this long. Otherwise the waits would limit how many leases
-/// one stream can keep alive.
-const WAIT_PAUSE_MS: u64 = 10_000;
+/// How long a `Lag` is remembered. If every check waited in vain, that would limit how many leases one stream
+/// can keep alive.
+const LAG_KEPT_MS: u64 = 10_000;
 
 pub(crate) struct LeasePermissions {
     access: Arc<Access>,
-    /// The time from which checks wait for current data again.
-    waits_from_ms: AtomicU64,
+    lag: Mutex<Lag>,
+}
+
+/// A wait for current data that has timed out. Only checks that may wait longer try again before `until_ms`.
+#[derive(Clone, Copy, Default)]
+struct Lag {
+    exceeds: Duration,
+    until_ms: u64,
 }
 
 impl LeasePermissions {
     pub(crate) fn new(access: Arc<Access>) -> Self {
-        LeasePermissions { access, waits_from_ms: AtomicU64::new(0) }
+        LeasePermissions { access, lag: Mutex::default() }
     }
 
     /// Checks that the caller may write all keys of a lease, which is the condition for renewing it.
@@ -56,16 +62,18 @@ impl LeasePermissions {
     /// Waits until this member has applied all acknowledged writes, unless that takes too long for the lease.
     pub(crate) async fn try_to_catch_up(&self, id: LeaseId) {
         let replica = &self.access.replica;
-        if replica.now_ms() < self.waits_from_ms.load(Relaxed) {
-            return;
-        }
-
         let ttl_secs = replica.leases().view().get(id).map_or(0, |lease| lease.ttl_secs.unsigned_abs());
         let wait = (Duration::from_secs(ttl_secs) / WAITS_PER_TTL).clamp(WAIT_MIN, WAIT_MAX);
 
-        // An error of the barrier, as during an election, must not fail the request either.
-        if tokio::time::timeout(wait, replica.reads().barrier()).await.is_err() {
-            self.waits_from_ms.store(replica.now_ms() + WAIT_PAUSE_MS, Relaxed);
+        let lag = *self.lag.lock();
+        if wait <= lag.exceeds && replica.now_ms() < lag.until_ms {
+            return;
+        }
+
+        // No error of the barrier fails the request, which would succeed without authentication.
+        let catch_up = async { while replica.reads().barrier().await == Err(ErrorKind::LeaderChanged) {} };
+        if tokio::time::timeout(wait, catch_up).await.is_err() {
+            *self.lag.lock() = Lag { exceeds: wait, until_ms: replica.now_ms() + LAG_KEPT_MS };
         }
     }
 
