@@ -34,7 +34,7 @@ pub(crate) fn trials(
         Trial::test("every_page_is_in_the_summary", summary),
         Trial::test("every_link_leads_somewhere", links),
         Trial::test("every_test_and_file_that_is_named_is_there", names),
-        Trial::test("rust_code_on_the_pages_is_from_crate_client", rust_code),
+        Trial::test("code_on_the_pages_is_from_tested_programs", program_code),
     ];
     for page in pages()? {
         let name = format!("the_commands_of {}", shown(&page));
@@ -312,29 +312,37 @@ fn headings(page: &Path) -> Result<BTreeSet<String>, Failed> {
     Ok(headings.map(as_linked).collect())
 }
 
-/// Rust code on a page is an excerpt of the examples or the documentation of crate `client`, which its tests
-/// compile.
-fn rust_code() -> Told {
+/// Rust, Go and Python on a page are excerpts of examples or of documentation that other tests compile.
+fn program_code() -> Told {
     /// The lines without indentation, comment marks, and the lines that rustdoc hides.
     fn bare(code: &str) -> String {
-        let lines = code.lines().map(|line| line.trim_start_matches("//!").trim());
+        let lines = code.lines().map(|line| line.trim_start_matches("//!").trim_start_matches("///").trim());
         let visible = lines.filter(|line| !line.starts_with("# "));
         visible.collect::<Vec<_>>().join("\n")
     }
-    let mut sources = bare(&read("crates/net/client/src/lib.rs")?);
-    for example in files("crates/net/client/examples", "rs")? {
-        sources += &bare(&fs::read_to_string(example)?);
+
+    let mut sources = String::new();
+    for (folder, extension) in [
+        ("crates/net/client/examples", "rs"),
+        ("crates/tools/keelson", "rs"),
+        ("testing/xtask/clients/go/registry", "go"),
+        ("testing/xtask/clients/registry", "py"),
+    ] {
+        for file in files(folder, extension)? {
+            sources += &bare(&fs::read_to_string(file)?);
+        }
     }
-    let block = Regex::new("(?s)```rust\n(.*?)```").expect("a pattern");
+
+    let block = Regex::new("(?s)```(?:rust|go|python)\n(.*?)```").expect("a pattern");
     let mut count = 0;
     for page in pages()? {
         for found in block.captures_iter(&fs::read_to_string(&page)?) {
             let (page, code) = (shown(&page), &found[1]);
-            assert!(sources.contains(&bare(code)), "{page}: not in crate client:\n{code}");
+            assert!(sources.contains(&bare(code)), "{page}: not in a tested program:\n{code}");
             count += 1;
         }
     }
-    assert!(count > 0, "no Rust code was found");
+    assert!(count > 0, "no code was found");
     Ok(())
 }
 
