@@ -5,6 +5,7 @@ mod docs;
 mod packages;
 mod programs;
 mod zeabur;
+mod zsh;
 
 use std::process::ExitCode;
 
@@ -25,6 +26,7 @@ fn main() -> ExitCode {
     };
     trials.extend(deploy::trials(programs, &lacks));
     trials.extend(zeabur::trials(programs, &lacks));
+    trials.extend(zsh::trials());
     trials.extend(packages::trials(programs, &lacks));
     trials.push(programs::trial(programs));
     if arguments.ignored {

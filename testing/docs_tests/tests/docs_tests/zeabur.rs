@@ -455,7 +455,9 @@ fn backup_file(programs: &Programs) -> Outcome {
     let commands = format!(
         r#"{THREE_MEMBERS}
         deploy gateway
-        for name in etcd1 etcd2; do eventually prints acknowledged etcdctl --endpoints=$name:2379 get key; done
+        for name in etcd1 etcd2; do
+            eventually prints acknowledged etcdctl --endpoints=$name:2379 get key
+        done
         eventually env -u ETCDCTL_USER {save} --password="${{root#root:}}"
         eventually etcdctl --endpoints=etcd1:2379 put key later
 
