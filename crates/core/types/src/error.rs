@@ -181,11 +181,10 @@ error_kinds! {
     /// A watcher needs a change whose record is damaged on this member. Other members can serve the watch.
     HistoryUnreadable: Unavailable, "etcdserver: a change that the watch needs is damaged on this member";
     /// Reported by health checks: a write to this member's raft log hangs.
+    /// A member whose files were removed while it ran also refuses writes with this error.
     LogStalled: Unavailable, "etcdserver: the disk of this member does not finish writing the raft log";
     /// Reported by health checks: this member is the leader, but no quorum acknowledges its entries.
     CommitStalled: Unavailable, "etcdserver: no quorum of the members finishes writing the raft log";
-    /// Files of this member were removed or moved while it ran, so its next start would lack a write.
-    FilesLost: Unavailable, "etcdserver: files of this member are gone";
 }
 
 impl ErrorKind {
@@ -240,6 +239,12 @@ mod tests {
         for unknown in ["", "etcdserver: no leader today", "key etcdserver: no leader"] {
             assert_eq!(ErrorKind::from_text(unknown), None);
         }
+    }
+
+    /// Crate `client` exports the enum, so a new variant would break programs that match on all of them.
+    #[test]
+    fn error_kinds_stay_as_released() {
+        assert_eq!(KINDS.len(), 80);
     }
 
     /// Clients repeat a write after `DeadlineExceeded`, `Canceled` and errors about their token, but not

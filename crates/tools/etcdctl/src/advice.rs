@@ -186,9 +186,9 @@ fn advice_for_server_error(kind: ErrorKind) -> Option<&'static str> {
              and then clear the alarm with `etcdctl alarm disarm`. Until then, writes are refused. Without \
              an alarm, a record of this member is damaged: use another member, and see this one's log."
         }
-        ErrorKind::FilesLost => {
-            "Do not restart the member yet: its process may have the only copy of the data. Save that with \
-             `etcdctl snapshot save`, and then run `etcdctl doctor`."
+        ErrorKind::LogStalled => {
+            "Its disk hangs, or its files are gone; `etcdctl doctor` says which. Do not restart the member \
+             yet: its process may have the only copy of the data. Save that with `etcdctl snapshot save`."
         }
         ErrorKind::LogsContradict => {
             "One of the two has lost acknowledged writes; see the member's log for details. Use other \

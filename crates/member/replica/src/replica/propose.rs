@@ -276,7 +276,7 @@ impl Proposals {
             Some(reason) => return Err(reason),
             // A login needs no durability, and the operator needs one to save a backup.
             None if self.status.file_loss.is_found() && !is_login(&payload) => {
-                return Err(ErrorKind::FilesLost);
+                return Err(ErrorKind::LogStalled);
             }
             None => {}
         }

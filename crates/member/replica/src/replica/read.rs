@@ -95,7 +95,7 @@ impl Reads {
     pub async fn probe(&self, linearizable: bool) -> Result<(), ErrorKind> {
         if linearizable {
             if self.status.file_loss.is_found() {
-                return Err(ErrorKind::FilesLost);
+                return Err(ErrorKind::LogStalled);
             }
             if let Some(stall) = self.status.raft().stall {
                 return Err(stall.into());
