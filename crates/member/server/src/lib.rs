@@ -9,8 +9,8 @@
 //! | [`archiver`] | the times of revisions, and the archive |
 //!
 //! Module `ports` binds the sockets, and routes the requests that crate [`connections`] receives. Module
-//! `confine` limits the files that the process may open. The binary calls [`run()`], and [`Embedded`] runs the
-//! same code inside another program.
+//! `confine` limits the files that the process may open. The binary calls [`run()`], and [`Embedded`] runs
+//! the same code inside another program.
 
 #[cfg_attr(not(target_os = "linux"), path = "unconfined.rs")]
 mod confine;
