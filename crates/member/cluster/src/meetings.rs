@@ -26,8 +26,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// While callers are being judged, the member checks for new ones at this interval.
 const NEW_CALLER_INTERVAL: Duration = Duration::from_millis(50);
 
-const CHOICES: &str = "Stop the members of the unwanted one, move their data directories away and start them \
-    again: they are replaced, or wait for `etcdctl member replace`. If the chosen history has no quorum, \
+const CHOICES: &str = "Stop the members of the unwanted one, and move their data directories away. For each, \
+    run `etcdctl member replace` in the chosen history (`member add` if it is not listed there), and start \
+    it with the printed settings. If the chosen history has no quorum, \
     stop all members and run `etcdutl recover DIRECTORY --data-dir=NEW` with its data. To keep this member's \
     history while the other runs, run `etcdctl endpoint keep` at this member";
 

@@ -20,7 +20,7 @@ impl PeerState {
     pub(crate) fn own(replica: &Replica) -> Self {
         PeerState {
             election_timeout_ms: Some(replica.election_timeout().as_millis() as u64),
-            has_lost_files: replica.status.file_loss.is_found(),
+            has_lost_files: replica.status.file_loss.is_reported(),
         }
     }
 

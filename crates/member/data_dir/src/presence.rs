@@ -3,7 +3,7 @@
 //! A member writes through open handles, which keep working after their files are removed. So no write
 //! reveals the loss. Only a definite result of the file system counts as a loss here, never a failed call.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -21,6 +21,8 @@ pub struct Presence {
     newest_segment: Option<String>,
     /// The result of the previous check.
     suspect: Option<PathBuf>,
+    /// Whether a file was lost from a directory that was in place.
+    has_lost_file: bool,
 }
 
 impl Presence {
@@ -32,6 +34,7 @@ impl Presence {
             log_dir: dir.wal(),
             newest_segment: None,
             suspect: None,
+            has_lost_file: false,
         }
     }
 
@@ -43,7 +46,17 @@ impl Presence {
 
         let previous = self.suspect.take();
         self.suspect = self.first_missing(store_files);
-        if previous == self.suspect { previous } else { None }
+        let lost = previous.filter(|path| Some(path) == self.suspect.as_ref())?;
+
+        self.has_lost_file |= self.directories.iter().all(|directory| directory.path != lost);
+        Some(lost)
+    }
+
+    /// Whether the very directories that were missing are in place again, with their files. A single file
+    /// that returns does not count, because it may be a copy of the one that the member writes to.
+    pub fn is_back(&mut self, store_files: &[PathBuf]) -> bool {
+        let is_complete = self.missing(store_files).is_none() && self.suspect.is_none();
+        is_complete && !self.has_lost_file && self.directories.iter().all(HeldDirectory::is_in_place)
     }
 
     fn first_missing(&mut self, store_files: &[PathBuf]) -> Option<PathBuf> {
@@ -98,8 +111,17 @@ impl HeldDirectory {
             Err(error) => return matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
         };
 
-        let held = self.handle.as_ref().and_then(|handle| handle.metadata().ok());
-        held.is_some_and(|held| held.dev() != found.dev() || held.ino() != found.ino())
+        self.is_same_as(&found) == Some(false)
+    }
+
+    /// Whether the path leads to the directory that was opened. A failed call shows neither this nor a loss.
+    fn is_in_place(&self) -> bool {
+        self.path.metadata().is_ok_and(|found| self.is_same_as(&found) == Some(true))
+    }
+
+    fn is_same_as(&self, found: &Metadata) -> Option<bool> {
+        let held = self.handle.as_ref()?.metadata().ok()?;
+        Some(held.dev() == found.dev() && held.ino() == found.ino())
     }
 }
 
@@ -116,14 +138,19 @@ mod tests {
     const COPY: &str = "member/wal/saved.wal";
     const MANIFEST: &str = "member/kv/MANIFEST";
 
-    /// Applies `change` to a path in a new data directory. Returns whether that path is reported as missing.
-    fn is_noticed(path: &str, change: impl FnOnce(&Path)) -> bool {
+    fn new_data_dir() -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         for file in [OLD_SEGMENT, NEW_SEGMENT, COPY, MANIFEST, "member/snap/db.imported"] {
             let file = root.path().join(file);
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, "").unwrap();
         }
+        root
+    }
+
+    /// Applies `change` to a path in a new data directory. Returns whether that path is reported as missing.
+    fn is_noticed(path: &str, change: impl FnOnce(&Path)) -> bool {
+        let root = new_data_dir();
         let store_files = [root.path().join(MANIFEST)];
         let mut presence = Presence::hold(&DataDir::new(root.path(), None));
         assert_eq!(presence.missing(&store_files), None);
@@ -151,6 +178,33 @@ mod tests {
                 fs::create_dir(path).unwrap();
             }));
         }
+    }
+
+    /// Moves a path away until that is noticed. Then calls `put_back` with its new and its original name.
+    fn is_back_after(path: &str, put_back: impl FnOnce(&Path, &Path)) -> bool {
+        let root = new_data_dir();
+        let mut presence = Presence::hold(&DataDir::new(root.path(), None));
+        presence.missing(&[]);
+
+        let path = root.path().join(path);
+        let moved = root.path().join("moved");
+        fs::rename(&path, &moved).unwrap();
+        presence.missing(&[]);
+        assert!(presence.missing(&[]).is_some());
+        assert!(!presence.is_back(&[]));
+
+        put_back(&moved, &path);
+        presence.is_back(&[])
+    }
+
+    #[test]
+    fn only_the_same_directory_counts_as_back() {
+        assert!(is_back_after("member", |moved, path| fs::rename(moved, path).unwrap()));
+        assert!(is_back_after("member/wal", |moved, path| symlink(moved, path).unwrap()));
+
+        assert!(!is_back_after("member/snap", |_, path| fs::create_dir(path).unwrap()));
+        assert!(!is_back_after("member", |_, path| symlink(path, path).unwrap()));
+        assert!(!is_back_after(NEW_SEGMENT, |_, path| fs::write(path, "").unwrap()));
     }
 
     #[test]

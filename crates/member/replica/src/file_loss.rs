@@ -9,18 +9,36 @@ use types::MemberId;
 #[derive(Default)]
 pub struct FileLoss {
     is_found: AtomicBool,
+    /// Whether the files are back, while the member still refuses writes.
+    is_ending: AtomicBool,
     /// The members whose raft messages are still accepted. `None` stands for all.
     accepted: RwLock<Option<BTreeSet<MemberId>>>,
 }
 
 impl FileLoss {
-    /// Makes this member refuse writes and fail its health checks, until it is restarted.
+    /// Makes this member refuse writes and fail its health checks.
     pub fn set_found(&self) {
         self.is_found.store(true, SeqCst);
     }
 
     pub fn is_found(&self) -> bool {
         self.is_found.load(SeqCst)
+    }
+
+    /// Whether other members are told of the loss.
+    pub fn is_reported(&self) -> bool {
+        self.is_found() && !self.is_ending.load(SeqCst)
+    }
+
+    pub fn stop_reporting(&self) {
+        self.is_ending.store(true, SeqCst);
+    }
+
+    /// Makes this member accept writes and all raft messages again.
+    pub fn clear(&self) {
+        self.is_found.store(false, SeqCst);
+        self.is_ending.store(false, SeqCst);
+        *self.accepted.write() = None;
     }
 
     /// Makes this member ignore raft messages, except those from `members`.

@@ -28,6 +28,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         trial!(sole_member_without_its_manifest_refuses_writes_and_can_be_backed_up),
         trial!(cluster_without_any_files_can_be_backed_up_by_root),
         trial!(member_without_files_acknowledges_nothing_and_stops_beside_a_quorum),
+        trial!(members_continue_when_their_renamed_directories_are_back),
         trial!(directories_are_locked_against_the_cleaner_of_tmp),
         trial!(doctor_names_no_tool_for_loose_segments),
     ]
@@ -86,9 +87,38 @@ async fn member_without_files_acknowledges_nothing_and_stops_beside_a_quorum(
     expect(is_explained, &first.log_end())
 }
 
+async fn members_continue_when_their_renamed_directories_are_back(tools: &Tools) -> Result<(), String> {
+    // Of two members, neither can stop because the other has a quorum.
+    let members = Members::start([tools.ours.as_path(); 2]).await?;
+    for server in &members.0 {
+        wait_until_locked(server).await?;
+    }
+
+    let rename = |server: &Server, from: &str, to: &str| {
+        let dir = server.data_dir();
+        fs::rename(dir.join(from), dir.join(to)).map_err(|error| error.to_string())
+    };
+
+    members.0.iter().try_for_each(|server| rename(server, "member", "moved"))?;
+    for server in &members.0 {
+        wait_until_noticed(server).await?;
+    }
+
+    members.0.iter().try_for_each(|server| rename(server, "moved", "member"))?;
+    eventually("writes succeed", async || members.etcdctl(tools, 0, &["put", "k", "v"]).await).await?;
+
+    // The checks go on.
+    take_files(&members.0[0])?;
+    wait_for_health(&members.0[0], &["FILES LOST"]).await
+}
+
 /// `systemd-tmpfiles` skips a directory that it can't lock.
 async fn directories_are_locked_against_the_cleaner_of_tmp(tools: &Tools) -> Result<(), String> {
     let server = Server::start(&tools.ours, &[]).await?;
+    wait_until_locked(&server).await
+}
+
+async fn wait_until_locked(server: &Server) -> Result<(), String> {
     for name in ["member", "member/wal", "member/kv", "member/snap"] {
         eventually("the directory is locked", async || {
             let directory = File::open(server.data_dir().join(name)).map_err(|error| error.to_string())?;

@@ -76,7 +76,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             format!("{member} 的檔案在執行期間遭到刪除或搬移"),
             "它拒絕寫入。它的行程可能持有資料的唯一副本，重新啟動就會遺失。",
             "請立即以 `etcdctl snapshot save` 備份它的資料。若其他成員達到多數，請以 `etcdctl member replace` \
-             替換它；否則請還原該備份。",
+             替換它；否則請還原該備份。若目錄只是被改名，改回原名即可。",
         ),
         Problem::DamagedStore => Text::new(
             format!("{member} 的儲存區已損壞"),
@@ -316,7 +316,9 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
 const WITHOUT_QUORUM: &str = "啟動停止的成員。若多數成員已永久遺失，請停止其餘成員，並以它們的資料建立新叢集：etcdutl recover DIRECTORY... \
     --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";
 const MAY_BE_WAITING: &str = "它可能正在等待其他成員或管理員：原因見其監控連接埠的 /health 與日誌。";
-const CHOOSE_HISTORY: &str = "選擇一份歷史。停止另一方的成員，移走它們的資料目錄後再啟動。若選定的一方未達多數，請停止所有成員並執行：etcdutl recover DIRECTORY \
+const CHOOSE_HISTORY: &str = "選擇一份歷史。停止另一方的成員，並移走它們的資料目錄。在選定的一方逐一執行 \
+    `etcdctl member replace`（未列出的成員則用 `member add`），再以印出的設定啟動該成員。\
+    若選定的一方未達多數，請停止所有成員並執行：etcdutl recover DIRECTORY \
     --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";
 
 const UNITS: [&str; 4] = ["秒", "分鐘", "小時", "天"];

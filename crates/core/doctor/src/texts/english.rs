@@ -80,7 +80,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             format!("Files of {member} were removed or moved while it ran"),
             "It refuses writes. Its process may have the only copy of the data, which a restart destroys.",
             "Save its data now with `etcdctl snapshot save`. If the other members have a quorum, replace it \
-             with `etcdctl member replace`. Otherwise restore that backup.",
+             with `etcdctl member replace`. Otherwise restore that backup. If a directory was only renamed, \
+             rename it back instead.",
         ),
         Problem::DamagedStore => Text::new(
             format!("The store of {member} is damaged"),
@@ -381,9 +382,10 @@ const WITHOUT_QUORUM: &str = "Start the members that are down. If a majority is 
     --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";
 const MAY_BE_WAITING: &str = "It may be waiting, for other members or for an operator: /health on its \
     metrics port and its log say why.";
-const CHOOSE_HISTORY: &str = "Choose one history. Stop the members of the other, move their data directories \
-    away and start them again. If the chosen one has no quorum, stop all members and run: etcdutl recover \
-    DIRECTORY --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL \
+const CHOOSE_HISTORY: &str = "Choose one history. Stop the members of the other, and move their data \
+    directories away. For each, run `etcdctl member replace` in the chosen one (`member add` if it is not \
+    listed there), and start it with the printed settings. If the chosen one has no quorum, stop all members \
+    and run: etcdutl recover DIRECTORY --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL \
     --initial-advertise-peer-urls=PEER_URL";
 
 const UNITS: [&str; 4] = ["seconds", "minutes", "hours", "days"];
