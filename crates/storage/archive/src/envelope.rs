@@ -10,6 +10,7 @@ use bytes::{BufMut, Bytes};
 use parking_lot::Mutex;
 
 use crate::Error;
+use crate::error::NOT_ENCRYPTED;
 
 const MAGIC: &[u8; 7] = b"KEELARC";
 const VERSION: u8 = 1;
@@ -111,7 +112,7 @@ impl Keys {
         let object = match self.recipient.is_some() {
             // If unencrypted objects were accepted, anyone who can write to the bucket could forge data.
             true if object.starts_with(MAGIC) => {
-                return Err(wrong_key("it is not encrypted; read it without --archive-key-file"));
+                return Err(wrong_key(NOT_ENCRYPTED));
             }
             false if object.starts_with(AGE_MAGIC) => {
                 return Err(wrong_key("it is encrypted; name its key with --archive-key-file"));

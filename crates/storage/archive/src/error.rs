@@ -7,6 +7,9 @@ use human_time::timeline::{Mark, Nearest};
 
 use crate::HistoryName;
 
+/// The problem of an [`Error::WrongKey`] if the reader has a key and the object needs none.
+pub(crate) const NOT_ENCRYPTED: &str = "it is not encrypted; read it without --archive-key-file";
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The bucket can't be reached, or has refused a request.
@@ -28,7 +31,7 @@ pub enum Error {
     /// A [`WrongKey`](Self::WrongKey) that keeps a member from writing.
     #[error(
         "{0}. This member writes nothing until its key setting fits the archive. If the key is lost, or to \
-         turn encryption on or off, give all members a new, empty URL"
+         turn encryption off, give all members a new, empty URL"
     )]
     LockedOut(Box<Error>),
     #[error(
@@ -144,6 +147,11 @@ impl Error {
             Error::Outside { nearest, .. } => nearest.after.is_none(),
             other => matches!(other, Error::Lagging | Error::NotCompared | Error::NoBase),
         }
+    }
+
+    /// Whether a reader that has a key has refused an object because it is not encrypted.
+    pub(crate) fn is_plain_text(&self) -> bool {
+        matches!(self, Error::WrongKey { problem: NOT_ENCRYPTED, .. })
     }
 
     /// Whether one object is missing, damaged, in cold storage or encrypted with another key, while the

@@ -245,8 +245,13 @@ impl HistoryDirectory {
                 }
                 Some(position) => last = position.gap.min(last) - 1,
                 None if problems.last().is_some_and(Error::is_damage) => last = changes.first - 1,
-                // The object has an unknown key or is in cold storage. Stop, because the same would hold for
-                // the earlier objects.
+                // The key setting has changed since the base. Bisect, because days of objects may follow.
+                None if matches!(problems.last(), Some(Error::WrongKey { .. })) => {
+                    let earlier = Vec::from_iter(catalog.following(start).take_while(|it| it.last < last));
+                    let fits = |it: &Changes| !matches!(self.read_changes(*it), Err(Error::WrongKey { .. }));
+                    last = earlier[..earlier.partition_point(fits)].last().map_or(start, |it| it.last);
+                }
+                // The object is in cold storage. Stop, because the same would hold for the earlier objects.
                 None => break,
             }
         }

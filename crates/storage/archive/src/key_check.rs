@@ -3,6 +3,9 @@
 //! Without a key, it would add plain text to an encrypted archive. With a wrong key, it would write objects
 //! that neither the other members nor a restore can read. Reading the last section usually reveals both. The
 //! check here is for a history whose last section is damaged, lost, or not written yet.
+//!
+//! Plain text never keeps out a member that has a key. That is how encryption is turned on, and how members
+//! take the archive back from one that has written without its key.
 
 use crate::catalog::Catalog;
 use crate::descent::Descent;
@@ -51,6 +54,7 @@ fn open_recent_object(history: &HistoryDirectory, catalog: &Catalog) -> Result<b
     for name in names {
         match history.read(&name) {
             Ok(_) => return Ok(true),
+            Err(error) if error.is_plain_text() => return Ok(true),
             Err(error @ Error::WrongKey { .. }) => return Err(Error::LockedOut(Box::new(error))),
             Err(error) if error.is_unreadable() => {}
             Err(error) => return Err(error),

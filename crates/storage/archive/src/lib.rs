@@ -16,7 +16,7 @@
 //! * an object is removed only after the objects that replace it were read back;
 //! * a member adds sections and bases only to its own history, and removes another history only a retention
 //!   period after an operator has chosen the member's history over it;
-//! * a member whose keys do not open its history writes nothing;
+//! * a member that cannot decrypt its encrypted history writes nothing;
 //! * the names of objects alone decide which history a restore reads.
 //!
 //! All calls block. The crate reads the clock only through [`ArchivingMember`], and reaches object storage

@@ -29,6 +29,9 @@ pub struct ArchiveStatus {
     pub lag_secs: i64,
     /// The reason why a restore would fail, give other data, or lack more than the upload in progress.
     pub problem: Option<Error>,
+    /// Whether this member has to check the archive itself. A standby relies on the uploader's check only
+    /// while the uploader is connected.
+    pub needs_own_check: bool,
     /// The error of the last attempt to remove old objects, if it failed.
     pub removal_error: Option<Error>,
     /// Whether the oldest objects were removed too early, so that part of the retention period can't be
@@ -45,6 +48,7 @@ impl ArchiveStatus {
     /// Returns the work that this member should do to fix `self.problem`.
     pub fn repair(&self) -> Repair {
         match self.problem {
+            Some(Error::NotCompared) if self.needs_own_check => Repair::Check,
             None | Some(Error::Lagging | Error::NotCompared) => Repair::None,
             Some(Error::Damaged { .. } | Error::Changed(_)) => Repair::Check,
             Some(_) => Repair::Review,
@@ -65,6 +69,11 @@ impl Archived {
         let mut summary = history.summary_of(catalog)?;
         let end = summary.spans.last().map(|it| it.end).unwrap_or_default();
         let lag_secs = lag_secs(member, revision, &end, summary.head.as_ref())?;
+
+        // In a quiet cluster, minutes can pass before another member takes over and checks.
+        let is_uploader_away = summary.uploader != member.id && !(member.is_connected)(summary.uploader);
+        let needs_own_check = is_uploader_away && self.findings.lock().checked.is_none();
+
         let find_problem = || {
             let plan =
                 history.plan_with(catalog.clone(), &summary.spans, &summary.problems, Target::Latest)?;
@@ -99,8 +108,11 @@ impl Archived {
             // this member has changed its own since; the check after its next upload does.
             let is_of_copy = head.position.uploader == member.id
                 && head.run != member.run
-                && head.position.sequence > self.position.sequence;
-            if self.awaits_check(member.id) || is_of_copy && head.has_other_tables(member)? {
+                && self.findings.lock().checked != Some(head.position.sequence);
+            if needs_own_check
+                || self.awaits_check(member.id)
+                || is_of_copy && head.has_other_tables(member)?
+            {
                 return Err(Error::NotCompared);
             }
             Ok(())
@@ -127,6 +139,7 @@ impl Archived {
             lag_revisions: (revision - end.revision).max(0),
             lag_secs,
             problem,
+            needs_own_check,
             summary,
         })
     }

@@ -26,7 +26,7 @@ use crate::section::{QUIET_MARK_SECS, has_news, next_section, unmarked_secs};
 use crate::{Archive, ArchivingMember, Error, Fork, HistoryDirectory, HistoryName, Loss, Recorded, Settings};
 
 /// The number of upload intervals for which a history must end in a damaged section before a member skips
-/// that section with a gap.
+/// that section with a gap. A member that has a key skips an unencrypted section in the same way.
 const UNREADABLE_INTERVALS: u32 = 5;
 
 pub struct Uploader {
@@ -476,7 +476,7 @@ impl Uploader {
         sequence: u64,
         error: Error,
     ) -> Result<SectionEnd, Error> {
-        let may_skip = matches!(error, Error::Damaged { .. });
+        let may_skip = matches!(error, Error::Damaged { .. }) || error.is_plain_text();
         self.unreadable.take_if(|(known, _)| *known != sequence);
         let (_, since) = *self.unreadable.get_or_insert((sequence, member.now().uptime));
         if !may_skip || member.since(since) < self.settings.intervals(UNREADABLE_INTERVALS) {

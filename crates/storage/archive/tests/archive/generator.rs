@@ -1,7 +1,7 @@
 //! Random sequences of writes, copies, restores and faults on one bucket. After each step:
 //!
 //! * if a member's status passes, a restore without flags gives the state of its cluster, up to the stated
-//!   lag;
+//!   lag. A standby may leave it to a connected uploader to report damage, as `etcdctl` asks both;
 //! * a restore that succeeds gives a state that its history has had, with the tables unless it warns;
 //! * no cluster has removed an object of a history that it did not write, unless an operator chose against
 //!   that history at least a retention period earlier;
@@ -224,6 +224,13 @@ impl Process {
 }
 
 impl Cluster {
+    /// Whether `node` is connected to another member with this ID, and the status of that member fails.
+    fn has_failing_peer(&self, node: &Node, id: u64) -> bool {
+        let is_connected = id != node.id && !node.unreachable.contains(&id);
+        let peer = self.members.iter().find(|it| it.node.id == id);
+        is_connected && peer.is_some_and(|it| !it.node.status().is_ok_and(|status| status.passes()))
+    }
+
     fn note_records(&mut self) {
         for Process { node, .. } in &mut self.members {
             node.note_end();
@@ -420,7 +427,7 @@ impl World {
             23..27 => {
                 *self.bucket.storage.lock() = Storage::Works;
                 self.note("the storage works".into());
-                if !self.seed.is_multiple_of(2) {
+                if self.below(2) == 0 {
                     self.follow_advice(at);
                 }
             }
@@ -653,6 +660,11 @@ impl World {
                 let is_absent = *self.bucket.storage.lock() == Storage::Absent;
                 assert!(!(is_absent && cluster.knows_volume), "{who} without the volume");
                 let restored = node.archive.inner.history(None).and_then(|it| load(&it, Target::Latest));
+                let is_damaged = restored.as_ref().is_err_and(Error::is_damage);
+                if is_damaged && cluster.has_failing_peer(node, status.summary.uploader) {
+                    continue;
+                }
+
                 let restored = restored.unwrap_or_else(|error| panic!("{who}, but: {error}"));
                 let state = State::of(&restored.snapshot);
                 let found = cluster.states.iter().rposition(|(_, it)| fits(it, &state, restored.has_tables));

@@ -57,6 +57,29 @@ fn damage_in_the_middle_fails_the_status_until_a_new_base_is_checked() {
 }
 
 #[test]
+fn damage_from_before_the_start_of_a_standby_is_reported_by_the_uploader_or_else_by_the_standby() {
+    let (bucket, archive) = new_archive();
+    let mut uploader = Node::start(&archive);
+    write(&mut uploader, 5);
+    assert_eq!(uploader.problem(), None);
+    flip_bit(&bucket, &names(&bucket, "changes/0/000000000003")[0]);
+
+    let mut standby = Node::new(&archive, 2);
+    (0..5).for_each(|number| standby.put("key", &number.to_string()));
+    standby.secs = uploader.secs;
+    standby.wait(1);
+    assert!(matches!(uploader.problem(), Some(Error::Changed(_))));
+
+    // No write follows that would make the standby take over.
+    standby.unreachable = vec![uploader.id];
+    assert_eq!(standby.problem(), Some(Error::NotCompared));
+    standby.wait(1);
+    assert_eq!(restore_default(&archive, Target::Latest), Ok(standby.state()));
+    standby.wait(62);
+    assert!(standby.status().unwrap().passes());
+}
+
+#[test]
 fn status_does_not_pass_until_changed_objects_are_checked() {
     let (bucket, mut archive) = new_archive();
     let retagged = Arc::new(Observed::of(bucket));

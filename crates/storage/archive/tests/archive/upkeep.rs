@@ -262,6 +262,42 @@ fn member_with_a_missing_or_wrong_key_writes_nothing() {
     }
 }
 
+#[test]
+fn member_with_a_key_takes_over_a_plain_archive_and_shuts_out_members_without() {
+    let dir = tempfile::tempdir().unwrap();
+    let key = dir.path().join("key");
+    std::fs::write(&key, archive::generate_key()).unwrap();
+
+    for is_restored in [false, true] {
+        let (bucket, plain) = new_archive();
+        let mut keyless = Node::start(&plain);
+        keyless.put("key", "public");
+        keyless.wait(1);
+        let plain_names = [names(&bucket, "bases/"), names(&bucket, "changes/")].concat();
+        let encrypted = TestArchive::new(bucket.clone(), Some(key.clone()));
+        let mut node = if is_restored {
+            Node::restored(&encrypted, 2, &load(&keyless.history(), Target::Latest).unwrap().snapshot, 8)
+        } else {
+            Node::new(&encrypted, 2)
+        };
+
+        node.put("key", "public");
+        node.put("key", "secret");
+        assert!((0..10).any(|_| node.tick().is_ok()));
+        assert_eq!((node.problem(), restore_default(&encrypted, Target::Latest)), (None, Ok(node.state())));
+
+        if !is_restored {
+            assert_eq!(restore_default(&plain, Target::Revision(2)), Ok(keyless.state()));
+            assert!(matches!(restore_default(&plain, Target::Latest), Err(Error::WrongKey { .. })));
+
+            keyless.put("key", "secret");
+            assert!(matches!(keyless.tick(), Err(Error::LockedOut(_))));
+            write_rarely(&mut node, 15);
+            assert!(names(&bucket, "").iter().all(|name| !plain_names.contains(name)));
+        }
+    }
+}
+
 /// Writes once in 100 seconds.
 fn write_rarely(node: &mut Node, count: usize) {
     for number in 0..count {
