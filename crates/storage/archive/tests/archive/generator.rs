@@ -93,7 +93,10 @@ impl Faulty {
         match storage {
             Storage::Away => Err(Error::Bucket("503".into())),
             Storage::Hangs => request(&self.inner).and(Err(Error::NoResponse)),
-            Storage::Absent => request(&self.below_mount),
+            Storage::Absent => {
+                *self.below_mount.secs.lock() = *self.inner.secs.lock();
+                request(&self.below_mount)
+            }
             _ => request(&self.inner),
         }
     }
@@ -493,7 +496,9 @@ impl World {
     }
 
     fn stored_histories(&self) -> Vec<HistoryName> {
-        self.bucket.inner.top_level().unwrap().iter().filter_map(|name| history_of(name)).collect()
+        let is_absent = *self.bucket.storage.lock() == Storage::Absent;
+        let bucket = if is_absent { &self.bucket.below_mount } else { &*self.bucket.inner };
+        bucket.top_level().unwrap().iter().filter_map(|name| history_of(name)).collect()
     }
 
     /// Runs a member without its key setting, for long enough that it could take over.
