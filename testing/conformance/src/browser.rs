@@ -57,6 +57,10 @@ fn wait_until_started(output: ChildStdout) -> Result<(), String> {
 impl Browser {
     /// Starts a browser. Without one on this machine, the trial counts as ignored.
     pub async fn start() -> Result<Self, TrialError> {
+        // Under root, Chromium raises its own priority, and starves the members of all running trials. Other
+        // users get an error here, but lack the capability anyway.
+        let _ = rustix::thread::remove_capability_from_bounding_set(rustix::thread::CapabilitySet::SYS_NICE);
+
         let mut driver = Command::new("chromedriver");
         // With port 0, the driver takes a free port of IPv6, and ends if that port is in use for IPv4.
         let port = Ports::next();

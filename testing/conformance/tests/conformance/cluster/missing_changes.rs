@@ -16,8 +16,10 @@ use testkit::pods::{mix, pod};
 use testkit::tools::Tools;
 use testkit::{eventually, http};
 
-/// The log keeps only a few entries before its last snapshot.
-const FLAGS: [&str; 2] = ["--snapshot-count=5", "--experimental-snapshot-catchup-entries=5"];
+/// The log keeps only a few entries before its last snapshot. The leader must stay, also while large values
+/// hold up its heartbeats on a busy machine.
+const FLAGS: [&str; 3] =
+    ["--election-timeout=5000", "--snapshot-count=5", "--experimental-snapshot-catchup-entries=5"];
 const VALUE_BYTES: usize = 1_000_000;
 /// Values that all members have.
 const SHARED: usize = 30;

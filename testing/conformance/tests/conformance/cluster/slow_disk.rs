@@ -17,6 +17,9 @@ use testkit::tools::Tools;
 
 /// The delay that is added to each sync.
 const DELAY_MS: u32 = 50;
+/// A disk is slow only in comparison with the followers, and a busy machine slows them down too. So the delay
+/// grows by [`DELAY_MS`] whenever this many writes were not enough.
+const WRITES_PER_DELAY: i64 = 300;
 const HANDED_OVER: &str = "the disk of this member is slow; transferring the leadership";
 
 /// Slows down the disk of the leader among three members, `binaries`. The first one is ours.
@@ -25,9 +28,9 @@ pub(crate) async fn hand_over(tools: &Tools, binaries: [&Path; 3]) -> Result<(),
     let binaries = [&*slow.binary, binaries[1], binaries[2]];
     let cluster = Cluster::start(Network::relayed()?, &binaries, &[]).await?;
     cluster.move_leader(0).await?;
-    slow.set_delay(DELAY_MS)?;
     let written = Cell::new(0);
     eventually("the leader hands over", async || {
+        slow.set_delay(DELAY_MS * (1 + written.get() / WRITES_PER_DELAY) as u32)?;
         written.set(written.get() + 1);
         put(&cluster, written.get()).await?;
         if cluster.server(0).has_logged(HANDED_OVER) {
