@@ -165,7 +165,8 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
     // A sole voter calls no other member, so without this call the other cluster would never learn of the
     // conflict.
     if let Some(report) = &report
-        && is_alone_with_data
+        && called.is_written
+        && called.is_sole_voter
         && !is_gone
         && (reaction == Reaction::Halt || report.is_current && lists_this)
     {

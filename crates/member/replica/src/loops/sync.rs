@@ -118,7 +118,7 @@ pub(crate) fn run(store: Arc<Store>, signals: Arc<SyncSignals>, metrics: Arc<Met
     loop {
         let open = signals.wait();
         if tasks::has_panicked() {
-            // The index may hold half of a change, and must not be saved. The next start replays the log.
+            // The state in memory may hold half of a change. The next start replays the log instead.
             return;
         }
 

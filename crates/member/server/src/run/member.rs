@@ -45,7 +45,7 @@ enum End {
     Stopped,
     /// One of the member's loops, such as raft's, can't continue.
     Failed(FailureReason),
-    /// A startup check has found that the member must not serve.
+    /// A check has found that the member must not serve.
     Unfit(RunError),
     /// The member must not take part in raft under its ID. The URLs are those of the other members.
     Refused(IdRefusal, Vec<String>),
