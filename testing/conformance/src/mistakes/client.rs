@@ -22,6 +22,8 @@ use crate::grpc_client::channel;
 
 /// Pause between two calls of a kind. Many sequences run at a time, so each makes few calls.
 const PAUSE: Duration = Duration::from_millis(150);
+/// The further pause after a read, as a multiple of the time that it took.
+const REST_PER_READ_TIME: u32 = 3;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 const BOOTSTRAP_KEY: &str = "branch/bootstrap";
@@ -48,7 +50,16 @@ impl Client {
             }
             repeat(|| self.write(kv.clone())).await;
         };
-        join3(write, repeat(|| self.read(kv.clone())), repeat(|| self.probe_peer_port())).await;
+
+        // Reading all keys is most of a member's work. If reads did not slow down on a busy machine, they
+        // would delay the writes until no member counted as serving.
+        let read_and_rest = || async {
+            let begin = Instant::now();
+            if self.read(kv.clone()).await.is_some() {
+                sleep(REST_PER_READ_TIME * begin.elapsed()).await;
+            }
+        };
+        join3(write, repeat(read_and_rest), repeat(|| self.probe_peer_port())).await;
     }
 
     async fn write(&self, mut kv: KvClient<Channel>) -> Option<()> {

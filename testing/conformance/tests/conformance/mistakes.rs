@@ -1,7 +1,7 @@
 //! Sequences of operators' mistakes.
 //!
 //! `KEELSON_MISTAKE_SEEDS` selects them, as in `7,100..200`. `KEELSON_MISTAKE_PARALLEL` of them run at a time
-//! (6).
+//! (3).
 
 use conformance::mistakes;
 use conformance::trial::{Trial, number};
@@ -34,7 +34,7 @@ pub(crate) fn selected_seeds(usual: &str) -> Result<Vec<u64>, String> {
 }
 
 pub(crate) fn parallel_sequences() -> usize {
-    number("KEELSON_MISTAKE_PARALLEL", 6)
+    number("KEELSON_MISTAKE_PARALLEL", 3)
 }
 
 /// Parses numbers and ranges, which exclude their end. `None` if there is no seed.
