@@ -19,6 +19,8 @@ pub struct Presence {
     log_dir: PathBuf,
     /// The name of the newest log segment seen so far. Operators may remove old segments to free space.
     newest_segment: Option<String>,
+    /// The inode of that segment when it was first seen. The log keeps it open, so no copy can reuse it.
+    newest_inode: Option<u64>,
     /// The result of the previous check.
     suspect: Option<PathBuf>,
     /// Whether a file was lost from a directory that was in place.
@@ -33,6 +35,7 @@ impl Presence {
             directories: paths.into_iter().map(HeldDirectory::open).collect(),
             log_dir: dir.wal(),
             newest_segment: None,
+            newest_inode: None,
             suspect: None,
             has_lost_file: false,
         }
@@ -56,7 +59,16 @@ impl Presence {
     /// that returns does not count, because it may be a copy of the one that the member writes to.
     pub fn is_back(&mut self, store_files: &[PathBuf]) -> bool {
         let is_complete = self.missing(store_files).is_none() && self.suspect.is_none();
-        is_complete && !self.has_lost_file && self.directories.iter().all(HeldDirectory::is_in_place)
+        let are_in_place = self.directories.iter().all(HeldDirectory::is_in_place);
+
+        // No check has seen what happened to the files while their directory was away.
+        let is_same_log = self.newest_inode.is_some() && self.newest_inode == self.read_newest_inode();
+        is_complete && !self.has_lost_file && are_in_place && is_same_log
+    }
+
+    fn read_newest_inode(&self) -> Option<u64> {
+        let path = self.log_dir.join(self.newest_segment.as_ref()?);
+        Some(path.metadata().ok()?.ino())
     }
 
     fn first_missing(&mut self, store_files: &[PathBuf]) -> Option<PathBuf> {
@@ -69,7 +81,10 @@ impl Presence {
             if newest.is_none() || newest < self.newest_segment {
                 return Some(self.log_dir.join(self.newest_segment.as_deref().unwrap_or("*.wal")));
             }
-            self.newest_segment = newest;
+            if newest != self.newest_segment {
+                self.newest_segment = newest;
+                self.newest_inode = self.read_newest_inode();
+            }
         }
 
         store_files.iter().find(|file| matches!(file.try_exists(), Ok(false))).cloned()
@@ -205,6 +220,15 @@ mod tests {
         assert!(!is_back_after("member/snap", |_, path| fs::create_dir(path).unwrap()));
         assert!(!is_back_after("member", |_, path| symlink(path, path).unwrap()));
         assert!(!is_back_after(NEW_SEGMENT, |_, path| fs::write(path, "").unwrap()));
+    }
+
+    #[test]
+    fn directory_with_a_copy_of_the_log_is_not_back() {
+        assert!(!is_back_after("member", |moved, path| {
+            fs::rename(moved, path).unwrap();
+            let root = path.parent().unwrap();
+            fs::rename(root.join(COPY), root.join(NEW_SEGMENT)).unwrap();
+        }));
     }
 
     #[test]
