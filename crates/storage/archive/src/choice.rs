@@ -7,10 +7,11 @@
 
 use types::Revision;
 
+use crate::catalog::Catalog;
 use crate::descent::{Descent, FORK_ROW, ORIGIN_ROW, URL_ROW, meta_row};
 use crate::format::{LastChange, SectionEnd};
 use crate::history_directory::{LastSection, if_readable};
-use crate::{ArchivingMember, Error, Fork, HistoryName, Recorded};
+use crate::{Archive, ArchivingMember, Error, Fork, HistoryDirectory, HistoryName, Recorded};
 
 /// The evidence that a history belongs to this cluster, from the weakest to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -158,6 +159,7 @@ impl HistoryFacts {
                     Err(error @ Error::Cold(_)) if tie == Tie::ClusterId && records.is_empty() => {
                         return Err(error);
                     }
+                    Err(error) if error.is_plain_text() => fit_of_plain_text(member, history, catalog)?,
                     Err(error) if error.is_unreadable() => Fit::Unknown,
                     Err(error) => return Err(error),
                 }
@@ -170,6 +172,22 @@ impl HistoryFacts {
             predecessor,
             is_restored: origin.is_some() && !is_from_backup,
         })
+    }
+}
+
+/// Compares the store of a member that has a key with an unencrypted last section, so that an old copy of the
+/// cluster does not continue the history. Plain text may be forged, so it never proves that the store fits.
+fn fit_of_plain_text(
+    member: &ArchivingMember<'_>,
+    history: &HistoryDirectory,
+    catalog: &Catalog,
+) -> Result<Fit, Error> {
+    let without_key = Archive { key_file: None, ..history.archive.clone() };
+    let head = HistoryDirectory::new(without_key, history.name).head_of(catalog);
+
+    match if_readable(head)?.flatten() {
+        Some(head) if head.fit(member)? == Fit::Contradicts => Ok(Fit::Contradicts),
+        _ => Ok(Fit::Unknown),
     }
 }
 

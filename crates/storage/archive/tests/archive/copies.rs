@@ -57,6 +57,29 @@ fn assert_apart(origin: &[Node], copy: &[Node]) {
 }
 
 #[test]
+fn copy_with_a_key_never_continues_the_plain_history_of_its_origin() {
+    let dir = tempfile::tempdir().unwrap();
+    let key = dir.path().join("key");
+    std::fs::write(&key, archive::generate_key()).unwrap();
+
+    let (bucket, plain) = new_archive();
+    let mut origin = cluster(&plain);
+    let mut copy = [Node::new(&TestArchive::new(bucket.clone(), Some(key)), origin[0].id)];
+    copy[0].copy_record_of(&origin[0]);
+    put(&mut copy, "precious");
+
+    put(&mut origin, "of the origin");
+    wait(&mut origin, 2);
+    let history = format!("{}/", origin[0].history().name);
+    let objects = names(&bucket, &history);
+
+    put(&mut copy, "junk");
+    wait(&mut copy, 100);
+    assert_eq!(names(&bucket, &history), objects);
+    assert_eq!(restore(&copy[0].history(), Target::Latest), Ok(copy[0].state()));
+}
+
+#[test]
 fn copy_never_writes_into_a_history_in_which_its_origin_has_gone_on() {
     let (bucket, archive) = new_archive();
     let mut origin = cluster(&archive);
