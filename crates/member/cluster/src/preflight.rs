@@ -87,7 +87,14 @@ pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError
 /// mistake would otherwise remove the healthy members, and lose the writes that this one lacks.
 async fn check_force(context: &Context, logged: &LoggedCluster) -> Result<(), Unfit> {
     let query = ReportQuery::before_start(context, STARTING_TIMEOUT, true);
-    let reports = query.send(&logged.other_peer_urls()).await.reports;
+    let mut reports = query.send(&logged.other_peer_urls()).await.reports;
+
+    // Members without a quorum take seconds to respond. One that has started meanwhile may complete it.
+    if !reports.is_empty() {
+        let query = ReportQuery::before_start(context, STARTING_TIMEOUT, false);
+        reports.extend(query.send(&logged.other_peer_urls()).await.reports);
+    }
+
     let counts_on_this =
         |it: &&PeerReport| it.cluster_id == logged.cluster_id && it.owner_of_urls == Some(logged.id);
     let reports: Vec<&PeerReport> = reports.iter().filter(counts_on_this).collect();
