@@ -178,8 +178,8 @@ async function refresh() {
     const current = await requestAs(user ?? {}, "state", { since, member }, { signal: AbortSignal.timeout(STATE_TIMEOUT_MS) });
     // The user or the member has changed meanwhile, and another request is on its way.
     if (login !== user || wantedMember !== member) return;
-    if (since && current.member.id !== state.member.id) {
-      // The charts need all points of the other member.
+    if ((since || history.length) && current.member.id !== state.member.id) {
+      // The charts need all points of the other member, and none that an overlapping request has added.
       history = [];
       await refresh();
       return;
