@@ -152,7 +152,8 @@ async fn replace_a_store_without_a_quorum(tools: &Tools) -> Result<(), String> {
 }
 
 async fn damage_each_kind_of_file(tools: &Tools) -> Result<(), String> {
-    let flags = ["--snapshot-count=20".to_owned()];
+    // The put that finds the damage cannot be repeated, so no election must interrupt it.
+    let flags = ["--snapshot-count=20", "--election-timeout=5000"].map(str::to_owned);
     let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
     put_victims(cluster.server(0)).await?;
     let load = Load::start(&cluster.addresses(), 1);

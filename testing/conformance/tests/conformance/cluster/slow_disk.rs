@@ -19,7 +19,7 @@ use testkit::tools::Tools;
 const DELAY_MS: u32 = 50;
 /// A disk is slow only in comparison with the followers, and a busy machine slows them down too. So the delay
 /// grows by [`DELAY_MS`] whenever this many writes were not enough.
-const WRITES_PER_DELAY: i64 = 300;
+const WRITES_PER_DELAY: i64 = 200;
 const HANDED_OVER: &str = "the disk of this member is slow; transferring the leadership";
 
 /// Slows down the disk of the leader among three members, `binaries`. The first one is ours.
