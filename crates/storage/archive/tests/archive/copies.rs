@@ -57,6 +57,7 @@ fn assert_apart(origin: &[Node], copy: &[Node]) {
 }
 
 #[test]
+#[allow(clippy::disallowed_methods, reason = "the key file is only for this test")]
 fn copy_with_a_key_never_continues_the_plain_history_of_its_origin() {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("key");
