@@ -116,7 +116,7 @@ impl Listing {
     }
 }
 
-/// Where a peer's data comes from.
+/// The origin of a peer's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Descent {
     Own,

@@ -1,4 +1,4 @@
-//! What a running member reports about itself, as a part of its response to [`CONTACTS_PATH`].
+//! The state that a running member reports, as a part of its response to [`CONTACTS_PATH`].
 
 use bytes::Bytes;
 use replica::Replica;

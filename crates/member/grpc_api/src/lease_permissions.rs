@@ -1,4 +1,4 @@
-//! Who may renew and inspect a lease. That depends on the keys that are attached to it.
+//! Permission checks for renewing and inspecting a lease. They depend on the keys that are attached to it.
 //!
 //! A member that lags may lack the latest keys and permissions. etcd ignores that. Keelson tries to catch up
 //! first, but only briefly: a lease must not expire because the disk of one follower is slow.
@@ -17,7 +17,7 @@ const WAITS_PER_TTL: u32 = 20;
 /// The bounds of that wait. The upper one is below the usual timeout of clients, which is five seconds.
 const WAIT_MIN: Duration = Duration::from_millis(50);
 const WAIT_MAX: Duration = Duration::from_secs(3);
-/// How long a `Lag` is remembered. If every check waited in vain, that would limit how many leases one stream
+/// The lifetime of a `Lag`. If every check waited in vain, that would limit how many leases one stream
 /// can keep alive.
 const LAG_KEPT_MS: u64 = 10_000;
 

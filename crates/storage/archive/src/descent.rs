@@ -73,7 +73,7 @@ pub struct Selection {
     pub outlines: Vec<HistoryOutline>,
 }
 
-/// What the listing of a history shows about its origin and age.
+/// The origin and age of a history, according to its listing.
 pub struct HistoryOutline {
     pub history: HistoryDirectory,
     pub fork: Option<Fork>,

@@ -75,7 +75,7 @@ pub(crate) struct Aligned {
 /// The fork of a new history. If it replaces its parent, also the number of the parent's last section.
 type Parent = (Fork, Option<u64>);
 
-/// What `refresh` does if the last section is damaged.
+/// The reaction of `refresh` to a damaged last section.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IfDamaged {
     /// The section stays the end, so that a check can report it.

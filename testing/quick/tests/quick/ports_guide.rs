@@ -1,4 +1,4 @@
-//! What docs/reference/ports.md promises for each port, on three members.
+//! Checks each port of three members against docs/reference/ports.md.
 //!
 //! `docs_tests` runs the page's own commands, for which it needs a network namespace and several programs.
 //! These members have free ports of loopback instead.

@@ -46,7 +46,7 @@ pub(crate) struct LogLoop {
     pub failure: Failure,
 }
 
-/// What is left to do for a group of writes once they are durable.
+/// The remaining work for a group of writes once they are durable.
 #[derive(Default)]
 struct AfterSync {
     /// The messages that depend on the appends, such as votes and acknowledgements.

@@ -21,7 +21,7 @@ use super::router::Router;
 /// idle stream needs some kilobytes. Clients at the limit wait until a stream ends.
 const STREAMS_MAX: u32 = 16_384;
 
-/// How long an embedded member that stops waits for its connections to close. Its clients often can't react,
+/// The timeout for closing connections when an embedded member stops. Its clients often can't react,
 /// because they run on the thread that waits for the stop.
 const EMBEDDED_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(10);
 

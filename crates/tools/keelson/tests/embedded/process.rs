@@ -1,4 +1,4 @@
-//! What an embedded member does to its process, as Linux shows it.
+//! Tests an embedded member's effects on its process, as Linux reports them.
 
 use std::sync::Arc;
 use std::{fs, panic};

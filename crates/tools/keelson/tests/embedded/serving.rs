@@ -1,4 +1,4 @@
-//! What clients get from an embedded member.
+//! Tests client requests to an embedded member.
 
 use std::process::Command;
 use std::{env, fs, thread};

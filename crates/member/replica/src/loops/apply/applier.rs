@@ -41,7 +41,7 @@ pub(super) enum ApplyError {
     Snapshot(String),
 }
 
-/// What the entries of a batch have produced. It is held back until the batch is visible to readers.
+/// The results of a batch of entries. They are held back until the batch is visible to readers.
 struct AppliedBatch {
     /// The number of entries.
     count: usize,
