@@ -8,7 +8,11 @@
 //! keeps running, so that an operator can save a backup. Members in that state still accept each other's raft
 //! messages, because the operator's login needs a quorum.
 //!
-//! A directory that was only renamed has received every write. If it returns, the member continues.
+//! A loop that needs a new file may fail before a check has found the loss. That failure does not stop the
+//! member either, as long as files are missing.
+//!
+//! A directory that was only renamed has received every write. If it returns, the member continues, unless a
+//! loop has failed.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,10 +22,11 @@ use std::time::Duration;
 use data_dir::presence::Presence;
 use doctor::Notice;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use replica::Replica;
+use replica::loops::{Failure, FailureReason};
 use tasks::{Stopped, run_blocking};
 
-use crate::Unfit;
 use crate::peer_state::PeerState;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -39,50 +44,96 @@ pub fn notice(replica: &Replica) -> Option<String> {
     replica.status.file_loss.is_found().then(|| Notice::FilesLost.with_details(CURE))
 }
 
-/// Checks the member's files periodically. Returns when some are lost and the member can safely stop.
-pub fn wait_to_stop(replica: &Arc<Replica>) -> BoxFuture<'_, Unfit> {
+/// The reason for which a member stops.
+pub enum Stop {
+    /// This path is missing, and a quorum of other members has the data.
+    FilesLost(PathBuf),
+    /// A loop has failed, and no file is known to be missing.
+    Failed(FailureReason),
+}
+
+/// Checks the member's files periodically. Returns when files are lost or a loop has failed, and the member
+/// can safely stop.
+pub fn wait_to_stop<'a>(replica: &'a Replica, failure: &'a Failure) -> BoxFuture<'a, Stop> {
     Box::pin(async move {
-        match wait_for_lasting_loss(replica).await {
-            Ok(path) => Unfit::FilesLost(path),
-            Err(_) => std::future::pending().await,
+        let checker = tokio::select! {
+            Ok(checker) = Checker::start(replica) => checker,
+            reason = failure.wait() => return Stop::Failed(reason),
+        };
+        tokio::select! {
+            Ok(path) = wait_for_lasting_loss(&checker) => Stop::FilesLost(path),
+            reason = wait_for_failure_with_files(&checker, failure) => Stop::Failed(reason),
         }
     })
 }
 
-async fn wait_for_lasting_loss(replica: &Replica) -> Result<PathBuf, Stopped> {
-    let dir = replica::data_dir_of(&replica.config);
-    let mut presence = run_blocking(move || Presence::hold(&dir)).await?;
+/// A question about the member's directories and the store's needed files.
+type Check<T> = fn(&mut Presence, &[PathBuf]) -> Option<T>;
 
-    // Until there is a leader, nothing is acknowledged, and the start handles data that arrives late.
-    replica.status.wait_leader().await;
+/// Runs checks on another thread, because a file system may hang.
+struct Checker<'a> {
+    replica: &'a Replica,
+    presence: Arc<Mutex<Presence>>,
+}
 
+impl<'a> Checker<'a> {
+    async fn start(replica: &'a Replica) -> Result<Self, Stopped> {
+        let dir = replica::data_dir_of(&replica.config);
+        let presence = run_blocking(move || Presence::hold(&dir)).await?;
+
+        // Until there is a leader, nothing is acknowledged, and the start handles data that arrives late.
+        replica.status.wait_leader().await;
+        Ok(Checker { replica, presence: Arc::new(Mutex::new(presence)) })
+    }
+
+    async fn run<T: Send + 'static>(&self, check: Check<T>) -> Result<Option<T>, Stopped> {
+        let presence = self.presence.clone();
+        let store = self.replica.store.clone();
+        run_blocking(move || check(&mut presence.lock(), &store.needed_files())).await
+    }
+
+    /// Repeats `check` until it has a result.
+    async fn repeat<T: Send + 'static>(&self, check: Check<T>) -> Result<T, Stopped> {
+        loop {
+            if let Some(result) = self.run(check).await? {
+                return Ok(result);
+            }
+            tasks::next_period(CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn wait_for_return(&self) -> Result<(), Stopped> {
+        self.repeat(|presence, files| presence.is_back(files).then_some(())).await
+    }
+}
+
+async fn wait_for_lasting_loss(checker: &Checker<'_>) -> Result<PathBuf, Stopped> {
+    let replica = checker.replica;
     loop {
-        let (path, held) = check_until(replica, presence, Presence::missing).await?;
+        let path = checker.repeat(Presence::missing).await?;
         refuse_writes(replica, &path).await;
 
-        let returned = check_until(replica, held, |held, files| held.is_back(files).then_some(()));
-        presence = tokio::select! {
+        tokio::select! {
             () = wait_for_quorum_with_files(replica) => return Ok(path),
-            returned = returned => returned?.1,
-        };
+            returned = checker.wait_for_return() => returned?,
+        }
         resume(replica).await;
     }
 }
 
-/// Repeats `check` until it has a result. It runs on another thread, because a file system may hang.
-async fn check_until<T: Send + 'static>(
-    replica: &Replica,
-    mut presence: Presence,
-    check: fn(&mut Presence, &[PathBuf]) -> Option<T>,
-) -> Result<(T, Presence), Stopped> {
-    loop {
-        let store = replica.store.clone();
-        match run_blocking(move || (check(&mut presence, &store.needed_files()), presence)).await? {
-            (Some(result), returned) => return Ok((result, returned)),
-            (None, returned) => presence = returned,
-        }
-        tasks::next_period(CHECK_INTERVAL).await;
+/// Waits until a loop has failed. If files are missing then, also waits until they are back.
+async fn wait_for_failure_with_files(checker: &Checker<'_>, failure: &Failure) -> FailureReason {
+    let reason = failure.wait().await;
+    let loss = &checker.replica.status.file_loss;
+
+    // The disk that has caused the failure may hang, which must not keep the member from stopping.
+    let checked = tokio::time::timeout(CHECK_INTERVAL, checker.run(Presence::first_missing)).await;
+    if loss.is_found() || matches!(checked, Ok(Ok(Some(_)))) {
+        loss.set_found();
+        tracing::error!(cure = CURE, "this member postpones its stop, because files of it are gone");
+        let _ = checker.wait_for_return().await;
     }
+    reason
 }
 
 async fn refuse_writes(replica: &Replica, lost: &Path) {

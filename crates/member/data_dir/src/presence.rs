@@ -71,7 +71,8 @@ impl Presence {
         Some(path.metadata().ok()?.ino())
     }
 
-    fn first_missing(&mut self, store_files: &[PathBuf]) -> Option<PathBuf> {
+    /// Returns a path that is missing in this one check. Unlike [`missing`](Self::missing), it is no proof.
+    pub fn first_missing(&mut self, store_files: &[PathBuf]) -> Option<PathBuf> {
         if let Some(directory) = self.directories.iter().find(|directory| directory.is_gone()) {
             return Some(directory.path.clone());
         }

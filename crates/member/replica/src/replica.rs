@@ -162,8 +162,11 @@ impl Replica {
 
     /// A snapshot of the store for a long job. Reading it pauses while clients write.
     pub fn paced_snapshot(&self) -> Result<store::Snapshot, store::SyncError> {
+        let has_lost_files = self.status.file_loss.is_found();
+        let snapshot = if has_lost_files { self.store.rescue_snapshot() } else { self.store.snapshot()? };
+
         let pacer = Pacer::new(&self.status);
-        Ok(self.store.snapshot()?.with_pauses(move || pacer.pause()))
+        Ok(snapshot.with_pauses(move || pacer.pause()))
     }
 
     /// Milliseconds since the process started. Leases use this clock.

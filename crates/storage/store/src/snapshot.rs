@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use mvcc::{Change, ReadError, SealedBatch, Wait};
+use parking_lot::MutexGuard;
 use proto::storepb::Commit;
 use types::Revision;
 
@@ -16,7 +17,7 @@ use crate::error::SyncError;
 use crate::revision_index::BitSet;
 use crate::segment::{RecordLocation, Segment, read_records};
 use crate::state::has_lease;
-use crate::writer::apply_table_change;
+use crate::writer::{Writer, apply_table_change};
 use crate::{Store, Tables};
 
 /// Bytes of records that [`Changes`] reads at a time.
@@ -61,9 +62,19 @@ impl From<&Change> for ChangeSize {
 impl Store {
     /// Takes a snapshot as of the last appended batch. Waits for a sync or rewrite step that is running.
     pub fn snapshot(&self) -> Result<Snapshot, SyncError> {
+        Ok(self.snapshot_with(self.writer()?))
+    }
+
+    /// Like [`snapshot`](Self::snapshot), but also after a write has failed. This rescues a store that can't
+    /// be opened again. It reads only records that were synced before the failure, and takes the rest from
+    /// memory.
+    pub fn rescue_snapshot(&self) -> Snapshot {
+        self.snapshot_with(self.writer.lock())
+    }
+
+    fn snapshot_with(&self, writer: MutexGuard<'_, Writer>) -> Snapshot {
         // While the writer is locked, no batch becomes synced, so the writer's tables match the unsynced
         // batches.
-        let writer = self.writer()?;
         let mut tables = Arc::clone(&writer.tables);
         let snapshot = {
             let state = self.state.read();
@@ -87,7 +98,7 @@ impl Store {
         for change in snapshot.tail.iter().flat_map(|batch| &batch.tables) {
             apply_table_change(Arc::make_mut(&mut tables), change);
         }
-        Ok(Snapshot { tables, ..snapshot })
+        Snapshot { tables, ..snapshot }
     }
 }
 

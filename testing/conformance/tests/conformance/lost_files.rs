@@ -26,6 +26,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     }
     vec![
         trial!(sole_member_without_its_manifest_refuses_writes_and_can_be_backed_up),
+        trial!(sole_member_that_cannot_create_a_file_can_be_backed_up),
         trial!(cluster_without_any_files_can_be_backed_up_by_root),
         trial!(member_without_files_acknowledges_nothing_and_stops_beside_a_quorum),
         trial!(members_continue_when_their_renamed_directories_are_back),
@@ -50,6 +51,47 @@ async fn sole_member_without_its_manifest_refuses_writes_and_can_be_backed_up(
     let findings = doctor(tools, &server)?;
     expect(findings.contains("files-lost"), &findings)?;
     check_refusal_and_backup(tools, &server, &[]).await
+}
+
+async fn sole_member_that_cannot_create_a_file_can_be_backed_up(tools: &Tools) -> Result<(), String> {
+    /// A sync of this size leaves its segment open and overfull, so the next small one needs a new file.
+    const VALUE_BYTES: u64 = 1_200_000;
+    let text = |error: std::io::Error| error.to_string();
+
+    let mut server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+    for line in ["user add root:pw", "user grant-role root root", "auth enable"] {
+        etcdctl(tools, server.address(), &Vec::from_iter(line.split(' '))).await?;
+    }
+
+    let value = server.directory().join("value");
+    fs::write(&value, "v".repeat(VALUE_BYTES as usize)).map_err(text)?;
+    let mut put = Command::new(&tools.etcdctl);
+    put.args(["--endpoints", &server.endpoint(), ROOT, "put", "kept"]);
+    let put = put.stdin(File::open(value).map_err(text)?).output().map_err(text)?;
+    expect(put.status.success(), &format!("{put:?}"))?;
+
+    let member = server.data_dir().join("member");
+    eventually("the store has the value", async || {
+        let files = fs::read_dir(member.join("kv")).map_err(text)?;
+        let mut sizes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
+        expect(sizes.any(|size| size > VALUE_BYTES), "no segment is large enough")
+    })
+    .await?;
+
+    // The put may be refused already, but its login is logged in any case.
+    let moved = server.directory().join("moved");
+    fs::rename(&member, &moved).map_err(text)?;
+    let _ = etcdctl(tools, server.address(), &[ROOT, "put", "kept", "small"]).await;
+    let has_failed = async || expect(server.has_logged("postpones its stop"), &server.log_end());
+    eventually("the store fails", has_failed).await?;
+    check_refusal_and_backup(tools, &server, &[ROOT]).await?;
+    let before = etcdctl(tools, server.address(), &[ROOT, "get", "kept"]).await?;
+
+    fs::rename(&moved, &member).map_err(text)?;
+    expect(server.wait_for_exit().await?.code() == Some(1), &server.log_end())?;
+    server.launch().await?;
+    let after = etcdctl(tools, server.address(), &[ROOT, "get", "kept"]).await?;
+    expect(after == before, "the restart has changed the value")
 }
 
 async fn cluster_without_any_files_can_be_backed_up_by_root(tools: &Tools) -> Result<(), String> {

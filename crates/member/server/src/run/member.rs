@@ -13,11 +13,12 @@ use call_middleware::metered::{Metered, Telemetry};
 use call_middleware::traces::Tracer;
 use call_middleware::{audit, first_user};
 use cluster::id_check::{IdCheck, wait_for_stalled_bootstrap};
+use cluster::lost_files::{self, Stop};
 use cluster::refetch::{self, FetchStore};
 use cluster::reports::{NO_DATA, STARTING_TIMEOUT};
 use cluster::waiting::{CATCHING_UP, OPENING, Waiting};
 use cluster::{
-    Context, bootstrap, corruption, empty_data_dir, lineage, meetings, preflight, rejoin, scale_down,
+    Context, Unfit, bootstrap, corruption, empty_data_dir, lineage, meetings, preflight, rejoin, scale_down,
     versions,
 };
 use cluster_policy::id_check::{IdRefusal, LocalData, PeerReport};
@@ -460,8 +461,10 @@ async fn wait_for_end(running: &Running, parts: &MemberParts, id_check: Option<I
     };
     tokio::select! {
         () = background::wait_for_removal(parts.replica.clone()) => End::Stopped,
-        reason = running.failure.wait() => End::Failed(reason),
-        loss = cluster::lost_files::wait_to_stop(&parts.replica) => End::Unfit(loss.into()),
+        stop = lost_files::wait_to_stop(&parts.replica, &running.failure) => match stop {
+            Stop::FilesLost(path) => End::Unfit(Unfit::FilesLost(path).into()),
+            Stop::Failed(reason) => End::Failed(reason),
+        },
         end = refused => end,
         report = meetings::wait_to_yield(&parts.replica) => End::Yielded(report),
         order = parts.refetch_order.wait() => End::Ordered(order.clone()),

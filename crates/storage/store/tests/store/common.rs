@@ -131,6 +131,20 @@ impl Model {
         assert!(scanned.iter().map(parts).eq(newer.map(|change| parts(change))), "the history from {from}");
 
         let snapshot = store.snapshot().expect("a store that works");
+        let changes = self.check_snapshot(&snapshot, commit);
+        if index_compacted {
+            assert_eq!(changes.len(), all.len(), "the snapshot has only what is retained");
+            // It is less if segments are compressed.
+            let live: u64 = all.iter().map(|change| u64::from(change.len())).sum();
+            let segment_head = 32;
+            assert!(store.size_in_use() <= segment_head + live);
+        }
+        store.check();
+    }
+
+    /// Checks that `snapshot` has everything that is retained at `commit`, and returns its changes.
+    pub(crate) fn check_snapshot(&self, snapshot: &store::Snapshot, commit: &Commit) -> Vec<Change> {
+        let all = self.retained(commit);
         assert_eq!(snapshot.commit(), commit);
         assert_eq!(without_empty(snapshot.tables()), self.tables_at(commit));
         let changes: Vec<Change> = snapshot.changes().map(|change| change.expect("no damage")).collect();
@@ -142,14 +156,7 @@ impl Model {
         assert!(with_lease.eq(expected.map(|change| change.rev)));
         let contains = |change: &&&Change| changes.iter().any(|found| parts(found) == parts(change));
         assert_eq!(all.iter().filter(contains).count(), all.len(), "what is retained is in the snapshot");
-        if index_compacted {
-            assert_eq!(changes.len(), all.len(), "and nothing else");
-            // It is less if segments are compressed.
-            let live: u64 = all.iter().map(|change| u64::from(change.len())).sum();
-            let segment_head = 32;
-            assert!(store.size_in_use() <= segment_head + live);
-        }
-        store.check();
+        changes
     }
 }
 

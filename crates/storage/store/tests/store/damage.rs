@@ -406,6 +406,7 @@ fn failed_sync_stops_all_writes() {
                 Err(RewriteError::Sync(SyncError::Poisoned))
             ));
             assert!(fixture.store.snapshot().is_err());
+            fixture.model.check_snapshot(&fixture.store.rescue_snapshot(), &fixture.commit());
         }
         // What was synced is kept, and what is in memory can still be read.
         let synced = fixture.store.synced();
