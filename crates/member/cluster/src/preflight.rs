@@ -60,22 +60,39 @@ pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError
     let has_removed =
         |report: &PeerReport| is_place_vacant(report) && stored.is_some_and(|it| it.is_removed_in(report));
 
-    // The first round does not wait for a quorum, so that a normal start stays quick. If it shows a removal,
-    // later rounds confirm that with up-to-date reports.
-    let began = Instant::now();
-    let mut wants_current = false;
-    loop {
+    let request_reports = async |wants_current| {
         let query = ReportQuery::before_start(context, SUCCESSOR_TIMEOUT, wants_current);
-        let reports = query.send(&other_peer_urls(&context.config)).await.reports;
-        match reports.iter().find(|it| it.is_current == wants_current && has_removed(it)) {
-            Some(_) if !wants_current => wants_current = true,
+        query.send(&other_peer_urls(&context.config)).await.reports
+    };
+
+    // The first round does not wait for a quorum, so that a normal start stays quick.
+    let began = Instant::now();
+    if !request_reports(false).await.iter().any(has_removed) {
+        return Ok(());
+    }
+
+    // Only an up-to-date report proves the removal. Until one has, the cluster may need this member for its
+    // quorum. Afterwards, a round without a quorum changes nothing, because a removal is final.
+    let mut is_proven = false;
+    loop {
+        let mut reports = request_reports(true).await;
+        reports.retain(|report| report.is_current);
+
+        let reason = match reports.iter().find(|report| has_removed(report)) {
             Some(report) if report.at_own_urls().is_some() => break,
-            Some(_) if began.elapsed() < timeout => {
-                context.waiting.set("this member was removed, and waits for its peer URLs to be added again");
-                tokio::time::sleep(JOIN_PAUSE).await;
+            Some(_) => "this member was removed, and waits for its peer URLs to be added again",
+            None if is_proven && reports.is_empty() => {
+                "this member was removed, and waits for its cluster to have a quorum"
             }
-            _ => return Ok(()),
+            None => return Ok(()),
+        };
+        is_proven = true;
+
+        if began.elapsed() >= timeout {
+            return Ok(());
         }
+        context.waiting.set(reason);
+        tokio::time::sleep(JOIN_PAUSE).await;
     }
 
     const REASON: &str = "this member was removed, and the cluster has added a new one at its peer URLs";
@@ -133,5 +150,69 @@ async fn check_conversion(context: &Context, logged: &LoggedCluster) -> Result<(
     match confirm(&member, &query.send(&urls).await.reports) {
         Err(refusal) if logged.members.len() > 1 => Err(Unfit::Id(refusal.into())),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use state_machine::Member;
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
+    use types::{ClusterId, MemberId};
+
+    use super::*;
+    use crate::response::CLUSTER_ID;
+
+    /// Plays a member of cluster 7 without a leader. It fails the first `missed` requests for its members.
+    async fn serve_members(listener: TcpListener, members: Vec<Member>, missed: usize) {
+        let body = serde_json::to_string(&members).unwrap();
+        let mut requests = 0;
+        loop {
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            let mut head = String::new();
+            while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).await.unwrap() > 0 {}
+
+            let wants_members = head.starts_with("GET /members ");
+            requests += usize::from(wants_members);
+            let status = if wants_members && requests > missed { "200 OK" } else { "503 Unavailable" };
+            let headers = format!("{CLUSTER_ID}: 7\r\nconnection: close\r\ncontent-length: {}", body.len());
+            let response = format!("HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}");
+            stream.write_all(response.as_bytes()).await.unwrap();
+        }
+    }
+
+    /// Checks a forced start beside two other members, each of which misses so many rounds.
+    async fn force_beside(missed: [usize; 2]) -> Result<(), Unfit> {
+        let context = Context {
+            config: Arc::default(),
+            client: peer::Client::new(None, Duration::from_secs(1)),
+            waiting: Default::default(),
+            audit: Arc::new(|_| {}),
+        };
+        let member = |id, url| Member { id: MemberId(id), peer_urls: vec![url], ..Member::default() };
+
+        let mut members = vec![member(1, context.config.initial_advertise_peer_urls[0].to_string())];
+        let mut listeners = Vec::new();
+        for id in [2, 3] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            members.push(member(id, format!("http://{}", listener.local_addr().unwrap())));
+            listeners.push(listener);
+        }
+        for (listener, missed) in listeners.into_iter().zip(missed) {
+            tokio::spawn(serve_members(listener, members.clone(), missed));
+        }
+
+        let logged = LoggedCluster { id: MemberId(1), cluster_id: ClusterId(7), members, is_restored: false };
+        check_force(&context, &logged).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn force_new_cluster_is_refused_if_a_quorum_forms_during_the_check() {
+        // Tokio's paused clock stands still while blocking work runs, so no request times out.
+        let (_running, ended) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || ended.recv());
+
+        assert!(force_beside([0, usize::MAX]).await.is_ok());
+        assert!(matches!(force_beside([0, 1]).await, Err(Unfit::ForcedBesideQuorum { .. })));
     }
 }

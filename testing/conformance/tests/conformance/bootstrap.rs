@@ -173,7 +173,8 @@ async fn scale_like_a_stateful_set(tools: &Tools) -> Result<(), String> {
     members.0[0].launch().await?;
     has_keys(tools, &members, 0, "before\nkept\n").await?;
 
-    // A removed member keeps its data until its address is added again.
+    // A removed member keeps its data until its address is added again, even if the cluster is down for a
+    // while.
     set(&one).await?;
     members.0[2].wait_for_exit().await?;
     let stores_aside = |server: &Server| {
@@ -182,6 +183,9 @@ async fn scale_like_a_stateful_set(tools: &Tools) -> Result<(), String> {
     };
     members.0[2].spawn()?;
     wait_for_reason(&members.0[2], "was removed, and waits").await?;
+    members.0[0].kill();
+    wait_for_reason(&members.0[2], "waits for its cluster to have a quorum").await?;
+    members.0[0].launch().await?;
     expect(stores_aside(&members.0[2]) == 0, "the data was moved early")?;
     set(&format!("{one},m3={}", members.0[2].peer_url())).await?;
     members.0[2].ready().await?;
