@@ -204,8 +204,12 @@ fn advice_for_server_error(kind: ErrorKind) -> Option<&'static str> {
         }
         ErrorKind::RequestTooLarge => "The server's --max-request-bytes sets the maximum size of a request.",
         ErrorKind::TooManyRequests => "The server is overloaded; try again later.",
-        ErrorKind::NotEnoughStarted | ErrorKind::Unhealthy => {
+        ErrorKind::NotEnoughStarted => {
             "`etcdctl endpoint status --cluster` shows which members can be reached."
+        }
+        ErrorKind::Unhealthy => {
+            "`etcdctl endpoint status --cluster` shows which members can be reached. If one has just \
+             started, try again in five seconds."
         }
         ErrorKind::TooManyLearners => {
             "`etcdctl member list` shows the learners. Promote one with `etcdctl member promote`, remove it, \
