@@ -17,12 +17,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use aws_lc_rs::digest::{self, SHA256};
 use disk::{Disk, File, RealDisk};
 use initial_cluster::{Bootstrap, InitialCluster, InitialClusterError, Url, check_initial_cluster};
 use prost::Message;
 use proto::etcdserverpb::{self, Metadata};
 use proto::raftpb::{ConfState, HardState, Snapshot, SnapshotMetadata};
-use sha2::{Digest, Sha256};
 use snapshot_db::{Change, ImportError, NewCluster, v2store};
 use state_machine::Member;
 use state_machine::membership::bootstrap_entries;
@@ -315,7 +315,7 @@ pub fn check_hash(disk: &dyn Disk, backup: &Path, report: OnStepProgress<'_>) ->
 }
 
 fn hash(file: &dyn File, bytes: u64, progress: &mut dyn FnMut(u64)) -> io::Result<Vec<u8>> {
-    let mut hash = Sha256::new();
+    let mut hash = digest::Context::new(&SHA256);
     let mut buffer = vec![0; READ_BYTES];
     let mut offset = 0;
     while offset < bytes {
@@ -325,7 +325,7 @@ fn hash(file: &dyn File, bytes: u64, progress: &mut dyn FnMut(u64)) -> io::Resul
         offset += wanted as u64;
         progress(offset);
     }
-    Ok(hash.finalize().to_vec())
+    Ok(hash.finish().as_ref().to_vec())
 }
 
 /// Creates a log with the entries that add the bootstrap members, and a snapshot after them. Members start

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::iter::from_fn;
 
+use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
 use crc32c::crc32c_append;
 use mvcc::{BUMP_ROW, Change, ReadError, Table};
-use sha2::{Digest, Sha256};
 use store::{ChangeSize, Snapshot, Tables};
 use types::Revision;
 
@@ -229,14 +229,14 @@ pub fn backup(
     let mut export = Export::new(snapshot, finished);
     export.writer.set_label(lineage.unwrap_or_default());
     let mut left = export.len();
-    let mut sha256 = Sha256::new();
+    let mut sha256 = digest::Context::new(&SHA256);
     let whole = export.write(|piece| {
         sha256.update(&piece);
         left -= piece.len() as u64;
         send(left, piece)
     })?;
     if whole {
-        send(0, Bytes::copy_from_slice(&sha256.finalize()));
+        send(0, Bytes::copy_from_slice(sha256.finish().as_ref()));
     }
     Ok(())
 }

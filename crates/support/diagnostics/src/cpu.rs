@@ -44,9 +44,8 @@ pub async fn cpu(duration: Duration) -> Result<Vec<u8>, ProfileError> {
     prepare_unwinder();
     tokio::time::sleep(duration).await;
     // Building the report blocks, because it reads function names from the binary.
-    let report = tokio::task::spawn_blocking(move || guard.report().build())
-        .await
-        .map_err(|_| ProfileError::Stopping)??;
+    let report =
+        tasks::run_blocking(move || guard.report().build()).await.map_err(|_| ProfileError::Stopping)??;
     Ok(encode(&report).encode_to_vec())
 }
 

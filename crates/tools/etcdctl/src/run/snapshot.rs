@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{self, SHA256};
 use cli::progress::{Progress, Unit};
 use client::Client;
 use disk::{Disk, IfTaken, RealDisk, with_suffix};
-use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 
 use super::context::{self, Context, one_argument};
@@ -247,10 +247,15 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
 }
 
 /// Verifies a backup as it streams in: hashes all bytes but the last 32, which hold the expected SHA-256.
-#[derive(Default)]
 struct Checksum {
-    hash: Sha256,
+    hash: digest::Context,
     last: Vec<u8>,
+}
+
+impl Default for Checksum {
+    fn default() -> Self {
+        Checksum { hash: digest::Context::new(&SHA256), last: Vec::new() }
+    }
 }
 
 impl Checksum {
@@ -262,12 +267,14 @@ impl Checksum {
     }
 
     fn is_valid(&self) -> bool {
-        self.hash.clone().finalize()[..] == self.last[..]
+        self.hash.clone().finish().as_ref() == self.last
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use sha2::{Digest, Sha256};
+
     use super::*;
 
     #[test]
