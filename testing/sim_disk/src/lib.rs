@@ -809,9 +809,13 @@ impl File for SimFile {
         let (op, free_bytes) = (state.ops, state.free_bytes());
         let content = state.file(self.ino);
         let fits = (content.live.len() as u64).saturating_add(free_bytes).saturating_sub(offset).min(len);
-        let mut bytes = Vec::with_capacity(len as usize);
-        parts.iter().for_each(|part| bytes.extend_from_slice(part));
-        bytes.truncate(fits as usize);
+
+        // Only the part that fits is copied, so that a refused write of gigabytes takes no memory.
+        let mut bytes = Vec::with_capacity(fits as usize);
+        for part in parts {
+            let room = fits as usize - bytes.len();
+            bytes.extend_from_slice(&part[..part.len().min(room)]);
+        }
         if !bytes.is_empty() {
             content.write(op, offset as usize, &bytes);
         }
