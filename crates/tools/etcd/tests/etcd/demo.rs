@@ -86,6 +86,15 @@ impl Demo {
     }
 }
 
+impl Drop for Demo {
+    /// A demo that outlived its failed test would keep its members running, and slow down the other tests.
+    fn drop(&mut self) {
+        if matches!(self.child.try_wait(), Ok(None)) {
+            let _ = kill_process(Pid::from_child(&self.child), Signal::TERM);
+        }
+    }
+}
+
 #[test]
 fn demo_elects_a_new_leader_after_kill_and_partition() {
     let mut demo = Demo::start(&["--members", "3"]);
