@@ -37,7 +37,8 @@ const CONFIRMATIONS: u32 = 4;
 
 const CURE: &str = "this member's files were removed or moved while it ran. It stops by itself if a quorum \
     of other members has the data. Otherwise do not restart it before you have saved its data with `etcdctl \
-    snapshot save`; then restore that backup. If a directory was only renamed, rename it back instead";
+    snapshot save`; then restore that backup, or of several the one with the highest revision. If a \
+    directory was only renamed, rename it back instead";
 
 /// Describes the loss for `/health` and `endpoint status`.
 pub fn notice(replica: &Replica) -> Option<String> {
@@ -89,7 +90,14 @@ impl<'a> Checker<'a> {
     async fn run<T: Send + 'static>(&self, check: Check<T>) -> Result<Option<T>, Stopped> {
         let presence = self.presence.clone();
         let store = self.replica.store.clone();
-        run_blocking(move || check(&mut presence.lock(), &store.needed_files())).await
+        let status = self.replica.status.clone();
+        run_blocking(move || {
+            let mut presence = presence.lock();
+            let result = check(&mut presence, &store.needed_files());
+            status.file_loss.set_first_log_index(presence.first_log_index());
+            result
+        })
+        .await
     }
 
     /// Repeats `check` until it has a result.
@@ -130,7 +138,10 @@ async fn wait_for_failure_with_files(checker: &Checker<'_>, failure: &Failure) -
     let checked = tokio::time::timeout(CHECK_INTERVAL, checker.run(Presence::first_missing)).await;
     if loss.is_found() || matches!(checked, Ok(Ok(Some(_)))) {
         loss.set_found();
-        tracing::error!(cure = CURE, "this member postpones its stop, because files of it are gone");
+        tracing::error!(
+            cure = CURE,
+            "this member postpones its stop, because files are gone; do not restart it"
+        );
         let _ = checker.wait_for_return().await;
     }
     reason

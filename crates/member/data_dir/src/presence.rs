@@ -10,17 +10,20 @@ use std::path::PathBuf;
 
 use disk::{Disk, RealDisk};
 use rustix::fs::{FlockOperation, flock};
+use types::Index;
 
 use crate::DataDir;
 
 /// The directories of a running member. While this value exists, systemd's cleaner of `/tmp` skips them.
 pub struct Presence {
-    directories: Vec<HeldDirectory>,
+    directories: Vec<Held>,
     log_dir: PathBuf,
-    /// The name of the newest log segment seen so far. Operators may remove old segments to free space.
-    newest_segment: Option<String>,
-    /// The inode of that segment when it was first seen. The log keeps it open, so no copy can reuse it.
-    newest_inode: Option<u64>,
+    /// The newest log segment seen so far, and the store's open segment. The member appends to these, so a
+    /// copy in their place would lack its later writes.
+    log_segment: Option<Held>,
+    store_segment: Option<Held>,
+    /// See [`Presence::first_log_index`].
+    first_log_index: Index,
     /// The result of the previous check.
     suspect: Option<PathBuf>,
     /// Whether a file was lost from a directory that was in place.
@@ -32,10 +35,11 @@ impl Presence {
     pub fn hold(dir: &DataDir) -> Self {
         let paths = [dir.member(), dir.wal(), dir.store(), dir.snapshots()];
         Presence {
-            directories: paths.into_iter().map(HeldDirectory::open).collect(),
+            directories: paths.into_iter().map(Held::open).inspect(Held::lock).collect(),
             log_dir: dir.wal(),
-            newest_segment: None,
-            newest_inode: None,
+            log_segment: None,
+            store_segment: None,
+            first_log_index: 0,
             suspect: None,
             has_lost_file: false,
         }
@@ -45,7 +49,7 @@ impl Presence {
     /// nothing, because the store may have replaced one of `store_files` since it has listed them.
     pub fn missing(&mut self, store_files: &[PathBuf]) -> Option<PathBuf> {
         // An earlier attempt fails if the cleaner has the lock at that moment.
-        self.directories.iter().for_each(HeldDirectory::lock);
+        self.directories.iter().for_each(Held::lock);
 
         let previous = self.suspect.take();
         self.suspect = self.first_missing(store_files);
@@ -59,33 +63,47 @@ impl Presence {
     /// that returns does not count, because it may be a copy of the one that the member writes to.
     pub fn is_back(&mut self, store_files: &[PathBuf]) -> bool {
         let is_complete = self.missing(store_files).is_none() && self.suspect.is_none();
-        let are_in_place = self.directories.iter().all(HeldDirectory::is_in_place);
+        let are_in_place = self.directories.iter().all(Held::is_in_place);
 
         // No check has seen what happened to the files while their directory was away.
-        let is_same_log = self.newest_inode.is_some() && self.newest_inode == self.read_newest_inode();
+        let is_same_log = self.log_segment.as_ref().is_some_and(Held::is_in_place);
         is_complete && !self.has_lost_file && are_in_place && is_same_log
     }
 
-    fn read_newest_inode(&self) -> Option<u64> {
-        let path = self.log_dir.join(self.newest_segment.as_ref()?);
-        Some(path.metadata().ok()?.ino())
+    /// The index at which the log on disk began at the last check. Operators remove old segments to free
+    /// space. That loses no data, but the next start needs a raft snapshot at this index or later.
+    pub fn first_log_index(&self) -> Index {
+        self.first_log_index
     }
 
     /// Returns a path that is missing in this one check. Unlike [`missing`](Self::missing), it is no proof.
+    /// The last of `store_files` must be the open segment.
     pub fn first_missing(&mut self, store_files: &[PathBuf]) -> Option<PathBuf> {
         if let Some(directory) = self.directories.iter().find(|directory| directory.is_gone()) {
             return Some(directory.path.clone());
         }
 
         if let Ok(names) = RealDisk.list(&self.log_dir) {
-            let newest = names.into_iter().filter(|name| is_log_segment(name)).max();
-            if newest.is_none() || newest < self.newest_segment {
-                return Some(self.log_dir.join(self.newest_segment.as_deref().unwrap_or("*.wal")));
+            self.first_log_index = wal::first_index(&names).unwrap_or(0);
+
+            let newest = names.iter().filter(|name| is_log_segment(name)).max();
+            let newest = newest.map(|name| self.log_dir.join(name));
+            if newest.as_ref() > self.log_segment.as_ref().map(|held| &held.path) {
+                self.log_segment = newest.map(Held::open);
             }
-            if newest != self.newest_segment {
-                self.newest_segment = newest;
-                self.newest_inode = self.read_newest_inode();
+            match &self.log_segment {
+                None => return Some(self.log_dir.join("*.wal")),
+                Some(segment) if segment.is_gone() => return Some(segment.path.clone()),
+                Some(_) => {}
             }
+        }
+
+        let open_segment = store_files.last();
+        if open_segment != self.store_segment.as_ref().map(|held| &held.path) {
+            self.store_segment = open_segment.cloned().map(Held::open);
+        }
+        if self.store_segment.as_ref().is_some_and(Held::is_gone) {
+            return open_segment.cloned();
         }
 
         store_files.iter().find(|file| matches!(file.try_exists(), Ok(false))).cloned()
@@ -99,17 +117,16 @@ fn is_log_segment(name: &str) -> bool {
     numbers.is_some_and(|(sequence, index)| is_number(sequence) && is_number(index))
 }
 
-struct HeldDirectory {
+/// An open file or directory, and the path at which it was found.
+struct Held {
     path: PathBuf,
-    /// Holds the lock, and keeps the inode from being reused. `None` if the directory could not be opened.
+    /// Holds a directory's lock, and keeps the inode from being reused. `None` if the path could not be opened.
     handle: Option<File>,
 }
 
-impl HeldDirectory {
+impl Held {
     fn open(path: PathBuf) -> Self {
-        let directory = HeldDirectory { handle: File::open(&path).ok(), path };
-        directory.lock();
-        directory
+        Held { handle: File::open(&path).ok(), path }
     }
 
     /// The cleaner removes files that have not changed for days, such as the manifest, unless their directory
@@ -120,7 +137,7 @@ impl HeldDirectory {
         }
     }
 
-    /// Whether the path leads nowhere, or to another directory than the one that was opened.
+    /// Whether the path leads nowhere, or to another inode than the one that was opened.
     fn is_gone(&self) -> bool {
         let found = match self.path.metadata() {
             Ok(found) => found,
@@ -130,7 +147,7 @@ impl HeldDirectory {
         self.is_same_as(&found) == Some(false)
     }
 
-    /// Whether the path leads to the directory that was opened. A failed call shows neither this nor a loss.
+    /// Whether the path leads to the inode that was opened. A failed call shows neither this nor a loss.
     fn is_in_place(&self) -> bool {
         self.path.metadata().is_ok_and(|found| self.is_same_as(&found) == Some(true))
     }
@@ -153,10 +170,11 @@ mod tests {
     const NEW_SEGMENT: &str = "member/wal/0000000000000001-0000000000000009.wal";
     const COPY: &str = "member/wal/saved.wal";
     const MANIFEST: &str = "member/kv/MANIFEST";
+    const STORE_SEGMENT: &str = "member/kv/1-1.seg";
 
     fn new_data_dir() -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
-        for file in [OLD_SEGMENT, NEW_SEGMENT, COPY, MANIFEST, "member/snap/db.imported"] {
+        for file in [OLD_SEGMENT, NEW_SEGMENT, COPY, MANIFEST, STORE_SEGMENT, "member/snap/db.imported"] {
             let file = root.path().join(file);
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, "").unwrap();
@@ -167,7 +185,7 @@ mod tests {
     /// Applies `change` to a path in a new data directory. Returns whether that path is reported as missing.
     fn is_noticed(path: &str, change: impl FnOnce(&Path)) -> bool {
         let root = new_data_dir();
-        let store_files = [root.path().join(MANIFEST)];
+        let store_files = [MANIFEST, STORE_SEGMENT].map(|file| root.path().join(file));
         let mut presence = Presence::hold(&DataDir::new(root.path(), None));
         assert_eq!(presence.missing(&store_files), None);
 
@@ -182,6 +200,20 @@ mod tests {
         for (file, is_needed) in [(MANIFEST, true), (NEW_SEGMENT, true), (OLD_SEGMENT, false), (COPY, false)]
         {
             assert_eq!(is_noticed(file, |path| fs::remove_file(path).unwrap()), is_needed, "{file}");
+        }
+    }
+
+    #[test]
+    fn exchanged_files_are_lost_only_if_the_member_appends_to_them() {
+        let exchange = |path: &Path| {
+            let copy = path.with_extension("copy");
+            fs::copy(path, &copy).unwrap();
+            fs::rename(copy, path).unwrap();
+        };
+        for (file, is_written) in
+            [(NEW_SEGMENT, true), (STORE_SEGMENT, true), (OLD_SEGMENT, false), (MANIFEST, false)]
+        {
+            assert_eq!(is_noticed(file, exchange), is_written, "{file}");
         }
     }
 

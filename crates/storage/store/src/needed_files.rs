@@ -7,7 +7,7 @@ use crate::store::Store;
 
 impl Store {
     /// Returns the paths of the manifest and of the files that it lists, except the index checkpoint, which a
-    /// start can do without. Blocks while the store is being synced.
+    /// start can do without. The open segment comes last. Blocks while the store is being synced.
     pub fn needed_files(&self) -> Vec<PathBuf> {
         let manifest = self.writer.lock().manifest.clone();
 

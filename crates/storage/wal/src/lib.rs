@@ -57,4 +57,5 @@ pub use error::{Damage, OpenError, WriteError};
 pub use log::{Options, Synced, UnopenedWal, Wal};
 pub use preparer::Preparer;
 pub use replay::{Repaired, Replay};
+pub use segment::first_index;
 pub use snap::{Loaded, SnapDir, SnapFile, file_name as snap_file_name};

@@ -338,7 +338,11 @@ impl Wal {
         let mut removed = 0;
         while self.segments.len() > files_max && self.segments[0].file.is_none() {
             let path = self.dir.join(self.segments[0].name.file_name());
-            self.removed.remove(&*self.disk, &path, None)?;
+            match self.removed.remove(&*self.disk, &path, None) {
+                // An operator has removed this segment, which must not keep the later ones forever.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                result => result?,
+            }
             self.segments.pop_front();
             // Sync each removal, so that a crash does not leave a gap in the sequence of segments.
             self.disk.sync_dir(&self.dir)?;

@@ -49,6 +49,12 @@ impl Name {
     }
 }
 
+/// Returns the index at which the log in these files begins. Opening it needs a snapshot at that index or
+/// later.
+pub fn first_index(files: &[String]) -> Option<Index> {
+    newest_segments(files).first().map(|name| name.first)
+}
+
 /// Returns the newest run of consecutively numbered segments among `files`, oldest first. Segments before a
 /// gap in the numbers are leftovers of a removal.
 pub(crate) fn newest_segments(files: &[String]) -> Vec<Name> {

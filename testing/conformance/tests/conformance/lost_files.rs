@@ -30,6 +30,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         trial!(cluster_without_any_files_can_be_backed_up_by_root),
         trial!(member_without_files_acknowledges_nothing_and_stops_beside_a_quorum),
         trial!(members_continue_when_their_renamed_directories_are_back),
+        trial!(member_starts_after_its_old_log_segments_were_removed),
         trial!(directories_are_locked_against_the_cleaner_of_tmp),
         trial!(doctor_names_no_tool_for_loose_segments),
     ]
@@ -40,7 +41,7 @@ async fn sole_member_without_its_manifest_refuses_writes_and_can_be_backed_up(
 ) -> Result<(), String> {
     let server = Server::start(&tools.ours, &[]).await?;
     etcdctl(tools, server.address(), &["put", "kept", "1"]).await?;
-    fs::remove_file(server.data_dir().join("member/kv/MANIFEST")).map_err(|error| error.to_string())?;
+    fs::remove_file(server.data_dir().join("member/kv/MANIFEST")).map_err(text)?;
     wait_for_health(&server, &["\"false\"", "FILES LOST", "snapshot save"]).await?;
 
     // A failing liveness probe would get the process killed.
@@ -56,20 +57,13 @@ async fn sole_member_without_its_manifest_refuses_writes_and_can_be_backed_up(
 async fn sole_member_that_cannot_create_a_file_can_be_backed_up(tools: &Tools) -> Result<(), String> {
     /// A sync of this size leaves its segment open and overfull, so the next small one needs a new file.
     const VALUE_BYTES: u64 = 1_200_000;
-    let text = |error: std::io::Error| error.to_string();
 
     let mut server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
     for line in ["user add root:pw", "user grant-role root root", "auth enable"] {
         etcdctl(tools, server.address(), &Vec::from_iter(line.split(' '))).await?;
     }
 
-    let value = server.directory().join("value");
-    fs::write(&value, "v".repeat(VALUE_BYTES as usize)).map_err(text)?;
-    let mut put = Command::new(&tools.etcdctl);
-    put.args(["--endpoints", &server.endpoint(), ROOT, "put", "kept"]);
-    let put = put.stdin(File::open(value).map_err(text)?).output().map_err(text)?;
-    expect(put.status.success(), &format!("{put:?}"))?;
-
+    put_large(tools, &server, VALUE_BYTES as usize, &[ROOT])?;
     let member = server.data_dir().join("member");
     eventually("the store has the value", async || {
         let files = fs::read_dir(member.join("kv")).map_err(text)?;
@@ -138,7 +132,7 @@ async fn members_continue_when_their_renamed_directories_are_back(tools: &Tools)
 
     let rename = |server: &Server, from: &str, to: &str| {
         let dir = server.data_dir();
-        fs::rename(dir.join(from), dir.join(to)).map_err(|error| error.to_string())
+        fs::rename(dir.join(from), dir.join(to)).map_err(text)
     };
 
     members.0.iter().try_for_each(|server| rename(server, "member", "moved"))?;
@@ -154,6 +148,33 @@ async fn members_continue_when_their_renamed_directories_are_back(tools: &Tools)
     wait_for_health(&members.0[0], &["FILES LOST"]).await
 }
 
+async fn member_starts_after_its_old_log_segments_were_removed(tools: &Tools) -> Result<(), String> {
+    let flags = ["--max-request-bytes=10000000", "--max-wals=1"].map(String::from);
+    let mut server = Server::start(&tools.ours, &flags).await?;
+    let log_dir = server.data_dir().join("member/wal");
+    let has_second_segment = || {
+        let mut files = fs::read_dir(&log_dir).into_iter().flatten().flatten();
+        files.any(|file| file.file_name().to_string_lossy().starts_with("0000000000000001-"))
+    };
+    while !has_second_segment() {
+        put_large(tools, &server, 8_000_000, &["--max-request-bytes=10000000"])?;
+    }
+
+    fs::remove_file(log_dir.join("0000000000000000-0000000000000000.wal")).map_err(text)?;
+    expect(!server.has_logged("saved snapshot to disk"), "the removed segment was not needed")?;
+    eventually("a snapshot replaces the removed segment", async || {
+        etcdctl(tools, server.address(), &["put", "late", "1"]).await?;
+        expect(server.has_logged("saved snapshot to disk"), &server.log_end())
+    })
+    .await?;
+
+    server.stop().await?;
+    expect(!server.has_logged("failed to remove old log files"), &server.log_end())?;
+    server.launch().await?;
+    let keys = etcdctl(tools, server.address(), &["get", "", "--prefix", "--keys-only"]).await?;
+    expect(keys == "kept\n\nlate\n\n", &keys)
+}
+
 /// `systemd-tmpfiles` skips a directory that it can't lock.
 async fn directories_are_locked_against_the_cleaner_of_tmp(tools: &Tools) -> Result<(), String> {
     let server = Server::start(&tools.ours, &[]).await?;
@@ -163,7 +184,7 @@ async fn directories_are_locked_against_the_cleaner_of_tmp(tools: &Tools) -> Res
 async fn wait_until_locked(server: &Server) -> Result<(), String> {
     for name in ["member", "member/wal", "member/kv", "member/snap"] {
         eventually("the directory is locked", async || {
-            let directory = File::open(server.data_dir().join(name)).map_err(|error| error.to_string())?;
+            let directory = File::open(server.data_dir().join(name)).map_err(text)?;
             expect(flock(directory, FlockOperation::NonBlockingLockExclusive).is_err(), name)
         })
         .await?;
@@ -174,10 +195,10 @@ async fn wait_until_locked(server: &Server) -> Result<(), String> {
 async fn doctor_names_no_tool_for_loose_segments(tools: &Tools) -> Result<(), String> {
     let server = Server::start(&tools.ours, &[]).await?;
     let aside = server.data_dir().join("member/kv.set-aside.20260131T235959Z");
-    fs::create_dir(&aside).map_err(|error| error.to_string())?;
+    fs::create_dir(&aside).map_err(text)?;
 
     for (file, advice) in [("1-1.seg", "no tool reads them"), ("MANIFEST", "etcdutl snapshot status")] {
-        fs::write(aside.join(file), "data").map_err(|error| error.to_string())?;
+        fs::write(aside.join(file), "data").map_err(text)?;
         eventually("the advice fits", async || {
             let findings = doctor(tools, &server)?;
             expect(findings.contains(advice), &findings)
@@ -187,12 +208,27 @@ async fn doctor_names_no_tool_for_loose_segments(tools: &Tools) -> Result<(), St
     Ok(())
 }
 
+fn text(error: std::io::Error) -> String {
+    error.to_string()
+}
+
+/// Gives key `kept` a value that is too large for a command line.
+fn put_large(tools: &Tools, server: &Server, bytes: usize, flags: &[&str]) -> Result<(), String> {
+    let value = server.directory().join("value");
+    fs::write(&value, "v".repeat(bytes)).map_err(text)?;
+
+    let mut put = Command::new(&tools.etcdctl);
+    put.args(["--endpoints", &server.endpoint(), "--command-timeout=1m", "put", "kept"]).args(flags);
+    let output = put.stdin(File::open(value).map_err(text)?).output().map_err(text)?;
+    expect(output.status.success(), &format!("{output:?}"))
+}
+
 /// Removes a member's files. They are moved first, so that the member creates none during the removal.
 fn take_files(server: &Server) -> Result<(), String> {
     let moved = server.directory().join("moved");
     let removed =
         fs::rename(server.data_dir().join("member"), &moved).and_then(|()| fs::remove_dir_all(moved));
-    removed.map_err(|error| error.to_string())
+    removed.map_err(text)
 }
 
 async fn wait_until_noticed(server: &Server) -> Result<(), String> {
@@ -215,5 +251,5 @@ async fn check_refusal_and_backup(tools: &Tools, server: &Server, flags: &[&str]
 fn doctor(tools: &Tools, server: &Server) -> Result<String, String> {
     let endpoint = format!("--endpoints={}", server.address());
     let output = Command::new(&tools.etcdctl).args([&endpoint, "doctor", "-w", "json"]).output();
-    Ok(String::from_utf8_lossy(&output.map_err(|error| error.to_string())?.stdout).into_owned())
+    Ok(String::from_utf8_lossy(&output.map_err(text)?.stdout).into_owned())
 }

@@ -267,6 +267,12 @@ impl Applier {
     /// As in etcd, a raft snapshot is due once more than `--snapshot-count` entries have been applied since
     /// the last one. Large entries make it due earlier: see [`SNAPSHOT_BYTES`].
     fn is_snapshot_due(&self, applied: Index) -> bool {
+        // A start would fail, because segments that follow the last snapshot were removed from the disk.
+        let first_logged = self.replica.status.file_loss.first_log_index();
+        if self.snapshot_index < first_logged && first_logged <= applied {
+            return true;
+        }
+
         let config = &self.replica.config;
         let bytes_max = SNAPSHOT_BYTES.min(config.memory_limit.replay_bytes());
         applied > self.snapshot_index + config.snapshot_count || self.bytes_since_snapshot as u64 > bytes_max
