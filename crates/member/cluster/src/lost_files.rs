@@ -17,6 +17,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use data_dir::presence::Presence;
@@ -25,6 +26,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use replica::Replica;
 use replica::loops::{Failure, FailureReason};
+use store::NeededFile;
 use tasks::{Stopped, run_blocking};
 
 use crate::peer_state::PeerState;
@@ -69,12 +71,14 @@ pub fn wait_to_stop<'a>(replica: &'a Replica, failure: &'a Failure) -> BoxFuture
 }
 
 /// A question about the member's directories and the store's needed files.
-type Check<T> = fn(&mut Presence, &[PathBuf]) -> Option<T>;
+type Check<T> = fn(&mut Presence, &[NeededFile]) -> Option<T>;
 
 /// Runs checks on another thread, because a file system may hang.
 struct Checker<'a> {
     replica: &'a Replica,
     presence: Arc<Mutex<Presence>>,
+    /// The last value of [`Presence::first_log_index`] that the replica has got.
+    first_log_index: AtomicU64,
 }
 
 impl<'a> Checker<'a> {
@@ -84,20 +88,22 @@ impl<'a> Checker<'a> {
 
         // Until there is a leader, nothing is acknowledged, and the start handles data that arrives late.
         replica.status.wait_leader().await;
-        Ok(Checker { replica, presence: Arc::new(Mutex::new(presence)) })
+        Ok(Checker { replica, presence: Arc::new(Mutex::new(presence)), first_log_index: AtomicU64::new(0) })
     }
 
     async fn run<T: Send + 'static>(&self, check: Check<T>) -> Result<Option<T>, Stopped> {
         let presence = self.presence.clone();
         let store = self.replica.store.clone();
-        let status = self.replica.status.clone();
-        run_blocking(move || {
+        let checked = run_blocking(move || {
             let mut presence = presence.lock();
-            let result = check(&mut presence, &store.needed_files());
-            status.file_loss.set_first_log_index(presence.first_log_index());
-            result
-        })
-        .await
+            (check(&mut presence, &store.needed_files()), presence.first_log_index())
+        });
+
+        let (result, first_log_index) = checked.await?;
+        if self.first_log_index.swap(first_log_index, Relaxed) != first_log_index {
+            self.replica.report_first_log_index(first_log_index);
+        }
+        Ok(result)
     }
 
     /// Repeats `check` until it has a result.

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use disk::{Disk, RealDisk};
 use rustix::fs::{FlockOperation, flock};
+use store::NeededFile;
 use types::Index;
 
 use crate::DataDir;
@@ -18,10 +19,9 @@ use crate::DataDir;
 pub struct Presence {
     directories: Vec<Held>,
     log_dir: PathBuf,
-    /// The newest log segment seen so far, and the store's open segment. The member appends to these, so a
-    /// copy in their place would lack its later writes.
+    /// The newest log segment seen so far. A copy in its place would lack the member's later writes. Its
+    /// space is reserved in advance, so only the inode tells the two apart.
     log_segment: Option<Held>,
-    store_segment: Option<Held>,
     /// See [`Presence::first_log_index`].
     first_log_index: Index,
     /// The result of the previous check.
@@ -38,7 +38,6 @@ impl Presence {
             directories: paths.into_iter().map(Held::open).inspect(Held::lock).collect(),
             log_dir: dir.wal(),
             log_segment: None,
-            store_segment: None,
             first_log_index: 0,
             suspect: None,
             has_lost_file: false,
@@ -47,7 +46,7 @@ impl Presence {
 
     /// Returns a path that both this check and the previous one have found missing. A single check proves
     /// nothing, because the store may have replaced one of `store_files` since it has listed them.
-    pub fn missing(&mut self, store_files: &[PathBuf]) -> Option<PathBuf> {
+    pub fn missing(&mut self, store_files: &[NeededFile]) -> Option<PathBuf> {
         // An earlier attempt fails if the cleaner has the lock at that moment.
         self.directories.iter().for_each(Held::lock);
 
@@ -61,7 +60,7 @@ impl Presence {
 
     /// Whether the very directories that were missing are in place again, with their files. A single file
     /// that returns does not count, because it may be a copy of the one that the member writes to.
-    pub fn is_back(&mut self, store_files: &[PathBuf]) -> bool {
+    pub fn is_back(&mut self, store_files: &[NeededFile]) -> bool {
         let is_complete = self.missing(store_files).is_none() && self.suspect.is_none();
         let are_in_place = self.directories.iter().all(Held::is_in_place);
 
@@ -77,8 +76,7 @@ impl Presence {
     }
 
     /// Returns a path that is missing in this one check. Unlike [`missing`](Self::missing), it is no proof.
-    /// The last of `store_files` must be the open segment.
-    pub fn first_missing(&mut self, store_files: &[PathBuf]) -> Option<PathBuf> {
+    pub fn first_missing(&mut self, store_files: &[NeededFile]) -> Option<PathBuf> {
         if let Some(directory) = self.directories.iter().find(|directory| directory.is_gone()) {
             return Some(directory.path.clone());
         }
@@ -98,15 +96,11 @@ impl Presence {
             }
         }
 
-        let open_segment = store_files.last();
-        if open_segment != self.store_segment.as_ref().map(|held| &held.path) {
-            self.store_segment = open_segment.cloned().map(Held::open);
-        }
-        if self.store_segment.as_ref().is_some_and(Held::is_gone) {
-            return open_segment.cloned();
-        }
-
-        store_files.iter().find(|file| matches!(file.try_exists(), Ok(false))).cloned()
+        let is_lost = |file: &&NeededFile| match file.path.metadata() {
+            Ok(found) => found.len() < file.len,
+            Err(error) => error.kind() == ErrorKind::NotFound,
+        };
+        store_files.iter().find(is_lost).map(|file| file.path.clone())
     }
 }
 
@@ -171,13 +165,14 @@ mod tests {
     const COPY: &str = "member/wal/saved.wal";
     const MANIFEST: &str = "member/kv/MANIFEST";
     const STORE_SEGMENT: &str = "member/kv/1-1.seg";
+    const CONTENT: &str = "records";
 
     fn new_data_dir() -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         for file in [OLD_SEGMENT, NEW_SEGMENT, COPY, MANIFEST, STORE_SEGMENT, "member/snap/db.imported"] {
             let file = root.path().join(file);
             fs::create_dir_all(file.parent().unwrap()).unwrap();
-            fs::write(file, "").unwrap();
+            fs::write(file, CONTENT).unwrap();
         }
         root
     }
@@ -185,7 +180,8 @@ mod tests {
     /// Applies `change` to a path in a new data directory. Returns whether that path is reported as missing.
     fn is_noticed(path: &str, change: impl FnOnce(&Path)) -> bool {
         let root = new_data_dir();
-        let store_files = [MANIFEST, STORE_SEGMENT].map(|file| root.path().join(file));
+        let store_files = [MANIFEST, STORE_SEGMENT]
+            .map(|file| NeededFile { path: root.path().join(file), len: CONTENT.len() as u64 });
         let mut presence = Presence::hold(&DataDir::new(root.path(), None));
         assert_eq!(presence.missing(&store_files), None);
 
@@ -204,16 +200,19 @@ mod tests {
     }
 
     #[test]
-    fn exchanged_files_are_lost_only_if_the_member_appends_to_them() {
-        let exchange = |path: &Path| {
-            let copy = path.with_extension("copy");
-            fs::copy(path, &copy).unwrap();
-            fs::rename(copy, path).unwrap();
-        };
-        for (file, is_written) in
-            [(NEW_SEGMENT, true), (STORE_SEGMENT, true), (OLD_SEGMENT, false), (MANIFEST, false)]
-        {
-            assert_eq!(is_noticed(file, exchange), is_written, "{file}");
+    fn exchanged_files_are_lost_only_if_they_may_lack_writes() {
+        for (file, content, is_lost) in [
+            (NEW_SEGMENT, CONTENT, true),
+            (OLD_SEGMENT, CONTENT, false),
+            (STORE_SEGMENT, &CONTENT[..1], true),
+            (STORE_SEGMENT, CONTENT, false),
+        ] {
+            let exchange = |path: &Path| {
+                let copy = path.with_extension("copy");
+                fs::write(&copy, content).unwrap();
+                fs::rename(copy, path).unwrap();
+            };
+            assert_eq!(is_noticed(file, exchange), is_lost, "{file} with {content}");
         }
     }
 

@@ -1,10 +1,10 @@
 //! Whether this member has lost files while it ran. Module `lost_files` of crate `cluster` decides that.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use parking_lot::RwLock;
-use types::{Index, MemberId};
+use types::MemberId;
 
 #[derive(Default)]
 pub struct FileLoss {
@@ -13,7 +13,6 @@ pub struct FileLoss {
     is_ending: AtomicBool,
     /// The members whose raft messages are still accepted. `None` stands for all.
     accepted: RwLock<Option<BTreeSet<MemberId>>>,
-    first_log_index: AtomicU64,
 }
 
 impl FileLoss {
@@ -45,16 +44,6 @@ impl FileLoss {
     /// Makes this member ignore raft messages, except those from `members`.
     pub fn accept_only(&self, members: BTreeSet<MemberId>) {
         *self.accepted.write() = Some(members);
-    }
-
-    /// Records the index at which the log's files begin. If the last raft snapshot is older, because an
-    /// operator has removed segments, the next applied entry causes another snapshot.
-    pub fn set_first_log_index(&self, index: Index) {
-        self.first_log_index.store(index, SeqCst);
-    }
-
-    pub(crate) fn first_log_index(&self) -> Index {
-        self.first_log_index.load(SeqCst)
     }
 
     pub(crate) fn ignores(&self, sender: MemberId) -> bool {

@@ -26,6 +26,7 @@ use crate::comparisons::Comparisons;
 use crate::lineages::Lineages;
 use crate::loops::raft::{Command, RaftLoop};
 use crate::loops::watch::{Request, WatchHandle};
+use crate::loops::work::Committed;
 use crate::pacer::Pacer;
 use crate::peers::Peers;
 use crate::pending::{BACKLOG, PendingRequests};
@@ -158,6 +159,12 @@ impl Replica {
         self.memory_limit_bytes.store(bytes, Ordering::Relaxed);
         self.metrics.memory_limit.set(bytes as i64);
         self.watches.send(Request::RevisionBytesMax(limit.copied_response_bytes_max() as usize));
+    }
+
+    /// Reports the index at which the log's files begin. If the last raft snapshot is older, because an
+    /// operator has removed segments, the member takes another, so that it can start again.
+    pub fn report_first_log_index(&self, index: Index) {
+        self.raft.pass_to_apply_loop(Committed::FirstLogIndex(index));
     }
 
     /// A snapshot of the store for a long job. Reading it pauses while clients write.

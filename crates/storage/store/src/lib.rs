@@ -74,6 +74,7 @@ pub use extend::Extension;
 pub use hold::HeldRow;
 pub use load::{Load, Loaded};
 pub use maintenance::{Findings, Intervals, Maintenance, Pace, Worker};
+pub use needed_files::NeededFile;
 pub use recovery::{Cut, IntactPart, Recovered, UnopenedStore};
 pub use repair::{Copies, LostChange, Repair};
 pub use rewrite::Rewriting;

@@ -2,18 +2,31 @@
 
 use std::path::PathBuf;
 
-use crate::files::{MANIFEST, segment_name};
+use crate::files::MANIFEST;
 use crate::store::Store;
 
-impl Store {
-    /// Returns the paths of the manifest and of the files that it lists, except the index checkpoint, which a
-    /// start can do without. The open segment comes last. Blocks while the store is being synced.
-    pub fn needed_files(&self) -> Vec<PathBuf> {
-        let manifest = self.writer.lock().manifest.clone();
+pub struct NeededFile {
+    pub path: PathBuf,
+    /// The length of the file that the store has open, or 0. If `path` leads to a shorter file, a copy has
+    /// taken its place, and lacks what the store has appended since.
+    pub len: u64,
+}
 
-        let mut names = vec![MANIFEST.to_owned(), manifest.state_checkpoint, manifest.dead_checkpoint];
-        names
-            .extend(manifest.segments.iter().map(|segment| segment_name(segment.first_revision, segment.id)));
-        names.iter().filter(|name| !name.is_empty()).map(|name| self.dir.join(name)).collect()
+impl Store {
+    /// Returns the manifest and the files that it lists, except the index checkpoint, which a start can do
+    /// without. Blocks while the store is being synced.
+    pub fn needed_files(&self) -> Vec<NeededFile> {
+        let writer = self.writer.lock();
+        let names = [MANIFEST, &writer.manifest.state_checkpoint, &writer.manifest.dead_checkpoint];
+        let names = names.into_iter().filter(|name| !name.is_empty());
+        let mut needed = Vec::from_iter(names.map(|name| NeededFile { path: self.dir.join(name), len: 0 }));
+        let segments = Vec::from_iter(self.state.read().segments().map(|segment| segment.file.clone()));
+        drop(writer);
+
+        // The length comes from the file, not from the manifest: a truncated segment is damage to repair.
+        for segment in segments {
+            needed.push(NeededFile { path: segment.path.clone(), len: segment.file.len().unwrap_or(0) });
+        }
+        needed
     }
 }

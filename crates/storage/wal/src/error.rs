@@ -12,7 +12,8 @@ pub enum OpenError {
     /// The log is missing, or starts after the snapshot index.
     #[error(
         "no segment of the log in {dir} begins at or before index {index}: a segment or a snapshot file is \
-         missing; remove this member from the cluster, move its data directory aside, and add it again"
+         missing; remove this member from the cluster, move its data directory aside, and add it again. If \
+         it is the only member, `etcdutl recover` reads its store"
     )]
     Missing {
         dir: String,

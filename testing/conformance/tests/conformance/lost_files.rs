@@ -160,13 +160,12 @@ async fn member_starts_after_its_old_log_segments_were_removed(tools: &Tools) ->
         put_large(tools, &server, 8_000_000, &["--max-request-bytes=10000000"])?;
     }
 
+    etcdctl(tools, server.address(), &["put", "late", "1"]).await?;
+
+    expect(!server.has_logged("saved snapshot to disk"), "the first segment is not needed any more")?;
     fs::remove_file(log_dir.join("0000000000000000-0000000000000000.wal")).map_err(text)?;
-    expect(!server.has_logged("saved snapshot to disk"), "the removed segment was not needed")?;
-    eventually("a snapshot replaces the removed segment", async || {
-        etcdctl(tools, server.address(), &["put", "late", "1"]).await?;
-        expect(server.has_logged("saved snapshot to disk"), &server.log_end())
-    })
-    .await?;
+    let is_saved = async || expect(server.has_logged("saved snapshot to disk"), &server.log_end());
+    eventually("a snapshot replaces the removed segment", is_saved).await?;
 
     server.stop().await?;
     expect(!server.has_logged("failed to remove old log files"), &server.log_end())?;

@@ -97,6 +97,11 @@ impl RaftLoop {
         self.run_rounds_and_wake_apply();
     }
 
+    /// Queues an item for the apply loop, behind the entries that are committed so far.
+    pub(crate) fn pass_to_apply_loop(&self, item: Committed) {
+        self.committed.push_unbounded(item);
+    }
+
     /// Adds a command that can wait for the next round.
     pub(crate) fn send_later(&self, command: Command) {
         self.queue.push_unbounded_no_wake(command);

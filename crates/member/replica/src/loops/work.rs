@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use consensus::Append;
 use proto::raftpb::{self, Entry, Snapshot};
+use types::Index;
 
 use crate::shared_status::Replicated;
 
@@ -21,6 +22,8 @@ pub(crate) enum Committed {
     Entry(Entry),
     /// Replaces everything applied so far. The entries up to its index will not follow.
     Snapshot(Snapshot),
+    /// The log's files now begin at this index. This changes no data, but may make a raft snapshot due.
+    FirstLogIndex(Index),
 }
 
 pub(crate) enum MaintenanceTask {

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use proto::raftpb::{ConfState, Entry, EntryType, Snapshot, SnapshotMetadata};
 use raft_node::Input;
 use state_machine::{Applied, Effect, Machine, Outcome};
-use types::{ErrorKind, Index, go};
+use types::{ErrorKind, Index, Term, go};
 
 use crate::comparisons::{Digest, Requested};
 use crate::loops::Failure;
@@ -69,6 +69,8 @@ pub(crate) struct Applier {
     pub snapshot_index: Index,
     /// Bytes of the entries applied since `snapshot_index`.
     pub bytes_since_snapshot: usize,
+    /// The index at which the log's files begin, or 0 until that is reported.
+    pub first_log_index: Index,
     /// The size of the store as raft knows it.
     pub reported_store_bytes: u64,
     /// Histograms of apply times by request and success. Each is created when it is first used.
@@ -88,6 +90,13 @@ impl Applier {
                 Committed::Snapshot(snapshot) => {
                     self.apply_all(&mut entries)?;
                     self.install(&snapshot).map_err(ApplyError::Snapshot)?;
+                }
+                Committed::FirstLogIndex(index) => {
+                    self.first_log_index = index;
+                    let last = self.replica.store.appended();
+                    if self.snapshot_would_close_gap(last.applied_index) {
+                        self.request_snapshot(last.applied_index, last.term, false);
+                    }
                 }
             }
         }
@@ -219,8 +228,8 @@ impl Applier {
         // After a downgrade, members of the older version would refuse entries written by the newer version.
         // So a snapshot replaces all earlier entries.
         let is_downgraded = self.machine.cluster().version() < version_before;
-        if is_downgraded || self.is_snapshot_due(last.index) {
-            self.request_snapshot(last, is_downgraded);
+        if is_downgraded || self.is_snapshot_due(last.index) || self.snapshot_would_close_gap(last.index) {
+            self.request_snapshot(last.index, last.term, is_downgraded);
         }
         Ok(count)
     }
@@ -267,27 +276,23 @@ impl Applier {
     /// As in etcd, a raft snapshot is due once more than `--snapshot-count` entries have been applied since
     /// the last one. Large entries make it due earlier: see [`SNAPSHOT_BYTES`].
     fn is_snapshot_due(&self, applied: Index) -> bool {
-        // A start would fail, because segments that follow the last snapshot were removed from the disk.
-        let first_logged = self.replica.status.file_loss.first_log_index();
-        if self.snapshot_index < first_logged && first_logged <= applied {
-            return true;
-        }
-
         let config = &self.replica.config;
         let bytes_max = SNAPSHOT_BYTES.min(config.memory_limit.replay_bytes());
         applied > self.snapshot_index + config.snapshot_count || self.bytes_since_snapshot as u64 > bytes_max
     }
 
-    /// Has the maintenance loop save a raft snapshot as of the entry `last`.
-    fn request_snapshot(&mut self, last: &Entry, drops_all_entries: bool) {
-        self.snapshot_index = last.index;
+    /// Whether segments after the last raft snapshot were removed from the disk, so that a start would fail,
+    /// and a snapshot at `applied` would replace them.
+    fn snapshot_would_close_gap(&self, applied: Index) -> bool {
+        self.snapshot_index < self.first_log_index && self.first_log_index <= applied
+    }
+
+    /// Has the maintenance loop save a raft snapshot as of the last applied entry.
+    fn request_snapshot(&mut self, index: Index, term: Term, drops_all_entries: bool) {
+        self.snapshot_index = index;
         self.bytes_since_snapshot = 0;
         self.maintenance.push_unbounded(MaintenanceTask::RaftSnapshot {
-            metadata: SnapshotMetadata {
-                conf_state: Some(self.conf_state.clone()),
-                index: last.index,
-                term: last.term,
-            },
+            metadata: SnapshotMetadata { conf_state: Some(self.conf_state.clone()), index, term },
             replicated: self.replica.status.replicated(),
             drops_all_entries,
         });
