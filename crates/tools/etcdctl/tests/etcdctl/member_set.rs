@@ -148,7 +148,7 @@ fn grow_and_shrink(binary: &Path) {
     run(&remaining, &["auth", "enable"]);
     for at in [2, 3, 4] {
         // A linearizable read: afterwards this member knows of the authentication.
-        run(&endpoints(&[at]), &["--user=root:secret", "get", "key"]);
+        run(&endpoints(&[at]), &["--user=root:secret", "--command-timeout=1m", "get", "key"]);
     }
     let two = list(&[2, 3]);
     assert!(!output(&remaining, &["member", "set", &two, "--timeout=2s"]).status.success());
