@@ -18,6 +18,7 @@
 use std::collections::HashMap;
 use std::fs;
 use std::future::Future;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -53,6 +54,8 @@ pub struct Relays {
 struct Shared {
     /// The process IDs of the members.
     processes: Mutex<HashMap<usize, u32>>,
+    /// The open files of each member when they were last listed.
+    open_files: Mutex<HashMap<usize, Vec<PathBuf>>>,
     links: Mutex<HashMap<(usize, usize), watch::Sender<LinkState>>>,
 }
 
@@ -146,10 +149,27 @@ impl Shared {
     }
 
     /// The member whose process has opened the connection from port `source` to port `target`.
+    ///
+    /// Listing a process's files is slow, and blocks all relays. If each waiting connection did that, they
+    /// would time out on a busy machine, and their repetitions would keep the relays behind for good.
     fn opener(&self, source: u16, target: u16) -> Option<usize> {
-        let socket = format!("socket:[{}]", inode(source, target)?);
+        // A socket that its process has closed has inode 0.
+        let inode = inode(source, target).filter(|inode| *inode != 0)?;
+        let socket = PathBuf::from(format!("socket:[{inode}]"));
+
+        let mut listed = lock(&self.open_files);
+        if let Some((number, _)) = listed.iter().find(|(_, files)| files.contains(&socket)) {
+            return Some(*number);
+        }
+
         let processes = lock(&self.processes).clone();
-        processes.into_iter().find(|(_, pid)| has_socket(*pid, &socket)).map(|(number, _)| number)
+        for (number, pid) in processes {
+            listed.insert(number, open_files(pid));
+            if listed[&number].contains(&socket) {
+                return Some(number);
+            }
+        }
+        None
     }
 }
 
@@ -191,10 +211,9 @@ fn inode(source: u16, target: u16) -> Option<u32> {
     is_found.then_some(u32::from_ne_bytes(*response[INODE_AT..].first_chunk()?))
 }
 
-fn has_socket(pid: u32, socket: &str) -> bool {
+fn open_files(pid: u32) -> Vec<PathBuf> {
     let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten();
-    let mut targets = files.flatten().filter_map(|file| fs::read_link(file.path()).ok());
-    targets.any(|target| target.as_os_str() == socket)
+    files.flatten().filter_map(|file| fs::read_link(file.path()).ok()).collect()
 }
 
 /// Accepts connections to a member until the task is aborted. Accepted connections have tasks of their own.

@@ -130,7 +130,9 @@ async fn check_lease(cluster: &Cluster, number: usize) -> Result<(), String> {
 async fn users(tools: &Tools, cluster: &Cluster, number: usize) -> Result<[String; 3], String> {
     let run = async |words: &str| {
         let words: Vec<_> = ["--user=root:pw"].into_iter().chain(words.split(' ')).collect();
-        etcdctl(tools, cluster.address(number), &words).await
+        // The login and these reads go through the log, so an election can drop them.
+        eventually("the member responds", async || etcdctl(tools, cluster.address(number), &words).await)
+            .await
     };
     Ok([
         run(&format!("user get {READER} --detail")).await?,
