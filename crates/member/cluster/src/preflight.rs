@@ -209,8 +209,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn force_new_cluster_is_refused_if_a_quorum_forms_during_the_check() {
         // Tokio's paused clock stands still while blocking work runs, so no request times out.
-        let (_running, ended) = std::sync::mpsc::channel::<()>();
-        tokio::task::spawn_blocking(move || ended.recv());
+        let (_running, ended) = tokio::sync::oneshot::channel::<()>();
+        tokio::task::spawn_blocking(move || ended.blocking_recv());
 
         assert!(force_beside([0, usize::MAX]).await.is_ok());
         assert!(matches!(force_beside([0, 1]).await, Err(Unfit::ForcedBesideQuorum { .. })));

@@ -114,7 +114,7 @@ fn is_log_segment(name: &str) -> bool {
 /// An open file or directory, and the path at which it was found.
 struct Held {
     path: PathBuf,
-    /// Holds a directory's lock, and keeps the inode from being reused. `None` if the path could not be opened.
+    /// Holds a directory's lock, and keeps the inode from being reused. `None` if opening has failed.
     handle: Option<File>,
 }
 
