@@ -13,7 +13,7 @@ use aws_lc_rs::digest::{self, SHA256};
 use cli::progress::{Progress, Unit};
 use client::Client;
 use disk::{Disk, IfTaken, RealDisk, with_suffix};
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::context::{self, Context, one_argument};
 use super::moved;
@@ -184,18 +184,42 @@ fn publish(part: &Path, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Pieces are collected up to this size, because each write costs two switches between threads.
-const WRITE_BYTES: usize = 512 << 10;
+/// Pieces are collected up to this size, because each write costs a sync and two switches between threads.
+const WRITE_BYTES: usize = 2 << 20;
 
-/// Writes `buffer` to `file`, and returns it empty.
-async fn write_out(file: &Arc<File>, mut buffer: Vec<u8>) -> io::Result<Vec<u8>> {
-    let file = file.clone();
-    blocking(move || {
-        (&*file).write_all(&buffer)?;
-        buffer.clear();
-        Ok(buffer)
-    })
-    .await
+/// Writes one buffer on another thread while the next one is received.
+struct BackgroundWriter {
+    file: Arc<File>,
+    /// Whether to sync each buffer. A single sync at the end would stall a member on the same disk.
+    syncs: bool,
+    /// The write in progress, which returns its buffer empty.
+    running: Option<JoinHandle<io::Result<Vec<u8>>>>,
+}
+
+impl BackgroundWriter {
+    /// Starts to write `buffer` once the previous write has ended. Returns an empty buffer.
+    async fn start(&mut self, mut buffer: Vec<u8>) -> io::Result<Vec<u8>> {
+        let empty = self.wait().await?;
+
+        let file = self.file.clone();
+        let syncs = self.syncs;
+        self.running = Some(spawn_blocking(move || {
+            (&*file).write_all(&buffer)?;
+            if syncs {
+                file.sync_data()?;
+            }
+            buffer.clear();
+            Ok(buffer)
+        }));
+        Ok(empty)
+    }
+
+    async fn wait(&mut self) -> io::Result<Vec<u8>> {
+        match self.running.take() {
+            Some(write) => write.await?,
+            None => Ok(Vec::new()),
+        }
+    }
 }
 
 /// Writes the backup to `target` and checks its SHA-256. Returns the version of the server.
@@ -204,6 +228,9 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
     let write = |bytes| move |error: io::Error| target.failure(&error, bytes);
     let to_open = target.clone();
     let file = Arc::new(blocking(move || to_open.open()).await.map_err(write(None))?);
+    let syncs = matches!(target, Target::File { .. });
+    let mut writer = BackgroundWriter { file: file.clone(), syncs, running: None };
+
     let mut sum = Checksum::default();
     let mut progress: Option<Progress> = None;
     let (mut received, mut version) = (0, String::new());
@@ -217,7 +244,7 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
 
         unwritten.extend_from_slice(&piece.blob);
         if unwritten.len() >= WRITE_BYTES {
-            unwritten = write_out(&file, unwritten).await.map_err(write(Some(total)))?;
+            unwritten = writer.start(unwritten).await.map_err(write(Some(total)))?;
         }
 
         if !notes::are_held() {
@@ -226,7 +253,8 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
         sum.add(&piece.blob);
         version = piece.version;
     }
-    write_out(&file, unwritten).await.map_err(write(Some(received)))?;
+    writer.start(unwritten).await.map_err(write(Some(received)))?;
+    writer.wait().await.map_err(write(Some(received)))?;
     drop(progress);
 
     if received % 512 != CHECKSUM_BYTES as u64 || !sum.is_valid() {
