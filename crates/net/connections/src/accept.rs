@@ -11,20 +11,21 @@ use rustix::net::RecvFlags;
 use tls::{ClientCertificate, TlsStream};
 use tokio::io::{AsyncRead, AsyncWrite, Interest};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use crate::address_limit::AddressLimit;
 use crate::client::{Client, ClientAddress, TlsClient};
 use crate::client_load::ClientLoads;
+use crate::connection_limit::ConnectionLimit;
 use crate::guard::{ConnectionGuard, ConnectionPermits, StopSignal};
 use crate::limits::{self, Limits};
 use crate::runtimes::ConnectionRuntimes;
 use crate::serve::serve_connection;
 use crate::service::Service;
 use crate::socket::{BACKLOG, BoundSocket, Listener, Security, TlsAcceptor};
+use crate::spare_files::recalled;
 
 /// The pause before the next attempt after `accept` has failed.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -104,21 +105,6 @@ struct Acceptor {
     client_loads: Option<ClientLoads>,
 }
 
-/// Limits the number of connections to a port, in total and per client address.
-#[derive(Clone)]
-pub struct ConnectionLimit {
-    /// Each connection holds a permit. A new connection is accepted only when a permit is free.
-    permits: Arc<Semaphore>,
-    address_limit: AddressLimit,
-}
-
-impl ConnectionLimit {
-    pub fn new(max: usize) -> Self {
-        let max = max.min(Semaphore::MAX_PERMITS);
-        ConnectionLimit { permits: Arc::new(Semaphore::new(max)), address_limit: AddressLimit::new(max) }
-    }
-}
-
 impl Acceptor {
     async fn run(mut self, url: String, socket: Arc<BoundSocket>) {
         let tls = self.security.tls.as_ref().map(|tls| tls.server.clone());
@@ -177,15 +163,17 @@ impl Acceptor {
         F: Future<Output = io::Result<T>>,
     {
         loop {
-            if self.connection_limit.permits.available_permits() == 0 {
-                limits::CONNECTIONS.reached(None);
-            }
+            let supervised = async {
+                self.connection_limit.spare_files.supervise_loans().await;
+                pending().await
+            };
             let accepted = async {
-                let permit = Arc::clone(&self.connection_limit.permits).acquire_owned().await.ok()?;
+                let permit = self.connection_limit.acquire().await?;
                 Some((accept().await, permit))
             };
             let (result, permit) = tokio::select! {
                 accepted = accepted => accepted?,
+                never = supervised => never,
                 _ = self.stopping.changed() => return None,
             };
             match result {
@@ -215,11 +203,13 @@ impl Acceptor {
         let (mut service, stopping) = (self.service.for_connection(), self.stopping.clone());
         let (port, security) = (self.port, self.security.clone());
         let client_loads = self.client_loads.clone().filter(|_| port == Port::Client);
+        let loan = self.connection_limit.loan();
         let connection = async move {
             let mut guard = ConnectionGuard {
                 _permits: Some(Arc::new(permits)),
                 stop: StopSignal(Some(stopping)),
                 revocations: None,
+                loan,
             };
             let socket = match accepted.and_then(open) {
                 Ok(socket) => socket,
@@ -238,7 +228,11 @@ impl Acceptor {
             };
             // The handshake and address check futures are boxed, so that their memory is freed instead of
             // staying in the connection's task.
-            match Box::pin(negotiate(&tls, security.plain, socket, &limits)).await {
+            let negotiated = tokio::select! {
+                negotiated = Box::pin(negotiate(&tls, security.plain, socket, &limits)) => negotiated,
+                () = recalled(&mut guard.loan) => return,
+            };
+            match negotiated {
                 Ok(Ok(HttpSocket::Plain(socket))) => {
                     serve_connection(Box::new(socket), client(None), service, &limits, guard).await;
                 }

@@ -7,6 +7,7 @@ use tls::RevocationWatch;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use crate::address_limit::AddressPermit;
+use crate::spare_files::{Loan, recalled};
 
 /// Keeps a connection counted as open. Everything that uses the connection holds a clone, including a
 /// websocket after the upgrade. The guard holds the permits of the connection limits, makes a stopping server
@@ -19,6 +20,7 @@ pub struct ConnectionGuard {
     pub(crate) _permits: Option<Arc<ConnectionPermits>>,
     pub(crate) stop: StopSignal,
     pub(crate) revocations: Option<RevocationWatch>,
+    pub(crate) loan: Option<Loan>,
 }
 
 /// Signals that the server is stopping. The server then waits briefly for all clones to be dropped. The
@@ -50,6 +52,8 @@ pub enum CloseReason {
     ServerStops,
     /// The client's certificate has been revoked.
     Revoked,
+    /// The process needs the file that the connection has borrowed.
+    FileRecalled,
 }
 
 impl ConnectionGuard {
@@ -64,6 +68,7 @@ impl ConnectionGuard {
         tokio::select! {
             () = self.stop.wait() => CloseReason::ServerStops,
             () = revoked => CloseReason::Revoked,
+            () = recalled(&mut self.loan) => CloseReason::FileRecalled,
         }
     }
 }

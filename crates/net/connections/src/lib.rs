@@ -21,6 +21,7 @@ mod address_limit;
 mod client;
 mod client_load;
 mod client_socket;
+mod connection_limit;
 mod detect;
 pub mod direct;
 mod drain_on_drop;
@@ -38,10 +39,12 @@ mod service;
 #[cfg(test)]
 mod slow_link;
 mod socket;
+mod spare_files;
 
-pub use accept::{Acceptors, ConnectionLimit, Port};
+pub use accept::{Acceptors, Port};
 pub use client::{Client, ClientAddress, TlsClient, network};
 pub use client_load::{ClientLoad, ClientLoads};
+pub use connection_limit::ConnectionLimit;
 pub use drain_on_drop::DrainOnDrop;
 pub use guard::{ConnectionGuard, StopSignal};
 pub use half_close::{HalfClose, half_closed};
@@ -53,3 +56,4 @@ pub use runtimes::{ConnectionRuntimes, INLINE_BYTES_MAX};
 pub use serve::serve_connection;
 pub use service::{ResponseBody, ResponseFuture, Service};
 pub use socket::{AnySocket, BoundSocket, Listener, Security, TlsAcceptor};
+pub use spare_files::SpareFiles;

@@ -118,6 +118,7 @@ async fn serve_http2(
         reason = guard.must_close() => match reason {
             CloseReason::ServerStops => limits.shutdown_timeout,
             CloseReason::Revoked => return log_revoked(address),
+            CloseReason::FileRecalled => return,
         },
         () = no_request(has_request, address, deadline.map(|deadline| deadline - close_timeout)) =>
             close_timeout,
@@ -143,6 +144,7 @@ async fn serve_http1(socket: ClientSocket, service: ConnectionService, limits: &
         reason = guard.must_close() => match reason {
             CloseReason::ServerStops => limits.shutdown_timeout,
             CloseReason::Revoked => return log_revoked(address),
+            CloseReason::FileRecalled => return,
         },
         () = no_request(&has_request, address, Some(deadline - close_timeout)) => close_timeout,
     };

@@ -17,6 +17,7 @@
 //!   cache, and has to call [`write_again`].
 
 mod capabilities;
+mod descriptors;
 mod durable;
 mod pinned;
 mod platform;

@@ -16,6 +16,7 @@ use rustix::{
 };
 
 use crate::capabilities::{is_unsupported, makes_writes_durable};
+use crate::descriptors::with_descriptor;
 use crate::{Disk, File, IfTaken, Inode, platform, sync_delay};
 
 // Only the owner may read the data.
@@ -40,26 +41,26 @@ fn for_writing() -> fs::OpenOptions {
 
 impl Disk for RealDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let file = for_writing().create(true).truncate(true).open(path)?;
+        let file = with_descriptor(|| for_writing().create(true).truncate(true).open(path))?;
         Ok(Arc::new(RealFile::writable(file)))
     }
 
     fn create_new(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let file = for_writing().create_new(true).open(path)?;
+        let file = with_descriptor(|| for_writing().create_new(true).open(path))?;
         Ok(Arc::new(RealFile::writable(file)))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let file = fs::OpenOptions::new().read(true).open(path)?;
+        let file = with_descriptor(|| fs::OpenOptions::new().read(true).open(path))?;
         Ok(Arc::new(RealFile { file, syncs_writes: false, is_locked: false.into() }))
     }
 
     fn open_writable(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(RealFile::writable(for_writing().open(path)?)))
+        Ok(Arc::new(RealFile::writable(with_descriptor(|| for_writing().open(path))?)))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let mut names = fs::read_dir(dir)?
+        let mut names = with_descriptor(|| fs::read_dir(dir))?
             .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
             .collect::<io::Result<Vec<_>>>()?;
         names.sort_unstable();
@@ -102,11 +103,11 @@ impl Disk for RealDisk {
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
-        fs::remove_dir_all(dir)
+        with_descriptor(|| fs::remove_dir_all(dir))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        let synced = fs::OpenOptions::new().read(true).open(dir)?.sync_all();
+        let synced = with_descriptor(|| fs::OpenOptions::new().read(true).open(dir))?.sync_all();
         sync_delay::wait();
         match synced {
             // Some network and read-only file systems cannot sync a directory.

@@ -19,10 +19,16 @@ use tokio::net::{TcpSocket, TcpStream};
 /// The limit of open files under which clients leak connections.
 const FILES: usize = 400;
 
+/// The log has this when connections on borrowed files were closed.
+const RECALL: &str = r#""limit":"open files""#;
+
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("leaked_connections_leave_files_for_a_member_with_many_runtimes", |tools: &Tools| {
             trial::runtime()?.block_on(leak_connections(tools))
+        }),
+        Trial::new("clients_get_all_but_150_open_files_as_with_etcd", |tools: &Tools| {
+            trial::runtime()?.block_on(use_all_connections(tools))
         }),
         Trial::new("server_without_threads_names_the_cause", |tools: &Tools| {
             trial::runtime()?.block_on(start_without_threads(tools))
@@ -48,12 +54,38 @@ pub(crate) fn count(server: &Server, what: &str) -> Result<usize, String> {
     Ok(fs::read_dir(format!("/proc/{pid}/{what}")).map_err(text)?.count())
 }
 
-async fn leak_connections(tools: &Tools) -> Result<(), String> {
+async fn start_with_few_files(tools: &Tools, cores: &str) -> Result<Server, String> {
     let directory = tempfile::tempdir().map_err(text)?;
     let script = directory.path().join("etcd");
     write_script(&script, &format!("ulimit -n {FILES} && exec '{}' \"$@\"", tools.ours.display()))?;
-    let mut server = spawn_with_variable(&script, "GOMAXPROCS", "256")?;
+    let mut server = spawn_with_variable(&script, "GOMAXPROCS", cores)?;
     server.ready().await?;
+    Ok(server)
+}
+
+async fn use_all_connections(tools: &Tools) -> Result<(), String> {
+    let server = start_with_few_files(tools, "8").await?;
+    let mut streams = Vec::new();
+    for source in [2, 3].into_iter().cycle().take(FILES - 150) {
+        streams.push(connect_from([127, 0, 0, source], server.address()).await.map_err(text)?);
+    }
+
+    wait_for_responses(&streams).await?;
+    assert!(count(&server, "fd")? > streams.len(), "the connections were not all open at once");
+    assert!(!server.has_logged(RECALL), "{}", server.log_end());
+    Ok(())
+}
+
+async fn wait_for_responses(streams: &[TcpStream]) -> Result<(), String> {
+    for stream in streams {
+        let read = eventually("a response arrives", async || stream.try_read(&mut [0]).map_err(text)).await?;
+        assert_eq!(read, 1, "the connection was closed");
+    }
+    Ok(())
+}
+
+async fn leak_connections(tools: &Tools) -> Result<(), String> {
+    let server = start_with_few_files(tools, "256").await?;
     let threads = count(&server, "task")?;
     assert!((48..96).contains(&threads), "{threads} threads do not fit 32 + 16 runtimes");
 
@@ -71,7 +103,21 @@ async fn leak_connections(tools: &Tools) -> Result<(), String> {
     .await?;
 
     let files = count(&server, "fd")?;
-    assert!(files < FILES - 100, "{files} files are open");
+    assert!(files < FILES - 16, "{files} files are open");
+    kv.put(put.clone()).await.map_err(text)?;
+
+    // These need more files than are free, so the clients have to give back what they have borrowed.
+    let peer_address = server.peer_url().trim_start_matches("http://").parse().map_err(text)?;
+    let mut peers = Vec::new();
+    for _ in 0..50 {
+        peers.push(connect_from([127, 0, 0, 1], peer_address).await.map_err(text)?);
+    }
+    wait_for_responses(&peers).await?;
+    eventually("the recall is logged", async || {
+        server.has_logged(RECALL).then_some(()).ok_or_else(|| server.log_end())
+    })
+    .await?;
+    assert!(!server.has_logged("Too many open files"), "{}", server.log_end());
     kv.put(put).await.map_err(text)?;
 
     drop(leaked);

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
-use connections::{BoundSocket, Security, TlsAcceptor};
+use connections::{BoundSocket, Security, SpareFiles, TlsAcceptor};
 use logging::fields::json;
 use settings::{Config, Tls, Url};
 use tracing::info;
@@ -22,7 +22,10 @@ pub(crate) struct Listeners {
     pub metrics: Vec<Listener>,
     /// Maximum number of connections from clients.
     pub client_connections_max: usize,
+    /// This many of them have a file reserved. The others borrow one of `spare_files`.
+    pub client_connections_reserved: usize,
     pub peer_connections_max: usize,
+    pub spare_files: SpareFiles,
 }
 
 impl Listeners {
@@ -30,8 +33,12 @@ impl Listeners {
         let files =
             if config.is_embedded { connections::file_limit() } else { connections::raise_file_limit() };
         let peer_connections_max = open_files::peer_connections_max(files);
-        let client_connections_max =
-            open_files::client_connections_max(files, config.threads.runtimes, config.quota_backend_bytes);
+        let client_connections_max = open_files::client_connections_max(files);
+        let client_connections_reserved = open_files::client_connections_reserved(
+            files,
+            config.threads.runtimes,
+            config.quota_backend_bytes,
+        );
         if client_connections_max == 0 {
             return Err(ListenError::FileLimit(files));
         }
@@ -52,7 +59,16 @@ impl Listeners {
         let client_http =
             bind("--listen-client-http-urls", &config.listen_client_http_urls, client_acceptor)?;
         let metrics = bind("--listen-metrics-urls", &config.listen_metrics_urls, metrics_acceptor.as_ref())?;
-        Ok(Listeners { peer, client, client_http, metrics, client_connections_max, peer_connections_max })
+        Ok(Listeners {
+            peer,
+            client,
+            client_http,
+            metrics,
+            client_connections_max,
+            client_connections_reserved,
+            peer_connections_max,
+            spare_files: SpareFiles::default(),
+        })
     }
 
     /// Makes the client ports refuse TCP connections until they are served. The ports stay bound.

@@ -1,7 +1,7 @@
 //! Divides the limit of open files, so that connections leave the member the files that it needs.
 //!
-//! A member that can't create a file stops, and a connection can't be taken back. So the store's files are
-//! reserved from the start, for the size that its quota allows.
+//! A member that can't create a file stops. So the store's files are reserved from the start, for the size
+//! that its quota allows. Clients [borrow](connections::SpareFiles) the reserved files that are unused.
 
 use std::ops::RangeInclusive;
 
@@ -29,7 +29,12 @@ const FILES_PER_PEER_CONNECTION: usize = 8;
 const FILES_PER_CLIENT_MAX: u64 = 8;
 
 /// The most connections to the client ports under a limit of `files`. It is 0 if the member can't run.
-pub(super) fn client_connections_max(files: u64, runtimes: usize, quota_bytes: Option<u64>) -> usize {
+pub(super) fn client_connections_max(files: u64) -> usize {
+    files.saturating_sub(RESERVED_FILES) as usize
+}
+
+/// The number of connections to the client ports that never have to give their files back.
+pub(super) fn client_connections_reserved(files: u64, runtimes: usize, quota_bytes: Option<u64>) -> usize {
     // A quota that is off, or was chosen never to be reached, must not take all files.
     let store = (quota_bytes.unwrap_or(u64::MAX) / STORE_BYTES_PER_FILE).min(files / 2);
     let other_ports = peer_connections_max(files) + metrics_connections_max(files as usize);
@@ -59,8 +64,9 @@ mod tests {
     fn open_files_suffice_for_a_full_store_beside_full_ports() {
         for (files, quota_gib) in [(1024, 2), (1024, 8), (4096, 64), (65_536, 1000)] {
             for runtimes in [1, 8, 32] {
-                let clients = client_connections_max(files, runtimes, Some(quota_gib * GIB));
-                let connections = clients + metrics_connections_max(clients) + peer_connections_max(files);
+                let clients = client_connections_reserved(files, runtimes, Some(quota_gib * GIB));
+                let metrics = metrics_connections_max(client_connections_max(files));
+                let connections = clients + metrics + peer_connections_max(files);
                 let half_full_segments = quota_gib * 32;
                 let needed = RESERVED_FILES + 6 * runtimes as u64 + half_full_segments;
                 assert!(connections as u64 + needed <= files, "{files} files, {runtimes} runtimes");
@@ -70,9 +76,9 @@ mod tests {
 
     #[test]
     fn open_files_go_mostly_to_clients() {
-        let clients = |files| client_connections_max(files, 8, Some(2 * GIB));
+        let clients = |files| client_connections_reserved(files, 8, Some(2 * GIB));
         assert_eq!([150, 151, 1024, 65_536].map(clients), [0, 1, 506, 63_674]);
-        assert_eq!(client_connections_max(65_536, 8, None), 31_034);
+        assert_eq!(client_connections_reserved(65_536, 8, None), 31_034);
         assert!(clients(u64::MAX) > 1 << 30);
     }
 }

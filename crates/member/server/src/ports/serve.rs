@@ -37,12 +37,14 @@ impl Ports {
 
     /// Serves metrics and health, which works even without a leader.
     pub(crate) fn serve_metrics(&self, listeners: &mut Listeners, router: &Router) {
-        let connections_max = open_files::metrics_connections_max(listeners.client_connections_max);
-        self.serve(Port::Metrics, &mut listeners.metrics, router, &ConnectionLimit::new(connections_max));
+        let max = open_files::metrics_connections_max(listeners.client_connections_max);
+        let limit = ConnectionLimit::with_spare_files(max, max, listeners.spare_files.clone());
+        self.serve(Port::Metrics, &mut listeners.metrics, router, &limit);
     }
 
     pub(crate) fn serve_peers(&self, listeners: &mut Listeners, router: &Router) {
-        let limit = ConnectionLimit::new(listeners.peer_connections_max);
+        let max = listeners.peer_connections_max;
+        let limit = ConnectionLimit::with_spare_files(max, max, listeners.spare_files.clone());
         self.serve(Port::Peer, &mut listeners.peer, router, &limit);
     }
 
@@ -56,7 +58,11 @@ impl Ports {
         config: &Config,
         is_out_of_service: bool,
     ) {
-        let limit = ConnectionLimit::new(listeners.client_connections_max);
+        let limit = ConnectionLimit::with_spare_files(
+            listeners.client_connections_max,
+            listeners.client_connections_reserved,
+            listeners.spare_files.clone(),
+        );
         let endpoints_beside_grpc = listeners.client_http.is_empty().then(|| endpoints.clone());
         let gateway =
             config.enable_grpc_gateway.then(|| Gateway::new(services.clone(), config, self.0.stop_signal()));
