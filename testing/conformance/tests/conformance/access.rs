@@ -34,7 +34,8 @@ pub(crate) fn trials() -> Vec<Trial> {
     ));
     trials.extend(on_each(
         "certificate_name_is_a_user_except_from_a_gateway",
-        &["--client-cert-auth"],
+        // One token has to last for the whole trial.
+        &["--client-cert-auth", "--auth-token-ttl=3600"],
         check_certificate_users,
     ));
     trials.extend(on_each(
