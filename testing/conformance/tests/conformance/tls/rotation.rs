@@ -195,9 +195,9 @@ impl Clients {
 
     /// Waits until each client has made some more connections.
     async fn wait_for_connections(&mut self) -> Result<(), String> {
-        for counter in &mut self.connections {
-            // One connection may have begun before.
-            let wanted = *counter.borrow() + CONNECTIONS + 1;
+        // One connection may have begun before.
+        let wanted = Vec::from_iter(self.connections.iter().map(|count| *count.borrow() + CONNECTIONS + 1));
+        for (counter, wanted) in self.connections.iter_mut().zip(wanted) {
             let enough = timeout(OPERATION_TIMEOUT, counter.wait_for(|count| *count >= wanted)).await;
             enough.map_err(|_| "nobody connects")?.map_err(text)?;
         }
