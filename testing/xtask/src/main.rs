@@ -77,7 +77,7 @@ fn compare() -> ExitCode {
     }
     // With fewer packages, cargo would select other features and compile most crates again.
     let cargo = Command::new("cargo")
-        .args(["test", "--workspace", "--tests", "--no-fail-fast", "--", "--ignored"])
+        .args(["test", "--workspace", "--test=*", "--no-fail-fast", "--", "--ignored"])
         .status();
     if cargo.is_ok_and(|status| status.success()) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -34,6 +34,7 @@ fn cargo_mutants() -> Command {
     let mut cargo = Command::new("cargo");
     cargo
         .args(["mutants", "--colors=never", "--output=target"])
+        .args(["--cargo-arg=--package=tiers", "--features=tiers/long"])
         .args(CRATES.map(|name| format!("--package={name}")))
         .current_dir(workspace());
     cargo
