@@ -18,6 +18,7 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
+use std::sync::LazyLock;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -469,9 +470,10 @@ enum Call<'a> {
 
 /// Converts an encoded request to JSON.
 fn json_of(call: &str, request: &[u8]) -> Result<String, String> {
-    let pool = DescriptorPool::decode(proto::DESCRIPTORS).map_err(|e| e.to_string())?;
+    static POOL: LazyLock<DescriptorPool> =
+        LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).expect("they are ours"));
     let (service, method) = call.split_once('/').ok_or("no call")?;
-    let service = pool.get_service_by_name(service).ok_or("no such service")?;
+    let service = POOL.get_service_by_name(service).ok_or("no such service")?;
     let method = service.methods().find(|known| known.name() == method);
     let message = method.ok_or("no such method")?.input();
     let message = DynamicMessage::decode(message, request).map_err(|e| e.to_string())?;
