@@ -32,7 +32,12 @@ pub async fn run_on_thread(binary: &Path, arguments: &[&str]) -> Result<String, 
 /// Runs `etcdctl` with this endpoint.
 pub async fn etcdctl(tools: &Tools, endpoint: SocketAddr, arguments: &[&str]) -> Result<String, String> {
     let endpoints = format!("--endpoints={endpoint}");
-    run_on_thread(&tools.etcdctl, &[&[endpoints.as_str()], arguments].concat()).await
+    let mut defaults = vec![endpoints.as_str()];
+    if arguments.iter().any(|argument| argument.starts_with("--user")) {
+        // This timeout includes the login, whose password check is slow on a busy machine.
+        defaults.push("--dial-timeout=60s");
+    }
+    run_on_thread(&tools.etcdctl, &[&defaults, arguments].concat()).await
 }
 
 /// Converts the data of a stopped Keelson server to etcd's format. With a target version, this fails if that

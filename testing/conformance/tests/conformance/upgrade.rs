@@ -107,7 +107,7 @@ async fn as_root(tools: &Tools, server: &Server, words: &[&str]) -> Result<Strin
         tools,
         server.address(),
         // The stored password has the default cost, so a login is slow on a loaded machine.
-        &[&["--user=root:rootpw", "--dial-timeout=60s", "--command-timeout=60s"], words].concat(),
+        &[&["--user=root:rootpw", "--command-timeout=60s"], words].concat(),
     )
     .await
 }
