@@ -110,7 +110,12 @@ fn secrets(tools: &Tools) -> Result<(), String> {
 
         let mut searched = 0;
         for file in files(server.directory())? {
-            let bytes = fs::read(&file).map_err(text)?;
+            let content = fs::read(&file).map_err(text)?;
+            // Most of a log file is preallocated, and would take long to search.
+            let mut bytes = &content[..];
+            while let Some(rest) = bytes.strip_suffix(&[0; 4096]) {
+                bytes = rest;
+            }
             let has = |secret: &str| bytes.windows(secret.len()).any(|window| window == secret.as_bytes());
             if let Some(found) = PASSWORDS.iter().find(|password| has(password)) {
                 return Err(format!("{} has {found}", file.display()));
@@ -120,7 +125,7 @@ fn secrets(tools: &Tools) -> Result<(), String> {
             if [token.as_str(), invalid_token].iter().any(|token| has(token)) && !is_wal {
                 return Err(format!("{} has a token", file.display()));
             }
-            searched += bytes.len();
+            searched += content.len();
         }
         // The log, the store, the raft log, the snapshot and the metrics together are larger than that.
         if searched > 100_000 { Ok(()) } else { Err(format!("only {searched} bytes were found to search")) }

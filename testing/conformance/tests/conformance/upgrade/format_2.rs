@@ -5,9 +5,9 @@
 
 use std::fs;
 
+use aws_lc_rs::digest::{self, SHA256};
 use conformance::command::run_on_thread;
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 use testkit::eventually;
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
@@ -127,7 +127,8 @@ async fn digest(tools: &Tools, server: &Server, flags: &[&str]) -> Result<String
     pairs.sort_all_objects();
     // Keys and values are in Base64, so these characters are only separators.
     let json = pairs.to_string().replace(',', ", ").replace(':', ": ");
-    let hash: String = Sha256::digest(json).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = digest::digest(&SHA256, json.as_bytes());
+    let hash: String = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     Ok(format!("{} {hash}", pairs.as_array().map_or(0, Vec::len)))
 }
 
