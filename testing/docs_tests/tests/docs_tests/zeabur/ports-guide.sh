@@ -6,7 +6,8 @@
 eventually prints OK etcdctl --endpoints=http://etcd1:2379 put mykey "myvalue"
 eventually prints myvalue etcdctl --endpoints=http://etcd1:2379 get mykey
 export ETCDCTL_ENDPOINTS=http://etcd1:2379
-etcdctl watch mykey --rev=1 >watched &
+# Nothing repeats this command, and its login is slow on a busy machine.
+etcdctl --dial-timeout=60s watch mykey --rev=1 >watched &
 eventually grep myvalue watched
 kill $!
 lease=$(eventually etcdctl lease grant 3600 | cut -d' ' -f2)
