@@ -219,16 +219,28 @@ impl DemoMember {
     }
 
     fn read_metrics(&mut self, metrics: &str) {
-        let metrics = Metrics::parse(metrics);
+        const HAS_LEADER: &str = "etcd_server_has_leader";
+        const IS_LEADER: &str = "etcd_server_is_leader";
+        const REVISION: &str = "etcd_debugging_mvcc_current_revision";
+        const STORE_BYTES: &str = "etcd_mvcc_db_total_size_in_bytes";
+        const ALARMS: &str = "etcd_debugging_server_alarms";
+
+        // This thread also relays the members' heartbeats. In an unoptimized build, parsing all lines would
+        // delay them enough to cause elections on a busy machine.
+        let names = [HAS_LEADER, IS_LEADER, REVISION, STORE_BYTES, ALARMS];
+        let is_needed = |line: &&str| names.iter().any(|name| line.starts_with(name));
+        let needed: String = metrics.split_inclusive('\n').filter(is_needed).collect();
+        let metrics = Metrics::parse(&needed);
+
         let value = |name| metrics.value(name).unwrap_or_default() as u64;
-        self.role = match (value("etcd_server_has_leader"), value("etcd_server_is_leader")) {
+        self.role = match (value(HAS_LEADER), value(IS_LEADER)) {
             (0, _) => Role::NoLeader,
             (_, 0) => Role::Follower,
             _ => Role::Leader,
         };
-        self.revision = value("etcd_debugging_mvcc_current_revision");
-        self.store_bytes = value("etcd_mvcc_db_total_size_in_bytes");
-        let mut alarms = metrics.all("etcd_debugging_server_alarms");
+        self.revision = value(REVISION);
+        self.store_bytes = value(STORE_BYTES);
+        let mut alarms = metrics.all(ALARMS);
         self.is_full = alarms.any(|alarm| alarm.label("alarm_type") == "NOSPACE" && alarm.value > 0.0);
     }
 
