@@ -12,6 +12,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const RETRIES_MAX: usize = 100;
 
 /// Runs an operation that needs a descriptor, and repeats it for some seconds while none is free.
+#[allow(clippy::disallowed_methods, reason = "only the real disk waits, and no simulation uses it")]
 pub(crate) fn with_descriptor<T>(operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     retry(operation, || std::thread::sleep(RETRY_PAUSE))
 }
