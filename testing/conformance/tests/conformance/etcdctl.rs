@@ -8,6 +8,9 @@ use testkit::ports::{MEMBER_NAME, Ports};
 use testkit::server::Server;
 use testkit::tools::Tools;
 
+/// With the default cost, logins time out on a busy machine.
+const CHEAP_HASHES: &str = "--bcrypt-cost=4";
+
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = script::trials::with_etcd("etcdctl");
     trials.extend([
@@ -22,7 +25,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 /// the same keys, history, leases, users and hash.
 fn etcd_restores_our_backup(tools: &Tools) -> Result<(), String> {
     let runtime = trial::runtime()?;
-    let ours = runtime.block_on(Server::start(&tools.ours, &[]))?;
+    let ours = runtime.block_on(Server::start(&tools.ours, &[CHEAP_HASHES.to_owned()]))?;
     let etcdctl = |server: &Server, words: &[&str]| {
         let endpoint = format!("--endpoints={}", server.endpoint());
         run(&tools.etcdctl, &[&[endpoint.as_str(), "--write-out=json"], words].concat())
@@ -102,7 +105,7 @@ const USERS: [&str; 7] = [
 /// have to work.
 fn users_survive_migration_to_ours_and_back(tools: &Tools) -> Result<(), String> {
     let runtime = trial::runtime()?;
-    let mut server = runtime.block_on(Server::start(&tools.reference, &[]))?;
+    let mut server = runtime.block_on(Server::start(&tools.reference, &[CHEAP_HASHES.to_owned()]))?;
     let etcdctl = |server: &Server, words: &str| {
         let endpoint = format!("--endpoints={}", server.endpoint());
         let words: Vec<_> = words.split(' ').collect();
