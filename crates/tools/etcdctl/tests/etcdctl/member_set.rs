@@ -75,7 +75,7 @@ fn spawn(binary: &Path, ports: &[Ports], at: usize, initial_cluster: &str) -> Se
         joins: at >= 3,
         ..MemberConfig::discovered(&format!("m{at}"), ports[at])
     };
-    let mut server = Server::new(binary, &[], ports[at], member).unwrap();
+    let mut server = Server::new(binary, &["--bcrypt-cost=4".to_owned()], ports[at], member).unwrap();
     server.spawn().unwrap();
     server
 }
@@ -148,7 +148,10 @@ fn grow_and_shrink(binary: &Path) {
     run(&remaining, &["auth", "enable"]);
     for at in [2, 3, 4] {
         // A linearizable read: afterwards this member knows of the authentication.
-        run(&endpoints(&[at]), &["--user=root:secret", "--command-timeout=1m", "get", "key"]);
+        run(
+            &endpoints(&[at]),
+            &["--user=root:secret", "--dial-timeout=1m", "--command-timeout=1m", "get", "key"],
+        );
     }
     let two = list(&[2, 3]);
     assert!(!output(&remaining, &["member", "set", &two, "--timeout=2s"]).status.success());
