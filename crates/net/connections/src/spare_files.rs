@@ -21,7 +21,7 @@ const FREE_FILES_MIN: u64 = 16;
 /// A loan needs more free files, so that ordinary changes of their number cause no recall.
 const FREE_FILES_TO_LEND: u64 = 2 * FREE_FILES_MIN;
 
-/// How often the free files are checked while some are lent.
+/// The interval between checks for free descriptors, while any connection has a loan.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 static OPEN_FILES: Limit = Limit::new(
