@@ -12,12 +12,12 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::plan::PlannedMember;
@@ -39,6 +39,10 @@ struct State {
 }
 
 impl State {
+    fn depends_on_sender(&self, to: usize) -> bool {
+        !self.cut.is_empty() && !self.cut.contains(&to)
+    }
+
     fn passes(&self, from: Option<usize>, to: usize) -> bool {
         match from {
             Some(from) => !self.cut.contains(&from) && !self.cut.contains(&to),
@@ -56,6 +60,16 @@ struct Relay {
     peer: u16,
     /// Port on which the member itself listens.
     member_port: u16,
+}
+
+/// A connection that a relay has accepted.
+#[derive(Debug)]
+struct Connection {
+    relay: Relay,
+    source_port: u16,
+    /// The member that opened it. The search is slow on a machine with many sockets, so it is made only when
+    /// a partition needs it.
+    sender: OnceCell<Option<usize>>,
 }
 
 #[derive(Clone, Debug)]
@@ -122,14 +136,8 @@ impl Relays {
 
     async fn pass(self, mut outside: TcpStream, from: SocketAddr, relay: Relay) {
         let Relay { to, member_port, .. } = relay;
-        // Look up the sender lazily: the search is slow on a machine with many sockets, and only a partition
-        // needs it.
-        let (at, sender) = (outside.local_addr().ok(), OnceLock::new());
-        let passes = |state: &State| {
-            let find = || *sender.get_or_init(|| sender_of(state, from, at?));
-            state.passes(if state.cut.is_empty() { None } else { find() }, to)
-        };
-        if !passes(&self.state.borrow()) {
+        let connection = Connection { relay, source_port: from.port(), sender: OnceCell::new() };
+        if !self.may_pass(&connection).await {
             // Hold the blocked connection briefly. Otherwise the sender would redial at once, and each
             // attempt costs a search for the sender.
             let _ = timeout(HOLD_MAX, self.until(|state| state.cut.is_empty())).await;
@@ -141,26 +149,52 @@ impl Relays {
         };
         tokio::select! {
             _ = copy_bidirectional(&mut outside, &mut inside) => {}
-            () = self.until(|state| !passes(state)) => {}
+            () = self.until_blocked(&connection) => {}
         }
+    }
+
+    async fn until_blocked(&self, connection: &Connection) {
+        let mut changes = self.state.subscribe();
+        while self.may_pass(connection).await && changes.changed().await.is_ok() {}
+    }
+
+    async fn may_pass(&self, connection: &Connection) -> bool {
+        let to = connection.relay.to;
+        let sender = if self.state.borrow().depends_on_sender(to) {
+            *connection.sender.get_or_init(|| self.find_sender(connection)).await
+        } else {
+            None
+        };
+        self.state.borrow().passes(sender, to)
+    }
+
+    /// Searches on another thread. A member that is cut off keeps dialing, and searches on this thread would
+    /// hold up the other members' connections, the screen and the keyboard.
+    async fn find_sender(&self, connection: &Connection) -> Option<usize> {
+        let processes = self.state.borrow().processes.clone();
+        let (from, to) = (connection.source_port, connection.relay.peer);
+        tasks::run_blocking(move || sender_of(&processes, from, to)).await.ok()?
     }
 }
 
-/// Returns the index of the member whose process opened the connection from `from` to `to`.
-fn sender_of(state: &State, from: SocketAddr, to: SocketAddr) -> Option<usize> {
+/// Returns the index of the process that opened the connection from port `from` to port `to`.
+fn sender_of(processes: &[Option<u32>], from: u16, to: u16) -> Option<usize> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    let socket = format!("socket:[{}]", inode(&table, from.port(), to.port())?);
-    state.processes.iter().position(|process| process.is_some_and(|process| has_open(process, &socket)))
+    let socket = format!("socket:[{}]", inode(&table, from, to)?);
+    processes.iter().position(|process| process.is_some_and(|process| has_open(process, &socket)))
 }
 
 /// Finds the inode of the socket with local port `own` and remote port `other` in `/proc/net/tcp`. The local
 /// port alone is not enough: connections to different ports may share it, and closed ones stay in the table
 /// for a minute.
 fn inode(table: &str, own: u16, other: u16) -> Option<&str> {
-    table.lines().skip(1).find_map(|line| {
-        let fields: Vec<_> = line.split_whitespace().collect();
-        let port = |field: usize| u16::from_str_radix(fields.get(field)?.split_once(':')?.1, 16).ok();
-        (port(1) == Some(own) && port(2) == Some(other)).then(|| fields.get(9).copied())?
+    let (own, other) = (format!("{own:04X}"), format!("{other:04X}"));
+    // The ports follow the second and third colon. Splitting thousands of lines into all their fields would
+    // be slow in an unoptimized build.
+    table.lines().find_map(|line| {
+        let mut parts = line.split(':');
+        let has_ports = parts.nth(2)?.starts_with(&own) && parts.next()?.starts_with(&other);
+        has_ports.then(|| line.split_whitespace().nth(9))?
     })
 }
 
@@ -197,8 +231,8 @@ mod tests {
         let member = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (relays, port) = open(member.local_addr().unwrap().port());
         let outside = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-        let (from, to) = (outside.local_addr().unwrap(), outside.peer_addr().unwrap());
-        assert_eq!(sender_of(&relays.state.borrow(), from, to), Some(0));
+        let from = outside.local_addr().unwrap().port();
+        assert_eq!(sender_of(&relays.state.borrow().processes, from, port), Some(0));
         let (mut inside, _) = member.accept().await.unwrap();
         assert!(relays.toggle(0));
         assert_eq!(end_of(&mut inside).await, Err(ErrorKind::UnexpectedEof));
@@ -216,6 +250,27 @@ mod tests {
         assert!(end_of(&mut outside).await.is_err());
         let again = TcpStream::connect(("127.0.0.1", port)).await;
         assert_eq!(again.map(|_| ()).map_err(|error| error.kind()), Err(ErrorKind::ConnectionRefused));
+    }
+
+    #[tokio::test]
+    async fn relay_searches_for_the_sender_only_if_the_partition_depends_on_it() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let peer = listener.local_addr().unwrap().port();
+        let outside = TcpStream::connect(("127.0.0.1", peer)).await.unwrap();
+        let source_port = outside.local_addr().unwrap().port();
+
+        // This process is member 1, and connects to member 0.
+        let cases =
+            [(None, true, false), (Some(0), false, false), (Some(1), false, true), (Some(2), true, true)];
+        for (cut, passes, searches) in cases {
+            let processes = vec![None, Some(std::process::id()), None];
+            let state = State { cut: cut.into_iter().collect(), processes };
+            let relays = Relays { state: Arc::new(watch::Sender::new(state)) };
+            let relay = Relay { to: 0, peer, member_port: 0 };
+            let connection = Connection { relay, source_port, sender: OnceCell::new() };
+            assert_eq!(relays.may_pass(&connection).await, passes, "{cut:?}");
+            assert_eq!(connection.sender.initialized(), searches, "{cut:?}");
+        }
     }
 
     #[test]

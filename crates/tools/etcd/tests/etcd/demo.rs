@@ -1,5 +1,6 @@
 //! Runs `etcd demo` as a user does: with lines on standard input, and once with keys at a terminal.
 
+use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -13,11 +14,17 @@ use rustix::process::{Pid, Signal, kill_process};
 /// Longest wait for a line of output. An election takes a second, but more on a busy machine.
 const LINE_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// What the demo prints after the name of a member whose role has changed.
+const ROLES: [&str; 6] = ["starts", "does not respond", "leads", "follows", "has no leader", "is down"];
+
 struct Demo {
     child: Child,
     input: ChildStdin,
     lines: Receiver<String>,
     directory: PathBuf,
+    /// The last of [`ROLES`] that was read for each member's number. On a busy machine, the leader can change
+    /// without a command, so a test can't rely on the order of these lines.
+    roles: BTreeMap<u8, &'static str>,
 }
 
 impl Demo {
@@ -53,21 +60,41 @@ impl Demo {
         let input = child.stdin.take().expect("it is piped");
         let first = lines.recv_timeout(LINE_TIMEOUT).expect("it says where it is");
         let directory = first.trim_end().rsplit(' ').next().expect("a folder").into();
-        Self { child, input, lines, directory }
+        Self { child, input, lines, directory, roles: BTreeMap::new() }
     }
 
-    fn wait_for_line(&self, wanted: impl Fn(&str) -> bool) -> String {
+    fn read_line(&mut self) -> String {
+        let line = self.lines.recv_timeout(LINE_TIMEOUT).expect("it goes on talking");
+        println!("{line:?}");
+        self.roles.extend(parse_role(&line));
+        line
+    }
+
+    fn wait_for_line(&mut self, wanted: impl Fn(&str) -> bool) -> String {
         loop {
-            let line = self.lines.recv_timeout(LINE_TIMEOUT).expect("it goes on talking");
+            let line = self.read_line();
             if wanted(&line) {
                 return line;
             }
         }
     }
 
-    fn leader(&self) -> String {
-        let line = self.wait_for_line(|line| line.ends_with(" leads"));
-        line["etcd".len()..].trim_end_matches(" leads").to_owned()
+    fn wait_for_role(&mut self, member: u8, role: &str) {
+        while self.roles.get(&member) != Some(&role) {
+            self.read_line();
+        }
+    }
+
+    /// Waits until a member other than `former` leads, and returns its number.
+    fn wait_for_leader(&mut self, former: Option<u8>) -> u8 {
+        loop {
+            let leader =
+                self.roles.iter().find(|&(&member, &role)| role == "leads" && Some(member) != former);
+            if let Some((&member, _)) = leader {
+                return member;
+            }
+            self.read_line();
+        }
     }
 
     fn command(&mut self, command: &str) {
@@ -86,6 +113,11 @@ impl Demo {
     }
 }
 
+fn parse_role(line: &str) -> Option<(u8, &'static str)> {
+    let (number, text) = line.strip_prefix("etcd")?.split_once(' ')?;
+    Some((number.parse().ok()?, ROLES.into_iter().find(|role| *role == text)?))
+}
+
 impl Drop for Demo {
     /// A demo that outlived its failed test would keep its members running, and slow down the other tests.
     fn drop(&mut self) {
@@ -101,22 +133,22 @@ fn demo_elects_a_new_leader_after_kill_and_partition() {
     assert!(demo.directory.is_dir());
     demo.wait_for_line(|line| line.trim().starts_with("export ETCDCTL_ENDPOINTS=http://"));
     demo.wait_for_line(|line| line.trim().starts_with("etcdctl console"));
-    let first = demo.leader();
     demo.wait_for_line(|line| line == "all members are ready");
 
-    demo.command(&format!("kill {first}"));
-    demo.wait_for_line(|line| line == format!("etcd{first} is down"));
-    let second = demo.leader();
-    assert_ne!(first, second);
-    demo.command(&format!("restart {first}"));
+    let killed = demo.wait_for_leader(None);
+    demo.command(&format!("kill {killed}"));
+    demo.wait_for_role(killed, "is down");
+    demo.wait_for_leader(Some(killed));
+    demo.command(&format!("restart {killed}"));
     demo.wait_for_line(|line| line == "all members are ready");
 
-    demo.command(&format!("partition {second}"));
-    demo.wait_for_line(|line| line == format!("etcd{second} is cut off from the others"));
-    let third = demo.leader();
-    assert_ne!(second, third);
-    demo.command(&format!("partition {second}"));
-    demo.wait_for_line(|line| line == format!("etcd{second} follows"));
+    let cut = demo.wait_for_leader(None);
+    demo.command(&format!("partition {cut}"));
+    demo.wait_for_line(|line| line == format!("etcd{cut} is cut off from the others"));
+    demo.wait_for_role(cut, "has no leader");
+    demo.wait_for_leader(Some(cut));
+    demo.command(&format!("partition {cut}"));
+    demo.wait_for_role(cut, "follows");
 
     demo.command("jump 1");
     demo.wait_for_line(|line| line.starts_with("commands are kill"));
@@ -155,11 +187,11 @@ fn demo_reports_a_lost_quorum_and_refuses_to_fill_without_a_leader() {
 #[test]
 fn demo_leader_with_a_slow_disk_hands_over() {
     let mut demo = Demo::start(&["--tls"]);
-    let first = demo.leader();
     demo.wait_for_line(|line| line == "all members are ready");
+    let first = demo.wait_for_leader(None);
     demo.command(&format!("delay {first}"));
     demo.wait_for_line(|line| line.starts_with(&format!("each sync of etcd{first}'s disk takes")));
-    assert_ne!(demo.leader(), first);
+    demo.wait_for_leader(Some(first));
     demo.command(&format!("delay {first}"));
     demo.wait_for_line(|line| line == format!("the disk of etcd{first} is as fast as before"));
     demo.command("quit");
@@ -191,7 +223,7 @@ fn demo_store_accepts_writes_again_after_it_was_full() {
 
 #[test]
 fn demo_ended_by_a_signal_removes_members_and_files() {
-    let demo = Demo::start(&["--members=1", "--tls"]);
+    let mut demo = Demo::start(&["--members=1", "--tls"]);
     demo.wait_for_line(|line| line.trim().starts_with("export ETCDCTL_CACERT="));
     demo.wait_for_line(|line| line == "all members are ready");
     kill_process(Pid::from_child(&demo.child), Signal::TERM).expect("it runs");
