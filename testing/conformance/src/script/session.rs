@@ -356,20 +356,25 @@ macro_rules! unary {
     }};
 }
 
+/// Some responses depend on the cluster version, which a new cluster decides after it is ready. A leader that
+/// has not reached all members yet begins with 3.0, as in etcd.
+async fn wait_for_cluster_version(server: &Server) -> Result<(), String> {
+    eventually("the cluster version is decided", async || {
+        let response = http::request(server.address(), "GET", "/version", "").await;
+        let body = response.map_err(|error| error.to_string())?.body;
+        let versions: serde_json::Value = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
+        match versions["etcdcluster"].as_str() {
+            None | Some("not_decided" | "3.0.0") => Err(format!("the versions are {versions}")),
+            Some(_) => Ok(()),
+        }
+    })
+    .await
+}
+
 impl RunningServer {
     async fn start(binary: &Path, flags: &[String]) -> Result<Self, ScriptError> {
         let server = Server::start(binary, flags).await?;
-        // Some responses contain the cluster version, which a new cluster decides a little later.
-        eventually("the cluster version is decided", async || {
-            let response = http::request(server.address(), "GET", "/version", "").await;
-            let body = response.map_err(|error| error.to_string())?.body;
-            if String::from_utf8_lossy(&body).contains("not_decided") {
-                Err("it is not decided".into())
-            } else {
-                Ok(())
-            }
-        })
-        .await?;
+        wait_for_cluster_version(&server).await?;
         Self::connect(server).await
     }
 
@@ -410,6 +415,7 @@ impl RunningServer {
         let mut running = Vec::new();
         for mut server in servers {
             server.ready().await?;
+            wait_for_cluster_version(&server).await?;
             running.push(Self::connect(server).await?);
         }
         let ids: Vec<_> = running.iter().map(|running| running.names.member).collect();
