@@ -310,9 +310,9 @@ impl Site {
     }
 
     pub(crate) async fn wait_until_serving(&mut self, members: &[Member]) -> Result<(), String> {
-        let deadline = Instant::now() + TIMEOUT;
-        while !members.iter().all(|member| self[*member].serving().is_some()) {
-            if Instant::now() > deadline || members.iter().any(|member| !self[*member].is_running()) {
+        let began = Instant::now();
+        while !members.iter().all(|member| self[*member].serving_since(began).is_some()) {
+            if began.elapsed() > TIMEOUT || members.iter().any(|member| !self[*member].is_running()) {
                 return Err(format!("not all of {} begin to serve", names(members)));
             }
             sleep(POLL_INTERVAL).await;

@@ -75,11 +75,19 @@ impl Yardstick {
         }
     }
 
-    /// Checks that these members, which served correctly on etcd, do so here.
+    /// Checks that these members, which served correctly on etcd, do so here. Each has to acknowledge a new
+    /// write, but on a busy machine they need not do that at the same time.
     pub(crate) async fn check(&self, site: &Site, served: &[Member]) -> Result<(), String> {
-        let correct = self.wait_for(site, served, TIMEOUT / 2).await;
+        let began = Instant::now();
+        let is_correct = |member: Member| {
+            site[member].serving_since(began).is_some() && self.kept.is_subset(&site[member].last_read())
+        };
+        while !served.iter().copied().all(is_correct) && began.elapsed() < TIMEOUT / 2 {
+            sleep(POLL_INTERVAL).await;
+        }
+
         let mut failing = served.to_vec();
-        failing.retain(|member| !correct.contains(member));
+        failing.retain(|member| !is_correct(*member));
         if failing.is_empty() {
             return Ok(());
         }
