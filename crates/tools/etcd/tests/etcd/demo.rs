@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// Longest wait for a line of output. An election takes a second, but more on a busy machine.
 const LINE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What the demo prints after the name of a member whose role has changed.
+/// The role descriptions in the demo's output, as in "etcd1 leads".
 const ROLES: [&str; 6] = ["starts", "does not respond", "leads", "follows", "has no leader", "is down"];
 
 struct Demo {
