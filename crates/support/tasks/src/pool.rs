@@ -1,23 +1,28 @@
 //! Queues work for a runtime's blocking threads, even while the system refuses to start a thread.
 //!
-//! If a pool has no thread and can't start one, tokio queues the work and then panics. The next thread that
-//! the pool starts runs that work. So the panic is caught here, and a task asks for a thread until there is
-//! one.
+//! If a pool has no thread and can't start one, tokio panics. The panic is caught here, and a task queues the
+//! work again until there is a thread.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 /// A blocking thread ends after this time without work. Idle threads take turns, so a pool keeps at most as
 /// many as it gets jobs in this time. It is long enough that jobs in every second need no new thread.
 pub const THREAD_IDLE_MAX: Duration = Duration::from_millis(2500);
 
-/// The pause between two attempts to start a thread doubles, because each attempt queues an empty job.
+/// The pause between two attempts to start a thread doubles, because each attempt may leave a job queued.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// Work that the first of several jobs takes and runs. Tokio drops a refused job from version 1.55 on, and
+/// earlier versions keep it queued. With this slot, the work runs exactly once in both cases.
+type Slot = Arc<Mutex<Option<Box<dyn FnOnce() + Send>>>>;
 
 thread_local! {
     static IS_QUEUEING: Cell<bool> = const { Cell::new(false) };
@@ -29,7 +34,8 @@ pub fn is_panic_for_lack_of_threads() -> bool {
 }
 
 pub(crate) fn queue(runtime: &Handle, work: Box<dyn FnOnce() + Send>) {
-    if queue_and_find_thread(runtime, work) {
+    let slot = Arc::new(Mutex::new(Some(work)));
+    if queue_and_find_thread(runtime, &slot) {
         return;
     }
 
@@ -38,7 +44,7 @@ pub(crate) fn queue(runtime: &Handle, work: Box<dyn FnOnce() + Send>) {
     let runtime = runtime.clone();
     let retry: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(async move {
         let mut pause = RETRY_PAUSE_MIN;
-        while !queue_and_find_thread(&runtime, Box::new(|| ())) {
+        while !queue_and_find_thread(&runtime, &slot) {
             tokio::time::sleep(pause).await;
             pause = RETRY_PAUSE_MAX.min(pause * 2);
         }
@@ -46,10 +52,18 @@ pub(crate) fn queue(runtime: &Handle, work: Box<dyn FnOnce() + Send>) {
     caller.spawn(retry);
 }
 
-/// Queues `work`. Returns false if the pool lacks a thread to run it.
-fn queue_and_find_thread(runtime: &Handle, work: Box<dyn FnOnce() + Send>) -> bool {
+/// Queues a job that runs the work in `slot`. Returns false if the pool lacks a thread to run it.
+fn queue_and_find_thread(runtime: &Handle, slot: &Slot) -> bool {
+    let slot = slot.clone();
+    let job = move || {
+        let work = slot.lock().take();
+        if let Some(work) = work {
+            work();
+        }
+    };
+
     IS_QUEUEING.set(true);
-    let queued = catch_unwind(AssertUnwindSafe(|| drop(runtime.spawn_blocking(work))));
+    let queued = catch_unwind(AssertUnwindSafe(|| drop(runtime.spawn_blocking(job))));
     IS_QUEUEING.set(false);
     queued.is_ok()
 }
