@@ -58,7 +58,7 @@ spec:
       template: PREBUILT_V2
       spec:
         source:
-          image: keelson:0.6.0
+          image: keelson:0.7.0
         ports:
           - id: client
             port: 2379
@@ -148,7 +148,7 @@ spec:
       template: PREBUILT_V2
       spec:
         source:
-          image: keelson:0.6.0
+          image: keelson:0.7.0
         ports:
           - id: client
             port: 2379
@@ -220,7 +220,7 @@ spec:
       template: PREBUILT_V2
       spec:
         source:
-          image: keelson:0.6.0
+          image: keelson:0.7.0
         ports:
           - id: client
             port: 2379

@@ -23,7 +23,7 @@ spec:
       template: PREBUILT_V2
       spec:
         source:
-          image: keelson:0.6.0
+          image: keelson:0.7.0
           command:
             - etcd
             - gateway
