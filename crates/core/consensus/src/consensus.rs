@@ -121,12 +121,14 @@ impl Consensus {
             ..raft::Config::default()
         };
         raft_config.validate().map_err(|error| RestoreError::Config(error.to_string()))?;
+
         let (mut log, hard_state) = restore_log(restored)?;
         log.limit_memory(config.cache_bytes_max, config.served_bytes_max);
         let vote_written = (hard_state.term, hard_state.vote);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&raft_config, log, &logger)
             .map_err(|error| RestoreError::Config(error.to_string()))?;
+
         let mut rng = Rng::new(config.seed);
         let reads = ReadRequests::new(rng.next());
         let mut this = Consensus {
@@ -164,6 +166,7 @@ impl Consensus {
             restoring: None,
             pending_effects: Effects::default(),
         };
+
         this.draw_election_timeout();
         this.finish_input();
         Ok(this)
@@ -171,12 +174,14 @@ impl Consensus {
 
     /// Handles a message from another member.
     pub fn step(&mut self, message: Message) -> Result<(), StepError> {
+        // Check first, because raft-rs panics on some messages that contradict its log.
         let kind = message.r#type();
         let validated = validate(&message, &self.node.raft);
         self.refuse_divergence(&message, validated)?;
         let Some(mut message) = convert::message_to_eraftpb(message) else {
             return Err(StepError::Malformed("unknown entry type"));
         };
+
         match kind {
             MessageType::MsgTimeoutNow if !self.may_campaign() => {
                 self.timeout_now = Some(message);
@@ -196,6 +201,7 @@ impl Consensus {
             }
             _ => {}
         }
+
         let from = message.from;
         self.served.receive_message(from);
         let result = self.node.step(message);
@@ -234,6 +240,7 @@ impl Consensus {
             // Meanwhile a snapshot from the leader, with a later configuration, has replaced the log.
             return Ok(self.conf_state());
         }
+
         // If the index were already reported as applied, this member could have campaigned with the previous
         // configuration, and become the second leader of a term.
         let applied = self.node.raft.raft_log.applied;
@@ -241,17 +248,21 @@ impl Consensus {
             index > applied,
             "the change at {index} must be applied before applied() is called with {applied}"
         );
+
+        // Our own rules go first, so that a refused change leaves raft-rs untouched.
         let next = conf::apply(&self.conf_state(), change)?;
         self.node
             .apply_conf_change(&conf::to_eraftpb(change))
             .expect("raft-rs accepts every change that conf::apply accepts");
         assert_eq!(self.conf_state(), next, "conf::apply and raft-rs agree");
+
         if self.is_leader() && !self.is_voter() {
             // Step down: this leader is no longer a voter. raft-rs would keep leading without the progress
             // entry for itself that it relies on.
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, INVALID_ID);
         }
+
         self.finish_input();
         Ok(next)
     }
@@ -340,18 +351,24 @@ impl Consensus {
     /// Runs after every input: detects changes of the term, leader and role, overrides raft-rs's election
     /// timeout, and passes deferred messages to raft-rs.
     fn finish_input(&mut self) {
-        if self.timeout_now.is_some() && self.may_campaign() {
-            let _ = self.timeout_now.take().map(|message| self.node.step(message));
+        // This may start an election, so it precedes the comparison of the leadership.
+        let is_election_due = self.timeout_now.is_some() && self.may_campaign();
+        if is_election_due && let Some(message) = self.timeout_now.take() {
+            let _ = self.node.step(message);
         }
+
         let before = self.leadership;
         let now = self.current_leadership();
         assert!(now.term >= before.term, "terms never go back");
         let committed = self.node.raft.raft_log.committed;
         assert!(committed >= self.last_committed, "commit never goes back");
         self.last_committed = committed;
+
         if now != before {
             self.leadership = now;
             self.pending_effects.leadership = Some(now);
+
+            // All of these were meant for the previous leader or term.
             self.reads.clear();
             self.early_reads.clear();
             self.waiting_changes.clear();
@@ -359,6 +376,7 @@ impl Consensus {
             self.timeout_now = None;
             self.take_forwarded();
             self.announced = committed;
+
             if now.leader.is_some() {
                 self.succession = None;
             }
@@ -366,14 +384,17 @@ impl Consensus {
                 self.draw_election_timeout();
             }
         }
+
         // raft-rs draws a random timeout of its own at every change of role.
         self.node.raft.set_randomized_election_timeout(self.election_timeout);
+
         if now.role == Role::Leader {
             self.step_early_reads();
             self.step_waiting_change();
             self.throttle();
             self.served.update(&self.node.raft);
         }
+
         self.node.store().refill_burst();
     }
 

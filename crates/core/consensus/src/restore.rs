@@ -55,6 +55,7 @@ pub(crate) fn restore_log(restored: Restored) -> Result<(Log, raftpb::HardState)
             return Err(RestoreError::Configuration(conf.clone()));
         }
     }
+
     let mut before: (Index, Term) = (snapshot.index, snapshot.term);
     let mut log_entries = Vec::with_capacity(entries.len());
     for entry in entries {
@@ -66,11 +67,13 @@ pub(crate) fn restore_log(restored: Restored) -> Result<(Log, raftpb::HardState)
         }
         before = at;
     }
+
     let (last, last_term) = before;
     if applied < snapshot.index.max(dropped) {
         let snapshot = snapshot.index.max(dropped);
         return Err(RestoreError::StateTooOld { applied, snapshot });
     }
+
     // The commit index on disk may lag, but every applied entry was committed.
     hard_state.commit = hard_state.commit.max(applied);
     // A crash can leave entries on disk without their hard state. This member then can't have sent a vote in
@@ -83,12 +86,14 @@ pub(crate) fn restore_log(restored: Restored) -> Result<(Log, raftpb::HardState)
         let needed = hard_state.commit;
         return Err(RestoreError::LogTooShort { last, needed });
     }
+
     let at_applied = log_entries.iter().find(|entry| entry.index == applied);
     let replacement = at_applied.filter(|_| dropped > snapshot.index).map(|entry| SnapshotMetadata {
         conf_state: Some(conf_state.clone()),
         index: applied,
         term: entry.term,
     });
+
     let mut log = Log::new(
         convert::hard_state_to_eraftpb(hard_state),
         convert::conf_state_to_eraftpb(conf_state),

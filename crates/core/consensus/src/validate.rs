@@ -114,6 +114,7 @@ fn validate_append(message: &Message, raft: &Raft<Log>) -> Result<(), StepError>
         (message.index == 0) == (message.log_term == 0),
         "index and term of the previous entry do not match",
     )?;
+
     let mut before = (message.index, message.log_term);
     for entry in &message.entries {
         require(convert::entry_type(entry.r#type).is_some(), "unknown entry type")?;
@@ -122,6 +123,7 @@ fn validate_append(message: &Message, raft: &Raft<Log>) -> Result<(), StepError>
         require(terms.contains(&entry.term), "entry terms out of order")?;
         before = (entry.index, entry.term);
     }
+
     if message.term < raft.term {
         // The sender is a deposed leader. Its log may have entries that were never committed, so a mismatch
         // proves nothing.

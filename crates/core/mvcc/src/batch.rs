@@ -145,6 +145,7 @@ impl Batch {
             _ => std::mem::take(&mut self.arena).freeze(),
         };
         self.arena.clear();
+
         let changes = self.changes.drain(..).map(|at| Change {
             rev: at.rev,
             tombstone: at.tombstone,
@@ -156,6 +157,7 @@ impl Batch {
             key: bytes.slice(at.key..at.value),
             value: (!at.deleted).then(|| bytes.slice(at.value..at.end)),
         });
+
         SealedBatch {
             changes: changes.collect(),
             tables: tables.collect(),

@@ -65,6 +65,7 @@ impl Reader<'_> {
         {
             passed += self.gather_slice(options, &mut cursor, &mut gathered)?;
         }
+
         if gathered.is_complete(&cursor) {
             if options.target != SortTarget::Value {
                 gathered.sort(options.target, options.order);
@@ -72,10 +73,13 @@ impl Reader<'_> {
             }
             return self.result_bytes(&gathered);
         }
+
+        // The gathered keys are a sample. The others are only counted.
         let mut rest = 0;
         while !cursor.is_done() && slices.begin_next().is_ok() {
             rest += self.look(|index| index.count(&options.range, self.at, &mut cursor, SLICE_KEYS))?;
         }
+
         let sample = gathered.found.len().max(1) as u64;
         let found = gathered.found.len() as u64 * (passed + rest) as u64 / passed.max(1) as u64;
         let returned = values_read(options, found);

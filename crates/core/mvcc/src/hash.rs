@@ -161,6 +161,7 @@ impl Mvcc {
         {
             return Ok(hash);
         }
+
         loop {
             let (current, compacted) = (self.current(), self.compacted());
             let revision = if revision == 0 { current } else { revision };
@@ -170,6 +171,7 @@ impl Mvcc {
             if revision < compacted {
                 return Err(RangeError::Compacted);
             }
+
             let hash = self.hash_at(compacted, revision, HashReason::Request, &|| {});
             // Retry if a compaction happened meanwhile, because the compact revision determines which changes
             // are hashed.
@@ -217,6 +219,7 @@ impl Mvcc {
         let is_ambiguous = is_empty && revision > compacted && self.has_deletions(revision)?;
         let dead = is_empty && !(is_ambiguous && reason == HashReason::Compaction);
         let bump_row = self.bump_row.lock().filter(|row| row.main <= revision);
+
         let hashes = |dead| self.hash(compacted, revision, dead, bump_row, pause);
         let sums = hashes(dead)?;
         let alternative = is_ambiguous.then(|| hashes(!dead)).transpose()?;
@@ -224,6 +227,7 @@ impl Mvcc {
         // empty.
         let with_bump_row =
             if dead && bump_row.is_some() { hashes(false)?.with_bump_row() } else { sums.with_bump_row() };
+
         Ok(HashKv {
             hash: with_bump_row,
             revision,
@@ -257,6 +261,7 @@ impl Mvcc {
                 index.get(kv.key(), revision).is_some_and(|live| live.mod_rev == change.rev)
             })
         };
+
         let mut sums = Sums::new(bump_row);
         let mut next = Some(Revision::default());
         let mut changes = vec![];
@@ -264,6 +269,7 @@ impl Mvcc {
             pause();
             changes.clear();
             next = self.values.scan(from, revision, SLICE_BYTES, &mut changes)?;
+
             for run in changes.chunks(CHANGES_PER_LOCK) {
                 let counted = {
                     let index = self.index.read();

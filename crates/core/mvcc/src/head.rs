@@ -173,11 +173,13 @@ impl WriteTxn<'_> {
             for keys in slice.chunks(DELETES_PER_LOCK) {
                 let first = self.head.sub;
                 let rev = |nth: usize| Revision::new(self.head.current + 1, first + nth as u32);
+
                 let mut index = self.head.mvcc.index.write();
                 for (nth, (key, _)) in keys.iter().enumerate() {
                     index.tombstone(key, rev(nth));
                 }
                 drop(index);
+
                 for (nth, (key, _)) in keys.iter().enumerate() {
                     self.head.batch.tombstone(rev(nth), key);
                 }

@@ -28,11 +28,13 @@ impl Mvcc {
         let reached = loop {
             let part = match self.history(next, upto, max_bytes) {
                 Err(RangeError::Read(ReadError::Damaged(_))) if upto > from => {
+                    // Halve the range until it ends before the damage.
                     upto = from.midpoint(upto);
                     continue;
                 }
                 part => part?,
             };
+
             changes.extend(part.changes);
             match part.next {
                 None => break upto,
@@ -41,6 +43,7 @@ impl Mvcc {
                 Some(rest) => next = rest,
             }
         };
+
         changes.retain(|change| change.rev.main <= reached);
         Ok((changes, reached))
     }
@@ -54,11 +57,14 @@ impl Mvcc {
         let upto_main = upto_main.min(self.current());
         let mut changes = vec![];
         let read = self.values.scan(from, upto_main, max_bytes, &mut changes);
+
+        // Check after the scan and before its error, because a compaction may have removed changes meanwhile.
         let compacted = self.settled_compacted();
         if from.main < compacted {
             return Err(RangeError::Compacted);
         }
         let next = read?;
+
         if from.main == compacted {
             let index = self.index.read();
             let mut damaged = None;

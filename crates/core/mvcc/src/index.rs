@@ -270,6 +270,7 @@ impl KeyIndex {
         let RestoredChange { rev, create_rev, version, tombstone } = change;
         let (create_rev, version) = if tombstone { (rev.main, 0) } else { (create_rev, version.max(1)) };
         let dead = tombstone && rev.main < compacted;
+
         let place = self.locate(key);
         let leaf = &mut self.branches[place.branch].leaves[place.leaf];
         match leaf.find(key) {
@@ -348,14 +349,17 @@ impl KeyIndex {
             let leaf = &mut self.branches[place.branch].leaves[place.leaf];
             steps += 1;
             passed += leaf.len();
+
             if leaf.aged > 0 {
                 steps += leaf.len();
                 let mut gone = KeySet::default();
                 for at in 0..leaf.len() {
-                    if leaf.slot(at).is_aged()
-                        && !leaf
-                            .update(at, |slot| slot.compact(compacted, &mut self.older_revisions, dropped))
-                    {
+                    if !leaf.slot(at).is_aged() {
+                        continue;
+                    }
+                    let has_changes =
+                        leaf.update(at, |slot| slot.compact(compacted, &mut self.older_revisions, dropped));
+                    if !has_changes {
                         gone |= 1 << at;
                     }
                 }
@@ -364,6 +368,7 @@ impl KeyIndex {
                 }
                 steps += dropped.len() - before;
             }
+
             match right {
                 None => cursor.done = true,
                 Some(right) => {
@@ -419,6 +424,7 @@ impl KeyIndex {
         if cursor.done {
             return;
         }
+
         let start = cursor.after.as_deref().unwrap_or(range.start());
         let place = self.locate(start);
         if let KeyRange::One(_) = range {
@@ -431,12 +437,14 @@ impl KeyIndex {
             cursor.done = true;
             return;
         }
+
         let mut leaves = self.leaves_from(place);
         let Some(mut leaf) = leaves.next() else { return };
         let mut first = match leaf.find(start) {
             Ok(at) => at + usize::from(cursor.after.is_some()),
             Err(at) => at,
         };
+
         let mut steps = 0;
         loop {
             let end = end_in(leaf, range);
@@ -449,6 +457,7 @@ impl KeyIndex {
                     ControlFlow::Continue(more) => steps += more,
                 }
             }
+
             if end < leaf.len() {
                 break;
             }

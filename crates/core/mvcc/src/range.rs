@@ -236,9 +236,11 @@ impl Reader<'_> {
         let mut cursor = Cursor::default();
         let mut slices = Slices::new(wait);
         let mut result = RangeResult::default();
+
         if !options.count_only {
             let mut gathered = Gathered::new(options);
             result.count = self.gather(options, &mut cursor, &mut slices, &mut gathered)?;
+
             if wait == Wait::No && gathered.overhead() > options.max_bytes {
                 let estimate = if gathered.is_complete(&cursor) && !gathered.wants_keys {
                     self.sampled_bytes(options, &gathered)?
@@ -251,6 +253,7 @@ impl Reader<'_> {
                     return Err(RangeError::TooLarge(max_bytes));
                 }
             }
+
             result.kvs = match options.target {
                 SortTarget::Value => {
                     let mut kvs = self.fetch_within(max_bytes, &gathered, wait, reserve)?;
@@ -268,6 +271,8 @@ impl Reader<'_> {
                 }
             };
         }
+
+        // The count includes the keys beyond the limit.
         result.count += self.count(&options.range, &mut cursor, &mut slices)?;
         Ok(result)
     }
@@ -284,10 +289,12 @@ impl Reader<'_> {
         if max_bytes == u64::MAX {
             return self.fetch(gathered, wait);
         }
+
         let mut exact_limit = |max_bytes| match self.result_bytes(gathered)? {
             bytes if bytes <= max_bytes || reserve(bytes) => Ok(bytes),
             bytes => Err(RangeError::TooLarge(bytes)),
         };
+
         // A blocking read can be large, so check its size before reading any value. A non-blocking read is
         // small, so look up its exact size only once the values exceed the limit.
         if gathered.wants_keys || wait == Wait::Yes {
@@ -298,6 +305,7 @@ impl Reader<'_> {
                 self.fetch_in_revision_order(&gathered.found)
             };
         }
+
         let mut bytes = gathered.overhead();
         let mut kvs = Vec::with_capacity(gathered.found.len());
         for piece in gathered.found.chunks(PIECE_KEYS) {

@@ -87,6 +87,7 @@ impl<'a> Frame<'a> {
         };
         let u32_at =
             |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
+
         let length = u32_at(4) as usize;
         let Some(body) = rest.get(..length) else {
             return Err(DecodeError::Incomplete { needed: (HEADER_LEN + length) as u64 });
@@ -94,6 +95,7 @@ impl<'a> Frame<'a> {
         if crc32c::crc32c(&buf[4..HEADER_LEN + length]) != u32_at(0) {
             return Err(DecodeError::BadCrc);
         }
+
         let kind = RecordKind::from_number(header[8]).ok_or(DecodeError::Unknown)?;
         let [flags, zero @ ..] = [header[9], header[10], header[11]];
         let is_change = matches!(kind, RecordKind::Put | RecordKind::Tombstone);
@@ -101,6 +103,7 @@ impl<'a> Frame<'a> {
         if (flags != 0 && !is_compressed) || zero != [0, 0] {
             return Err(DecodeError::Unknown);
         }
+
         let main = i64::from(u32_at(16)) | i64::from(u32_at(20)) << 32;
         Ok(Frame { kind, rev: Revision::new(main, u32_at(12)), body, is_compressed })
     }

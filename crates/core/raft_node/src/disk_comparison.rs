@@ -120,10 +120,12 @@ impl DiskComparison {
         if now_ms - began_ms < self.config.period_ms || self.own_ms.len() < self.config.samples_min {
             return None;
         }
+
         self.period_began_ms = Some(now_ms);
         let samples = self.own_ms.len();
         let own_ms = median(&mut std::mem::take(&mut self.own_ms));
         let mut voters_ms = std::mem::take(&mut self.voters_ms);
+
         // Ignore a voter that acknowledged fewer than half of the samples before the leader's own write
         // finished. Such a voter is not faster than the leader.
         let voters =
@@ -136,6 +138,7 @@ impl DiskComparison {
             self.slow_periods = 0;
             return None;
         };
+
         self.slow_periods += 1;
         while self.handovers_ms.front().is_some_and(|at_ms| now_ms - at_ms >= HOUR_MS) {
             self.handovers_ms.pop_front();
@@ -143,6 +146,7 @@ impl DiskComparison {
         if self.slow_periods < SLOW_PERIODS || self.handovers_ms.len() >= HANDOVERS_PER_HOUR {
             return None;
         }
+
         self.slow_periods = 0;
         self.handovers_ms.push_back(now_ms);
         Some(Handover { to, medians_ms: Some((own_ms, other_ms)) })

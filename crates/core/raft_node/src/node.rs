@@ -153,6 +153,7 @@ impl RaftNode {
     /// ignored.
     pub fn step(&mut self, now_ms: u64, input: Input) {
         self.now_ms = self.now_ms.max(now_ms);
+
         match input {
             Input::Tick => self.tick(),
             Input::Message(message) => {
@@ -194,6 +195,7 @@ impl RaftNode {
             Input::WriteCommit => self.raft.write_commit(),
             Input::Stop => self.stop(),
         }
+
         if self.raft.is_lone_voter() && !self.stopped {
             // No other member can be elected, so there is no reason to wait for the election timeout.
             self.raft.campaign();
@@ -219,12 +221,14 @@ impl RaftNode {
     /// Returns the actions that the driver must carry out now. The driver may pass more inputs before it has
     /// finished them.
     pub fn take_effects(&mut self) -> Effects {
+        // Proposals and reads go to raft first, so that this round's effects include their messages.
         self.propose();
         // Send no read-index request while a leader change is still unhandled, because each request belongs
         // to one leader.
         if self.raft.status().leadership == self.leadership {
             self.reads.send_request(&mut self.raft, self.now_ms);
         }
+
         let raft = self.raft.take_effects();
         if let Some(leadership) = raft.leadership {
             self.leadership_changed(leadership);
@@ -237,14 +241,17 @@ impl RaftNode {
             // now.
             self.reads.repeat_request(&mut self.raft, self.now_ms);
         }
+
         let mut effects = mem::take(&mut self.pending_effects);
         if effects.lessor.is_none() && self.awaits_promotion() {
             self.promoted_in = Some(self.leadership.term);
             effects.lessor = Some(Lessor::Promote);
         }
         self.reads.release(self.raft.status().applied, &mut effects.reads);
+
         self.published = self.status();
         effects.status = self.published;
+
         if let Some(append) = &raft.append {
             self.appending.push_back(PendingAppend {
                 number: append.number,
@@ -258,6 +265,7 @@ impl RaftNode {
                 disks.appending(append.number, last.index, self.now_ms);
             }
         }
+
         effects.append = raft.append;
         effects.send = raft.send;
         effects.send_snapshots = raft.send_snapshots;
@@ -342,15 +350,17 @@ impl RaftNode {
         let backlog_max = if proposal.urgent { URGENT_BACKLOG_MAX } else { BACKLOG_MAX };
         let leaderless = self.raft.can_propose().is_err();
         let bytes = self.proposal_bytes + proposal.bytes();
+
+        let is_backlog_full = status.committed - status.applied > backlog_max;
+        let is_queue_full = self.proposals.len() >= LEADERLESS_MAX || bytes > LEADERLESS_BYTES_MAX;
         let refusal = if self.stopped {
             Some(ErrorKind::Stopped)
-        } else if status.committed - status.applied > backlog_max
-            || leaderless && (self.proposals.len() >= LEADERLESS_MAX || bytes > LEADERLESS_BYTES_MAX)
-        {
+        } else if is_backlog_full || leaderless && is_queue_full {
             Some(ErrorKind::TooManyRequests)
         } else {
             None
         };
+
         match refusal {
             Some(error) => self.pending_effects.refused.push((proposal.id, error)),
             None => {
@@ -370,6 +380,7 @@ impl RaftNode {
         if !self.has_due_proposals() {
             return;
         }
+
         self.proposal_bytes = 0;
         let mut requests: Vec<Bytes> = Vec::with_capacity(self.proposals.len());
         let leads_in = (leadership.role == Role::Leader).then_some(leadership.term);
@@ -382,6 +393,7 @@ impl RaftNode {
             match proposal.payload {
                 Payload::Request(request) => requests.push(request),
                 Payload::ConfChange(change) => {
+                    // The requests that were queued before the change must precede it in the log.
                     let before = mem::take(&mut requests);
                     let proposed = self.raft.propose(before).and(self.raft.propose_conf_change(&change));
                     debug_assert!(
@@ -391,6 +403,7 @@ impl RaftNode {
                 }
             }
         }
+
         let proposed = self.raft.propose(requests);
         debug_assert!(proposed.is_ok(), "raft accepts proposals as long as can_propose() returns Ok");
     }
@@ -456,19 +469,23 @@ impl RaftNode {
         if !leads || raft.transferring_to.is_some() {
             return;
         }
+
         let own = self.config.raft.id;
         let progress = self.raft.progress();
         let candidates = progress.iter().filter(|(id, progress)| {
             **id != own && !progress.learner && progress.recently_active && !progress.awaits_snapshot
         });
+
         let (appends, now_ms) = (&self.appending, self.now_ms);
         let older_than = |age_ms| appends.iter().take_while(move |it| now_ms - it.since_ms >= age_ms);
         let store_hangs = now_ms - self.applying.1 >= self.config.request_timeout_ms;
         let hangs = store_hangs || older_than(self.config.disk_timeout_ms).next().is_some();
+
         // The successor must have acknowledged the overdue entries. A member whose disk also hangs still
         // responds to heartbeats, but acknowledges no entries.
         let overdue = older_than(self.config.disk_timeout_ms / 2).last();
         let overdue = overdue.map_or(raft.applied + 1, |append| append.last);
+
         let handover = match &mut self.disk_comparison {
             _ if hangs => candidates
                 .filter(|(_, progress)| progress.matched >= overdue)
@@ -482,6 +499,7 @@ impl RaftNode {
             }
             None => None,
         };
+
         if let Some(handover) = handover {
             self.raft.transfer_leader(handover.to);
             self.pending_effects.handover = Some(handover);

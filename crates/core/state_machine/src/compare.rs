@@ -40,6 +40,9 @@ fn holds(state: &impl TxnState, compare: &Compare) -> Result<bool, RangeError> {
         });
         return Ok(holds_for(compare, &kv));
     }
+
+    // The values of a range may not fit into memory. So its keys are listed first, and its values read in
+    // pieces.
     let reads_values_later = !keys_only && !matches!(range, KeyRange::One(_));
     let found = state
         .range(&RangeOptions { keys_only: keys_only || reads_values_later, ..RangeOptions::new(range) })?;
@@ -49,6 +52,7 @@ fn holds(state: &impl TxnState, compare: &Compare) -> Result<bool, RangeError> {
     if !reads_values_later {
         return holds_for_all(compare, &found.kvs);
     }
+
     for keys in found.kvs.chunks(VALUES_AT_ONCE) {
         let first = Bytes::copy_from_slice(parse(&keys[0])?.key());
         let end = Bytes::from([parse(&keys[keys.len() - 1])?.key(), b"\0".as_slice()].concat());

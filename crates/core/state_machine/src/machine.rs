@@ -212,6 +212,7 @@ impl Machine {
         if depth <= TXN_DEPTH_MAX + 1 {
             return self.apply_here(head, lessor, entry, now_ms, is_awaited);
         }
+
         // Apply a deeply nested transaction on a thread with a larger stack. etcd members accept deeper
         // nesting than Keelson does, and each level needs stack space.
         let applied = with_stack(depth * STACK_BYTES_PER_LEVEL, || {
@@ -240,12 +241,14 @@ impl Machine {
         let data = entry.data.clone().unwrap_or_default();
         let not_understood = |reason| Fatal::NotUnderstood { index: entry.index, reason };
         let mut kind = None;
+
         let (request_id, outcome, effect) = match EntryType::try_from(entry.r#type) {
             Ok(EntryType::EntryNormal) if data.is_empty() => (0, Ok(Outcome::Done), Effect::FirstOfTerm),
             Ok(EntryType::EntryNormal) => {
                 let DecodedRequest { id, identity, mut request } =
                     Request::decode(&data).map_err(not_understood)?;
                 kind = Some(request.kind());
+
                 let auth = &self.auth;
                 let admitted = admit(&self.alarms, &Caller { auth, identity: &identity, lessor }, &request);
                 // Omit unawaited results only after `admit`, because `prev_kv` affects which permissions the
@@ -255,6 +258,7 @@ impl Machine {
                     Request::Txn(request) if !is_awaited(id) => txn::omit_results(request),
                     _ => {}
                 }
+
                 let done = admitted.map_err(Stop::Refuse).and_then(|()| match request {
                     Request::Auth(request) => self.change_users(head, &identity, &request, entry.index),
                     request => self.execute(head, lessor, request, now_ms),
@@ -278,6 +282,7 @@ impl Machine {
             }
             Err(error) => return Err(not_understood(error.to_string())),
         };
+
         Ok(Applied {
             request_id,
             kind,

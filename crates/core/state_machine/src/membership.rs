@@ -148,6 +148,7 @@ impl MemberChange {
         if kind == ConfChangeRemoveNode {
             return Ok(MemberChange::Remove(id));
         }
+
         let Context { member, is_promote } =
             serde_json::from_slice(context).map_err(|error| format!("member of a change: {error}"))?;
         // Allow ID 0 except for a new member, because etcd members accept an update of member 0 into the log.
@@ -156,6 +157,7 @@ impl MemberChange {
         if member.id != id || is_new && id == MemberId(0) {
             return Err(format!("the change of node {id} has the data of member {}", member.id));
         }
+
         Ok(match kind {
             ConfChangeUpdateNode => MemberChange::Update { id, peer_urls: member.peer_urls },
             _ if is_promote => MemberChange::Promote(id),
@@ -265,6 +267,7 @@ impl Membership {
         if self.is_removed(id) {
             return Err(ErrorKind::MemberNotFound);
         }
+
         let known = self.members.get(&id);
         match change {
             MemberChange::Add(_) if known.is_some() => Err(ErrorKind::MemberExist),

@@ -94,6 +94,7 @@ impl<'r> TxnPlan<'r> {
                 _ => 0,
             }
         };
+
         let mut bytes = 0;
         for step in &self.steps {
             match step {

@@ -52,11 +52,13 @@ pub(crate) fn txn_depth(entry: &[u8]) -> usize {
             values(op, |number| number == REQUEST_TXN).for_each(|nested| level.push(nested));
         }
     };
+
     let (mut depth, mut level) = (0, Vec::new());
     for txn in values(entry, |number| number == TXN) {
         depth = 1;
         add_nested(txn, &mut level);
     }
+
     while !level.is_empty() {
         depth += 1;
         for txn in std::mem::take(&mut level) {
@@ -231,6 +233,7 @@ fn field_len(data: &[u8]) -> Option<usize> {
             FIXED_32 => 4,
             _ => return None,
         };
+
         at = at.checked_add(skip).filter(|at| *at <= data.len())?;
         if groups == 0 {
             return Some(at);

@@ -55,6 +55,7 @@ impl Deferred {
     ) -> Result<DeferredProgress, Unreadable> {
         let bytes_max = limits.revision_bytes / self.outbox.weight();
         let target = limits.response_bytes.min(limits.memory_bytes / self.outbox.weight());
+
         while !self.rest.is_empty() && self.outbox.is_in_parts() {
             if !self.outbox.has_room_for_part() {
                 return Ok(DeferredProgress::Waiting);
@@ -63,6 +64,7 @@ impl Deferred {
                 Some(part) => part,
                 None => self.measure(target, bytes_max, prev)?,
             };
+
             // Fragments and small parts are exempt from the shared memory limit, so another client that stops
             // reading can't hold them up.
             let is_counted = !self.options.fragment && part.bytes > target;
@@ -73,6 +75,7 @@ impl Deferred {
                 self.next = Some(part);
                 return Ok(DeferredProgress::Waiting);
             }
+
             let mut events = Vec::with_capacity(part.bytes);
             for nth in 0..part.events {
                 events.extend_from_slice(&self.encode(nth, prev)?);
@@ -94,6 +97,7 @@ impl Deferred {
             if part.events > 0 && bytes > target {
                 break;
             }
+
             let events = nth + 1;
             let may_end = self.options.fragment
                 || events == self.rest.len()

@@ -66,6 +66,7 @@ impl Event {
                 _ => skip_field(wire_type, tag, &mut rest, context)?,
             }
         }
+
         let kind = match (tombstone, create_revision == main) {
             (true, _) => EventKind::Delete,
             (false, true) => EventKind::Create,

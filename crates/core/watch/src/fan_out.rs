@@ -43,11 +43,13 @@ pub(crate) fn fan_out(
 ) -> FannedOut {
     let (mut queued, mut refused, mut unreadable) = (0, Vec::new(), Vec::new());
     let mut deferred = Vec::new();
+
     for range in responses(events, limits.response_bytes) {
         let revision = events.get(range.end).map_or(header.revision, |next| next.revision - 1);
         let header = ResponseHeader { revision, ..header };
         let mut bodies = Bodies::new(&events[range], limits.fan_out_bytes(), prev);
         let first_refused = refused.len();
+
         for hits in bodies.hits(index).chunk_by(|a, b| a.group == b.group) {
             let mut memo = Memo::default();
             for &key in index.members(hits[0].group) {
@@ -55,6 +57,7 @@ pub(crate) fn fan_out(
                 let Some(body) = memo.body(&mut bodies, hits, watcher) else {
                     continue;
                 };
+
                 let (first_revision, last_revision) = (body.first_revision, body.last_revision);
                 let weight = watcher.outbox.weight();
                 let is_queued = match body.events {
@@ -73,6 +76,7 @@ pub(crate) fn fan_out(
                         false
                     }
                 };
+
                 if is_queued {
                     watcher.is_quiet = false;
                     watcher.resume_revision = last_revision + 1;
@@ -83,6 +87,7 @@ pub(crate) fn fan_out(
                 }
             }
         }
+
         // Remove refused watchers before building the next response, or they could get a later revision after
         // missing an earlier one.
         for &key in &refused[first_refused..] {

@@ -64,8 +64,10 @@ impl Frame {
         if self.encoded_len() < max_bytes {
             return vec![self];
         }
+
         let head = WatchResponse { fragment: true, ..self.head };
         let room = max_bytes.saturating_sub(head.encoded_len());
+
         let mut frames = Vec::new();
         let mut rest = self.events;
         let (mut end, mut count) = (0, 0);
@@ -80,6 +82,7 @@ impl Frame {
             end += len;
             count += 1;
         }
+
         frames.push(Frame::new(WatchResponse { fragment: false, ..head }, rest, count));
         frames
     }

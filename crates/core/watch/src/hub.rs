@@ -203,10 +203,12 @@ impl Hub {
             Ok(id) => id,
             Err(reason) => return to.outbox.push_unbounded(refusal(header, reason.to_owned())),
         };
+
         let (next_revision, progress_from) = match request.start_revision {
             0 => (now + 1, now),
             start => (start, start),
         };
+
         // The header has the store's revision even if the watch starts in the past. If the start is above the
         // header's revision, etcd-cpp-apiv3 treats it as a future revision and gives up.
         to.outbox.push_unbounded(Frame::control(WatchResponse {
@@ -215,6 +217,7 @@ impl Hub {
             created: true,
             ..Default::default()
         }));
+
         to.progress_from = to.progress_from.max(progress_from);
         let key = self.watchers.insert(Watcher {
             id,
@@ -228,6 +231,7 @@ impl Hub {
             place: WatcherSlot::default(),
             is_quiet: true,
         });
+
         to.watchers.insert(id, key);
         if request.progress_notify {
             to.notified.insert(key);
@@ -235,6 +239,9 @@ impl Hub {
         if skips_changes(next_revision, now) {
             self.future.insert((progress_from, key));
         }
+
+        // This comes last, because it cancels a watcher whose start is compacted, and the client must see the
+        // creation first.
         self.place(key);
     }
 
@@ -413,9 +420,10 @@ impl Hub {
             self.ticks.insert((stream.next_tick_ms, id));
             for &key in &stream.notified {
                 let watcher = &mut self.watchers[key];
-                if std::mem::replace(&mut watcher.is_quiet, true) {
+                if watcher.is_quiet {
                     watcher.notify_progress(self.header);
                 }
+                watcher.is_quiet = true;
             }
         }
     }
@@ -507,12 +515,14 @@ impl Hub {
             let Some(stream) = self.streams.get_mut(&id) else {
                 continue;
             };
+
             let share = limits.outbox_frames.min(limits.catch_up_watchers - taken.len());
             let first = taken.len();
             if from <= reached {
                 let within = stream.behind.range((from, 0)..=(reached, usize::MAX));
                 taken.extend(within.take(share).map(|&(_, key)| key));
             }
+
             for &key in &taken[first..] {
                 stream.behind.remove(&(self.watchers[key].next_revision, key));
             }
@@ -693,6 +703,7 @@ impl Hub {
                 .ranked
                 .is_none_or(|extent| self.ready.has(id, extent) && extent.lowest >= self.compacted);
             ensure(in_order, "a ranked stream is in the ready queue and needs no compacted revision")?;
+
             let mut behind = 0;
             for (watch_id, &key) in &stream.watchers {
                 let watcher = self.watchers.get(key).ok_or("a listed watcher exists")?;
@@ -700,6 +711,7 @@ impl Hub {
                     (watcher.id, watcher.stream()) == (*watch_id, id),
                     "a watcher's id and stream match its entry",
                 )?;
+
                 let is_behind = stream.behind.contains(&(watcher.next_revision, key));
                 let in_index = self.index.member_at(watcher.place) == Some(key);
                 if watcher.is_synced {
@@ -714,6 +726,7 @@ impl Hub {
                 }
                 ensure(!stream.lost.contains(watch_id), "the id of a lost watcher is not in use")?;
             }
+
             ensure(behind == stream.behind.len(), "only a stream's own watchers are listed as catching up")?;
             ensure(
                 stream.notified.iter().all(|&key| self.watchers.contains(key)),
@@ -721,6 +734,7 @@ impl Hub {
             )?;
             listed += stream.watchers.len();
         }
+
         let synced = self.watchers.iter().filter(|(_, watcher)| watcher.is_synced).count();
         ensure(listed == self.watchers.len(), "every watcher belongs to a stream")?;
         ensure(

@@ -223,8 +223,10 @@ impl Queue {
     fn clear(&mut self, signals: &Signals) {
         let events: u64 = self.frames.drain(..).map(|frame| u64::from(frame.event_count())).sum();
         signals.pending_events.fetch_sub(events, Relaxed);
-        (self.frames, self.bytes) = (VecDeque::new(), 0);
-        (self.after_parts, self.converting) = (None, None);
+        self.frames = VecDeque::new();
+        self.bytes = 0;
+        self.after_parts = None;
+        self.converting = None;
     }
 }
 
@@ -431,6 +433,7 @@ impl Frames {
                 Some(End::Done | End::Gone) => Poll::Ready(None),
             };
         };
+
         queue.bytes -= cost(&frame);
         if self.0.weight() > 1 {
             queue.converting = Some(frame.events().clone());
@@ -438,9 +441,11 @@ impl Frames {
         if queue.frames.is_empty() {
             queue.frames.shrink_to(IDLE_FRAMES);
         }
+
         let events = frame.event_count().into();
         signals.pending_events.fetch_sub(events, Relaxed);
         signals.sent_events.fetch_add(events, Relaxed);
+
         if queue.is_below_half(limits) {
             let was_refused = mem::take(&mut queue.refused);
             let writer = queue.writer.take();

@@ -94,6 +94,7 @@ impl Stream {
         if request.range.is_empty() {
             return Err("mvcc: watcher range is empty");
         }
+
         if request.watch_id == 0 {
             while self.is_taken(self.next_id) {
                 self.next_id = self.next_id.wrapping_add(1);
@@ -102,6 +103,7 @@ impl Stream {
             self.next_id = self.next_id.wrapping_add(1);
             return Ok(id);
         }
+
         if self.is_taken(request.watch_id) {
             return Err("mvcc: duplicate watch ID provided on the WatchStream");
         }

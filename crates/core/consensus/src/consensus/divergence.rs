@@ -22,17 +22,21 @@ impl Consensus {
             self.acknowledged_in = message.term;
             self.report_lost_entries(message, *last);
         }
+
         let validated = self.refuse_diverged(message, validated);
         self.refuse_after_split(message, validated)?;
         if matches!(kind, MessageType::MsgVoteResp | MessageType::MsgPreVoteResp) {
             self.refuse_vote_of_other_log(message)?;
         }
+
+        // A candidate that lacks the lost entries could overwrite an acknowledged write.
         if matches!(kind, MessageType::MsgVote | MessageType::MsgPreVote)
             && self.has_lost_entries()
             && message.index < self.acknowledged
         {
             return Err(StepError::NoVote { index: message.index, acknowledged: self.acknowledged });
         }
+
         if kind == MessageType::MsgApp && message.term == self.acknowledged_in && self.has_lost_entries() {
             // Drop an append beyond the log's end without a response. The leader still counts the lost
             // entries as acknowledged, and after a rejection, etcd 3.6 and later would resend the append at

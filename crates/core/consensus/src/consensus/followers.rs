@@ -49,6 +49,7 @@ impl Consensus {
                 changed.push((id, throttle, window));
             }
         }
+
         for (id, throttle, window) in changed {
             self.node.raft.adjust_max_inflight_msgs(id, window);
             if throttle {

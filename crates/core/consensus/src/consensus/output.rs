@@ -77,6 +77,8 @@ impl Consensus {
     /// without messages.
     fn take_append(&mut self, ready: &mut Ready) -> Append {
         let mut append = Append { number: ready.number(), must_sync: ready.must_sync(), ..Append::default() };
+
+        // The snapshot goes first, because it replaces the log that the entries continue.
         if !ready.snapshot().is_empty() {
             let snapshot = convert::snapshot_from_eraftpb(ready.snapshot().clone());
             let log = self.node.mut_store();
@@ -84,9 +86,11 @@ impl Consensus {
             self.restoring = Some((append.number, snapshot.clone()));
             append.snapshot = Some(snapshot);
         }
+
         let entries = ready.take_entries();
         append.entries = entries.iter().cloned().map(convert::entry_from_eraftpb).collect();
         self.node.mut_store().append(entries);
+
         if let Some(state) = ready.hs() {
             if (state.term, state.vote) != self.vote_written {
                 self.vote_written = (state.term, state.vote);
@@ -132,6 +136,7 @@ impl Consensus {
             let Some(message) = self.restore_read_id(self.add_fingerprint(message)) else {
                 continue;
             };
+
             // A leader sends messages only when its term is on its own disk. Otherwise a lone voter could
             // lead the same term twice, with different entries.
             let waits = disk_busy && (promises(&message) || self.is_leader() && self.vote_append.is_some());

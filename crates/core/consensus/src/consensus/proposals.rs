@@ -51,11 +51,13 @@ impl Consensus {
     pub fn propose(&mut self, requests: Vec<Bytes>) -> Result<(), ProposeError> {
         self.can_propose()?;
         let entry = |data: Bytes| eraftpb::Entry { data, ..Default::default() };
+
         if self.is_leader() {
             let mut entries = self.take_forwarded();
             entries.extend(requests.into_iter().map(entry));
             return self.propose_entries(entries);
         }
+
         let (mut batch, mut batch_bytes) = (Vec::new(), 0);
         for data in requests {
             let bytes = data.len() as u64;

@@ -40,10 +40,12 @@ impl Consensus {
         let is_confirmed = reads::term_of(&id) == Some(raft.term)
             && raft.commit_to_current_term()
             && raft.prs().has_quorum(&[raft.id, request.from].into_iter().collect());
+
         request.mut_entries()[0].data = self.reads.new_id(ReadOrigin::Follower(id), raft.term);
         if !is_confirmed {
             return self.step_read_request(request);
         }
+
         let response = eraftpb::Message {
             msg_type: eraftpb::MessageType::MsgReadIndexResp,
             from: raft.id,

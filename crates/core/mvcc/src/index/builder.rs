@@ -68,6 +68,7 @@ impl KeyIndex {
             branch.leaves = vec![leaf];
             return;
         }
+
         let before = &branch.leaves[branch.leaves.len() - 1];
         let (left, right) = (before.key_to_vec(before.len() - 1), leaf.key_to_vec(0));
         let fence = fence_between(&left, &right);

@@ -29,12 +29,14 @@ impl Fences {
             Err(Ordering::Less) => return 0,
             Err(_) => return self.len(),
         };
+
         let head = head(rest);
         let mut at = self.heads.partition_point(|h| *h < head);
         let mut end = at;
         if self.heads.get(at) == Some(&head) {
             end += self.heads[at..].partition_point(|h| *h == head);
         }
+
         while at < end {
             let middle = at + (end - at) / 2;
             match order(&self.fence(middle)[self.prefix_len..], rest) {

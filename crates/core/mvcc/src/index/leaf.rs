@@ -123,6 +123,7 @@ impl Leaf {
             Err(Ordering::Less) => return Err(0),
             Err(_) => return Err(self.len),
         };
+
         let (head, head_len, tail) = cut(rest);
         let heads = &self.heads[..self.len];
         // Count the smaller heads in a linear scan: its loads run in parallel, while each load of a binary
@@ -131,6 +132,7 @@ impl Leaf {
         if heads.get(at) != Some(&head) {
             return Err(at);
         }
+
         // Equal heads are not enough: the keys may still differ in zero padding or in their tails.
         let mut end = at + 1;
         if heads.get(end) == Some(&head) {
@@ -187,6 +189,7 @@ impl Leaf {
         let row = self.prefix_len + usize::from(self.starts[at]);
         let (form, bytes) = slot.pack();
         let (before, len) = (Slot::packed_len(self.bytes[row] >> FORM_SHIFT), Slot::packed_len(form));
+
         let tail = row + 1 + before;
         if len > before {
             let end = self.bytes.len();
@@ -201,6 +204,7 @@ impl Leaf {
                 *after = *after + len as u16 - before as u16;
             }
         }
+
         self.bytes[row] = self.bytes[row] & ((1 << FORM_SHIFT) - 1) | form << FORM_SHIFT;
         self.bytes[row + 1..row + 1 + len].copy_from_slice(&bytes[..len]);
     }
@@ -224,12 +228,15 @@ impl Leaf {
         if self.len == 0 || self.len == KEYS_MAX || usize::from(self.tails) + tail.len() > TAILS_MAX {
             return false;
         }
+
+        // The row is appended, and then rotated into its place.
         let (start, row_len) = (self.start(at), row_len(&slot, tail));
         self.reserve(row_len);
         let end = self.bytes.len();
         self.push_row(head_len, &slot, tail);
         self.bytes[self.prefix_len + start..].rotate_right(row_len);
         debug_assert_eq!(self.bytes.len(), end + row_len);
+
         self.heads.copy_within(at..self.len, at + 1);
         self.heads[at] = head;
         self.starts.copy_within(at..self.len, at + 1);
@@ -238,6 +245,7 @@ impl Leaf {
         for behind in &mut self.starts[at + 1..self.len] {
             *behind += row_len as u16;
         }
+
         self.count(&slot);
         true
     }
@@ -375,12 +383,14 @@ impl Unpacked {
         if which.len() > KEYS_MAX {
             return None;
         }
+
         // Keys are sorted, so the common prefix of the first and the last is common to all.
         let prefix = common(self.key(which.start), self.key(which.end - 1));
         let tails: usize = which.clone().map(|at| self.key(at).len().saturating_sub(prefix + HEAD)).sum();
         if tails > TAILS_MAX {
             return None;
         }
+
         let rows = which.clone().map(|at| row_len(&self.slots[at], &[]));
         leaf.bytes.reserve_exact(prefix + rows.sum::<usize>() + tails);
         leaf.bytes.extend_from_slice(&self.key(which.start)[..prefix]);

@@ -300,6 +300,7 @@ impl Slot {
             self.keep_from(older.len(), pool);
             return true;
         }
+
         let upto = older.partition_point(|entry| entry.main <= compacted);
         if let Some(kept) = upto.checked_sub(1) {
             let gone = older[kept].is_tombstone() && older[kept].main < compacted;
@@ -443,6 +444,7 @@ impl OlderRevisionsPool {
             self.open.push(self.chunks.len() as u32 - 1);
             self.chunks.len() as u32 - 1
         });
+
         let chunk = &mut self.chunks[at as usize];
         let place = match chunk.free.pop() {
             Some(place) => {
@@ -457,6 +459,7 @@ impl OlderRevisionsPool {
                 chunk.all.len() as u32 - 1
             }
         };
+
         if chunk.used() == Self::CHUNK {
             self.open.pop();
         }
