@@ -85,6 +85,7 @@ pub(crate) fn decompress(body: &[u8], dictionary: &[u8], room: &mut BytesMut) ->
 /// dictionary if compression would save less than a quarter.
 pub(crate) fn choose_dictionary(samples: &[Bytes], bytes: u64) -> Vec<u8> {
     let len_max = DICTIONARY_MAX.min(usize::try_from(bytes / DICTIONARY_PART).unwrap_or(DICTIONARY_MAX));
+
     // Build the dictionary from even-numbered samples, so that the odd-numbered ones can test it on unseen
     // data.
     let all: usize = samples.iter().step_by(2).map(Bytes::len).sum();
@@ -96,6 +97,7 @@ pub(crate) fn choose_dictionary(samples: &[Bytes], bytes: u64) -> Vec<u8> {
     if dictionary.is_empty() {
         return dictionary;
     }
+
     let trials = || samples.iter().skip(1).step_by(2);
     let before: usize = trials().map(Bytes::len).sum();
     let mut compressor = Compressor::new(&dictionary);

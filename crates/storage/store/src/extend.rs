@@ -130,11 +130,18 @@ impl<'a> Extension<'a> {
                 if let Some(missing) = kept.next_if(|next| *next < rev) {
                     return Err(LoadError::Missing(missing));
                 }
-                if kept.next_if_eq(&rev).is_none() && segment.mark_dead_at(i) > 0 {
+                let is_live = kept.next_if_eq(&rev).is_some();
+                if is_live {
+                    continue;
+                }
+
+                let freed_bytes = segment.mark_dead_at(i);
+                if freed_bytes > 0 {
                     dropped.push(rev);
                 }
             }
         }
+
         match kept.next() {
             Some(missing) => Err(LoadError::Missing(missing)),
             None => Ok(dropped),

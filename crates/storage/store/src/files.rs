@@ -244,6 +244,7 @@ pub(crate) fn read_message<M: Message + Default>(disk: &dyn Disk, path: &Path) -
         opened => opened.map_err(DiskError::at("opening", path))?,
     };
     let bytes = disk::read_file(&*file).map_err(DiskError::at("reading", path))?;
+
     let damaged = |what: &str| OpenError::from(Damage::new(path, 0, what));
     let Some((head, body)) = bytes.split_first_chunk::<FRAME_LEN>() else {
         return Err(damaged("it is too short"));

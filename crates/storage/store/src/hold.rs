@@ -104,6 +104,7 @@ impl Hold {
             }
             offset += frame.len();
         }
+
         while self.row_bytes > ROW_BYTES_MAX {
             self.forget_rows(self.rows[0].index);
         }

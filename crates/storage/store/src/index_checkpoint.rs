@@ -111,6 +111,7 @@ impl KeysPart {
         encode_varint((buf.len() - shared) as u64, bytes);
         bytes.extend_from_slice(&buf[shared..]);
         std::mem::swap(last, buf);
+
         encode_varint(changes.len() as u64, bytes);
         let mut before = None;
         for change in changes {
@@ -157,6 +158,7 @@ fn restore_keys(mut part: &[u8], index: &mut IndexBuilder) -> Option<u64> {
         }
         key.truncate(shared);
         key.extend_from_slice(rest);
+
         let count = number(&mut part)?;
         let main = i64::try_from(number(&mut part)?).ok()?;
         let sub = u32::try_from(number(&mut part)?).ok()?;
@@ -169,6 +171,7 @@ fn restore_keys(mut part: &[u8], index: &mut IndexBuilder) -> Option<u64> {
         };
         changes.clear();
         changes.push(change);
+
         for _ in 1..count {
             let main = change.rev.main.checked_add_unsigned(number(&mut part)?)?;
             let sub = number(&mut part)?;
@@ -180,6 +183,7 @@ fn restore_keys(mut part: &[u8], index: &mut IndexBuilder) -> Option<u64> {
             };
             changes.push(change);
         }
+
         if !index.push(&key, &changes) {
             return None;
         }
@@ -210,6 +214,7 @@ impl IndexCheckpoint {
                     let _ = give.send(Err(error));
                 }
             });
+
             let (mut index, mut segments, mut keys) = (IndexBuilder::default(), HashMap::new(), 0);
             for part in take {
                 let (at, part) = part?;
@@ -220,7 +225,7 @@ impl IndexCheckpoint {
                         keys += added.ok_or_else(|| damaged("its keys have an unknown format"))?;
                     }
                     IndexPart { segment: Some(segment), .. } => {
-                        drop(segments.insert(segment.segment_id, segment))
+                        segments.insert(segment.segment_id, segment);
                     }
                     IndexPart { end: Some(end), .. } if end.keys == keys => {
                         return Ok(IndexCheckpoint {
@@ -257,17 +262,20 @@ fn read_parts(
                 Err(damaged("the file ends inside a part"))
             }
         };
+
         let mut head = [0; FRAME_LEN];
         read(&mut head, at)?;
         let body_len = u64::from(frame_length(&head));
         if at + FRAME_LEN as u64 + body_len > len {
             return Err(damaged("the file ends inside a part"));
         }
+
         let mut body = vec![0; body_len as usize];
         read(&mut body, at + FRAME_LEN as u64)?;
         if !check_frame(&head, &body) {
             return Err(damaged("its checksum does not match"));
         }
+
         let part = IndexPart::decode(Bytes::from(body)).map_err(|_| damaged("its format is unknown"))?;
         if !take(at, part) {
             return Ok(());

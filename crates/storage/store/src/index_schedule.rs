@@ -37,6 +37,7 @@ impl Writer {
         // records' size consists mostly of changes that no longer exist.
         let is_oversized = bytes > negligible + 2 * store.plain_bytes();
         let frees_space = is_oversized || kept >= negligible;
+
         // A new checkpoint is worthwhile if it lets rewriting free about as much space as the checkpoint
         // takes.
         let is_due = is_oversized
@@ -45,6 +46,7 @@ impl Writer {
         if !is_due && !frees_space {
             return Ok(IndexAction::Keep);
         }
+
         Ok(match self.has_room_for_checkpoint(store) {
             true if is_due => IndexAction::Write,
             false if frees_space => IndexAction::Discard,
@@ -58,16 +60,19 @@ impl Writer {
         if after == i64::MAX {
             return Ok(0);
         }
+
         let as_of = (after, store.dead_marks.load(Ordering::Acquire));
         if let Some(kept) = self.kept_tombstones.filter(|kept| kept.as_of == as_of) {
             return Ok(kept.bytes);
         }
+
         // Sync first: the count covers only segments, and some tombstones may still be only in memory.
         self.sync(store)?;
         let (sealed, open) = {
             let state = store.state.read();
             (Arc::clone(&state.sealed), state.open.freeze())
         };
+
         let segments = sealed.iter().map(|segment| &**segment).chain([&open]);
         let bytes = segments.map(|segment| segment.kept_tombstone_bytes(after)).sum();
         self.kept_tombstones = Some(KeptTombstones { as_of, bytes });

@@ -123,6 +123,7 @@ impl Writer {
                 IndexAction::Keep => return Ok(false),
             },
         };
+
         let name = job.name.clone();
         let result = self.continue_checkpoint(store, mvcc, budget, pause, job);
         match &result {
@@ -205,9 +206,11 @@ impl Writer {
         };
         job.write([end], &|| {})?;
         job.sync()?;
+
         // Sync first: every compaction that the checkpoint reflects must be durable before the checkpoint
         // takes effect.
         self.sync(store)?;
+
         let mut manifest = self.manifest.clone();
         manifest.index_checkpoint = job.name;
         // Write a state checkpoint too, because recovery skips the segments that the index checkpoint
@@ -216,6 +219,7 @@ impl Writer {
         let edit = Edit { manifest, state, dead: None };
         let staged = self.stage(store, edit)?;
         self.publish(store, staged)?;
+
         self.abandoned_index_bytes = 0;
         self.index_coverage =
             IndexCoverage { revision: job.revision, bytes: job.len, segments: job.segments };
@@ -279,9 +283,12 @@ impl IndexJob {
                     pause();
                 }
             }
+
+            // The head is written last, because it has the length and the checksum of the body.
             self.file.write_at(&[IoSlice::new(&frame_head(length, crc)?)], self.len)?;
             Ok(body + length as u64)
         };
+
         self.len = write().map_err(DiskError::at("writing", &self.path))?;
         Ok(())
     }

@@ -15,7 +15,7 @@ pub(crate) struct KnownDamage {
     /// The `KeyValue`s that readers get in place of damaged records. At most the size of the uncompressed
     /// segment.
     restored: RwLock<BTreeMap<Revision, Bytes>>,
-    /// Set once all live changes are readable again, until the rewrite of the segment begins.
+    /// Whether the segment waits to be rewritten. A repair sets this when it has restored all live changes.
     is_rewrite_due: AtomicBool,
 }
 

@@ -134,12 +134,14 @@ impl Load<'_> {
         if self.pending.is_empty() {
             return Ok(());
         }
+
         // Recovery uses only the store's last commit, so this intermediate commit needs no applied index.
         let batch =
             self.pending.seal(Commit { revision: self.last.main, compact_revision: -1, ..Commit::default() });
         if self.is_segment_full() {
             self.seal(self.dictionary_for(&batch))?;
         }
+
         let Some(compressor) = &mut self.compressor else {
             return self.write(&batch, &batch.bytes);
         };
@@ -263,16 +265,22 @@ impl Loaded<'_> {
         if commit.revision < mvcc.current() || commit.compact_revision < mvcc.compacted() {
             return Err(LoadError::Older { revision: commit.revision, current: mvcc.current() });
         }
+
         let tables = store.write(|writer| {
             manifest.next_id = writer.manifest.next_id;
             manifest.complete_after = Some(commit.compact_revision);
             if let Some(hold) = &mut *store.hold.lock() {
                 hold.forget_rows(commit.applied_index);
             }
+
             let (disk, dir) = (&*store.disk, &store.dir);
             let staged = manifest.stage(disk, dir).map_err(SyncError::retryable)?;
+
+            // Dropping `files` removes the files that it names. Forget them before publishing, because the
+            // new manifest may take effect even if publishing reports an error.
             files.names.clear();
             Manifest::publish(disk, dir, &*staged).map_err(SyncError::Disk)?;
+
             let StoreParts { state, writer: next, index, size, live } = found.into_parts(manifest);
             mvcc.replace(index, commit.revision, commit.compact_revision, || {
                 mvcc.set_bump_row(mvcc::bump_row(&next.tables));
@@ -284,9 +292,13 @@ impl Loaded<'_> {
             if kept_revision.is_none() {
                 *files.verification = Verification::default();
             }
+
+            // The old files go last, when no manifest on disk lists them any more.
             let old = std::mem::replace(writer, next);
             let unused = old.file_names().filter(|name| !writer.manifest.contains(name));
-            unused.for_each(|name| remove_leftover(store, &name));
+            for name in unused {
+                remove_leftover(store, &name);
+            }
             Ok(Tables::clone(&writer.tables))
         });
         Ok(tables?)

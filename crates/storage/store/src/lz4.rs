@@ -101,6 +101,7 @@ impl Compressor {
                     (&*self.dictionary, earlier, self.dictionary.len() - earlier + at)
                 }
             };
+
             let len = if distance <= DISTANCE_MAX {
                 common_len(&source[source_at..], &input[at..input.len() - LAST_LITERALS])
             } else {
@@ -113,6 +114,7 @@ impl Compressor {
                     return Some(Match { at: at - before, len: len + before, distance: distance as u16 });
                 }
             }
+
             at += tries >> SKIP_BITS;
             tries += 1;
         }

@@ -29,6 +29,7 @@ impl Values for Store {
         if missing.is_empty() {
             return Ok(());
         }
+
         missing.sort_unstable();
         let mut locations = Vec::with_capacity(missing.len());
         self.find_in_segments(&missing, |segment, i| locations.push(segment.location(i)))?;
@@ -36,6 +37,7 @@ impl Values for Store {
         if wait == Wait::No && bytes > QUICK_READ_BYTES_MAX {
             return Err(ReadError::WouldBlock);
         }
+
         read_records(&locations, wait, |i, record| {
             let (rev, at) = missing[i];
             cache.offer(rev, &record.kv);
@@ -87,6 +89,7 @@ impl Store {
             let find =
                 |rev: &Revision| state.tail.find(*rev).map(|change| &change.kv).or_else(|| cache.get(*rev));
             let found: Vec<_> = revs.iter().map(find).collect();
+
             missing.reserve(found.iter().filter(|kv| kv.is_none()).count());
             for (&rev, kv) in revs.iter().zip(found) {
                 match kv {
@@ -120,6 +123,7 @@ impl Store {
                 };
                 Some((segment, segment.revisions.find(rev)?))
             };
+
             // Keys that were written together are often read together, so try the next change before
             // searching.
             let mut next: Option<(&Segment, usize)> = None;
@@ -142,6 +146,7 @@ impl Store {
             for segment in &sealed[start..] {
                 plan.take_segment(segment, None);
             }
+
             let state = self.state.read();
             if plan.full {
                 return vec![];

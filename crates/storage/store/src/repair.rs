@@ -88,6 +88,7 @@ impl Store {
             let open = || (state.open.file.path == path).then(|| Arc::new(state.open.freeze()));
             sealed.cloned().or_else(open)?
         };
+
         let (dead, revisions) = (segment.liveness.lock().dead.clone(), &segment.revisions);
         let needed = (0..revisions.len()).filter(|i| !dead.contains(*i) || revisions.tombstone(*i));
         let (mut missing, mut last_dead_tombstone) = (BTreeMap::new(), None);
@@ -186,6 +187,7 @@ impl Repair {
         if !self.missing.is_empty() || store.free_bytes() / 2 < self.segment.live_bytes() {
             return Ok(false);
         }
+
         let file = &self.segment.file;
         store.write(|writer| {
             if writer.keeps_segments {
@@ -202,6 +204,7 @@ impl Repair {
             file.damage.request_rewrite();
             Ok(())
         })?;
+
         // Step until the segment is replaced. Another rewrite job may have to finish first, and another
         // thread may run some of the steps.
         let is_in_use = || store.damaged_files().contains(&file.path);

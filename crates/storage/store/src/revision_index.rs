@@ -115,6 +115,7 @@ impl RevisionIndex {
         let gaps = Offsets { low: gaps, wraps: changes.gap_wraps };
         let last_end = u64::from(changes.end_high) << 32 | u64::from(changes.end);
         let bases: Vec<(usize, i64)> = bases.iter().map(|base| (base.from as usize, base.main)).collect();
+
         let ends = bases.iter().skip(1).map(|(from, _)| *from).chain([count]);
         let is_valid = starts.low.len() == count
             && (subs.is_empty() || subs.len() == count)
@@ -131,6 +132,7 @@ impl RevisionIndex {
             && starts.get(count.saturating_sub(1)).is_none_or(|last| last < last_end)
             && gaps.is_valid()
             && last_end <= end;
+
         let index = RevisionIndex {
             bases,
             mains,
@@ -174,6 +176,7 @@ impl RevisionIndex {
             gap_wraps: self.gaps.wraps.clone(),
             ..SegmentChanges::default()
         };
+
         let piece = move |start: usize| {
             let of = |all: &[u32]| all[start.min(all.len())..(start + piece_len).min(all.len())].to_vec();
             SegmentChanges {
@@ -193,6 +196,7 @@ impl RevisionIndex {
     pub(crate) fn push(&mut self, change: NewChange) {
         let NewChange { rev, start, len, kv_len, .. } = change;
         debug_assert!(start >= self.end && self.last().is_none_or(|last| last < rev));
+
         let base = self.bases.last().map(|(_, base)| rev.main - base);
         let main = base.and_then(|main| u32::try_from(main).ok()).unwrap_or_else(|| {
             self.bases.push((self.len(), rev.main));
@@ -201,24 +205,29 @@ impl RevisionIndex {
         if start > self.end {
             self.gaps.push(self.end);
         }
+
+        // `subs` and `lengths` stay empty until a change needs them.
         if rev.sub != 0 && self.subs.is_empty() {
             self.subs.resize(self.mains.len(), 0);
         }
         if rev.sub != 0 || !self.subs.is_empty() {
             self.subs.push(rev.sub);
         }
+
         if kv_len != len - HEADER_LEN as u32 && self.lengths.is_empty() {
             self.lengths = (0..self.len()).map(|i| self.kv_len(i)).collect();
             self.lengths.push(kv_len);
         } else if !self.lengths.is_empty() {
             self.lengths.push(kv_len);
         }
+
         if change.tombstone {
             self.tombstones.insert(self.mains.len());
         }
         if change.has_lease {
             self.with_lease.insert(self.mains.len());
         }
+
         self.mains.push(main);
         self.starts.push(start);
         self.end = start + u64::from(len);

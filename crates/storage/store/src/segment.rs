@@ -116,6 +116,7 @@ impl Segment {
     ) -> Result<Segment, DiskError> {
         let path = dir.join(segment_name(first, id));
         let file = disk.create(&path).map_err(DiskError::at("creating", &path))?;
+
         let write = || {
             let mut record = BytesMut::new();
             if !dictionary.is_empty() {
@@ -130,6 +131,7 @@ impl Segment {
             let _ = disk.remove(&path);
             return Err(DiskError::at("writing", &path)(error));
         }
+
         let file = SegmentFile { path, file, dictionary, damage: KnownDamage::default() };
         Ok(Segment::new(id, first, file))
     }
@@ -142,6 +144,7 @@ impl Segment {
         }
         let opened = if entry.is_open() { disk.open_writable(&path) } else { disk.open(&path) };
         let file = opened.map_err(DiskError::at("opening", &path))?;
+
         let mut found = [0; SEGMENT_HEADER as usize];
         let read = file.read_at(&mut found, 0).map_err(DiskError::at("reading", &path))?;
         let version = u32::from_le_bytes([found[8], found[9], found[10], found[11]]);
@@ -155,6 +158,7 @@ impl Segment {
         if read < found.len() {
             return Err(Damage::new(&path, read as u64, "the file ends inside its header").into());
         }
+
         let dictionary = if entry.is_compressed { read_dictionary(&path, &*file)? } else { vec![] };
         let file = SegmentFile { path, file, dictionary, damage: KnownDamage::default() };
         Ok(Segment::new(entry.id, entry.first_revision, file))
@@ -261,7 +265,8 @@ impl Segment {
         let Some(revisions) = revisions.filter(|it| it.bytes_without(&dead) == live_bytes) else {
             return false;
         };
-        (self.revisions, self.len) = (revisions, len);
+        self.revisions = revisions;
+        self.len = len;
         self.plain_bytes = self.revisions.plain_bytes();
         *self.liveness.get_mut() = Liveness { dead, live_bytes };
         true
@@ -394,6 +399,7 @@ pub(crate) fn read_records(
                 continue;
             }
         };
+
         let is_compressed = !locations[run.start].file.dictionary.is_empty();
         let decompressed_len =
             if is_compressed { locations[run.clone()].iter().map(|it| it.kv_len as usize).sum() } else { 0 };
@@ -402,6 +408,7 @@ pub(crate) fn read_records(
         // whole buffer in memory until the client has read the response.
         let used: u64 = locations[run.clone()].iter().map(|it| it.bytes.end - it.bytes.start).sum();
         let is_sparse = !is_compressed && end - base > used + used / 2;
+
         for i in run.clone() {
             let location = &locations[i];
             let record = &buf[(location.bytes.start - base) as usize..(location.bytes.end - base) as usize];
@@ -482,7 +489,7 @@ impl RecordLocation {
     }
 }
 
-/// Changes in one piece of an index checkpoint. Encoding them takes some 50 µs.
+/// The number of changes that are encoded at once for an index checkpoint, which takes about 50 µs.
 const PIECE_CHANGES: usize = 4096;
 
 /// Bytes read at a time when all records of a segment are read.
@@ -523,12 +530,14 @@ impl Scanner {
         if left == 0 {
             return Ok(Scanned::End);
         }
+
         self.fill(left.min(HEADER_LEN as u64))?;
         if let Some(header) = self.rest().first_chunk::<HEADER_LEN>() {
             let length = u32::from_le_bytes([header[4], header[5], header[6], header[7]]);
             // Cap the read at the end of the range, so that a damaged length can't enlarge the window.
             self.fill(left.min(HEADER_LEN as u64 + u64::from(length)))?;
         }
+
         let at = self.at;
         let rest = &self.window[(at - self.window_at) as usize..];
         Ok(match Frame::decode(rest) {

@@ -95,6 +95,7 @@ impl Store {
             }
         };
         drop(writer);
+
         for change in snapshot.tail.iter().flat_map(|batch| &batch.tables) {
             apply_table_change(Arc::make_mut(&mut tables), change);
         }
@@ -221,6 +222,7 @@ impl Changes<'_> {
             self.segment += 1;
             return Ok(());
         };
+
         (self.snapshot.pause)();
         let mut locations: Vec<RecordLocation> = vec![];
         let mut bytes = 0;
@@ -232,9 +234,11 @@ impl Changes<'_> {
             }
             self.change += 1;
         }
+
         read_records(&locations, Wait::Yes, |i, record| self.ready.push_back(locations[i].change(record)))?;
         if self.change == segment.revisions.len() {
-            (self.segment, self.change) = (self.segment + 1, 0);
+            self.segment += 1;
+            self.change = 0;
         }
         Ok(())
     }

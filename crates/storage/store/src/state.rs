@@ -153,6 +153,7 @@ impl StoreState {
             };
             assert!(last.main < next.first, "revision {last} is not below {}", next.first);
         }
+
         let newest = self
             .open
             .revisions

@@ -91,6 +91,7 @@ impl Store {
         let Some(mut verification) = self.verification.try_lock() else {
             return Ok(verified);
         };
+
         let current = verification.current.take();
         let next = || verification.next_segment(&self.state.read()).map(Current::new);
         if let Some(mut current) = current.or_else(next) {
@@ -100,10 +101,12 @@ impl Store {
                 writer.abandon_index_job(self);
                 writer.index_coverage = IndexCoverage::unusable();
             }
+
             let read = read.inspect_err(|_| current.segment.file.damage.note());
             let has_more = read.map_err(|damage| ReadError::Damaged(damage.to_string()))?;
             verification.current = has_more.then_some(current);
         }
+
         verified.has_more = verification.current.is_some() || !verification.segments.is_empty();
         Ok(verified)
     }
@@ -127,6 +130,7 @@ impl Current {
         if *changes == 0 && !segment.has_intact_header() {
             return Err(damaged(0, &"its header has changed"));
         }
+
         let mut read = 0;
         while read < budget {
             match scanner.next() {
@@ -135,6 +139,7 @@ impl Current {
                     if !matches!(frame.kind, RecordKind::Put | RecordKind::Tombstone) {
                         continue;
                     }
+
                     let number = *changes;
                     *changes += 1;
                     if !segment.revisions.is_at(number, frame.rev)
@@ -142,6 +147,7 @@ impl Current {
                     {
                         return Err(damaged(at, &"a different record was found here"));
                     }
+
                     if frame.kind == RecordKind::Put && !dead.contains(number) {
                         let corrected = correct_index(mvcc, frame, &segment.file.dictionary);
                         *corrected_keys += u64::from(corrected.map_err(|what| damaged(at, &what))?);
