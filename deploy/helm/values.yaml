@@ -20,7 +20,8 @@ clusterDomain: cluster.local
 
 # If false, pods bootstrap a new cluster when all of them run and none has data. If true, they never do. Set it after the
 # installation; that restarts no pod. Once a `helm upgrade` has seen a ready pod, it counts as true until the release is
-# uninstalled. In both cases, a pod without data joins a running cluster.
+# uninstalled or restored; for rollbacks, see docs/operating/kubernetes.md. In both cases, a pod without data joins a
+# running cluster.
 existingCluster: false
 
 # Flags of the server (docs/reference/flags.md). A change restarts the pods one by one.
@@ -74,7 +75,7 @@ archive:
   # A secret with variables such as AWS_ACCESS_KEY_ID. It is not needed if the service account has a role.
   credentialsSecret: ""
 
-# Fills the volumes of a new release from the archive. The default is its latest moment.
+# Fills the volumes from the archive, if the release has neither a StatefulSet nor claims. The default is the latest moment.
 restore:
   enabled: false
   # A time with an offset, such as 2026-12-26T14:05:00Z.

@@ -88,14 +88,14 @@ these checks only refuse, and nothing that is rendered depends on them.
 {{- range dig "spec" "template" "spec" "initContainers" list .Old -}}
   {{- if eq .name "restore" }}{{ $moment = regexFindAll `--(at|revision|history)=\S+` (join " " .command) -1 | default list | toJson }}{{ end -}}
 {{- end -}}
-{{- $hasClaims := or .Old (lookup "v1" "PersistentVolumeClaim" .Namespace (print "data-" .Name "-0")) -}}
+{{- $hasClaims := or .Old (include "keelson.hasClaims" .Top) -}}
 {{- $wanted := include "keelson.restoreArguments" .Top }}{{ $exists := include "keelson.clusterExists" .Top -}}
 {{- if and (not .Values.restore.enabled) (ne $wanted "[]") (not $exists) (not .Old) (include "keelson.seesKubernetes" .Top) -}}
   {{- fail "restore.at, revision and history need restore.enabled=true. Without a restore, remove them, or set existingCluster=true." -}}
 {{- end -}}
 {{- $isSame := and (eq $moment $wanted) (or $exists (eq .Size (int .Values.replicaCount))) -}}
 {{- if and .Values.restore.enabled (or $hasClaims .Values.existingCluster) (not $isSame) -}}
-  {{- fail "A restore needs a new release without claims, and existingCluster=false. To keep the data or to scale, set restore.enabled=false. To restore again, uninstall, delete the claims, and install." -}}
+  {{- fail "A restore needs a new release without claims, and existingCluster=false. To keep the data or to scale, set restore.enabled=false. To restore again, first delete the StatefulSet and all its claims." -}}
 {{- end -}}
 {{- end }}
 
@@ -180,7 +180,11 @@ majority of the pods that stay is not enough.
       {{- fail (printf "Pod %s is not ready, so scaling down could cost the quorum. Keep replicaCount=%d until it is. To accept an outage, run: kubectl -n %s annotate --overwrite statefulset %s keelson/outage-in-revision=%d" $name $.Size $.Namespace $.Name $.Top.Release.Revision) -}}
     {{- end -}}
     {{- if and (ge $number $wanted) $isReady (include "keelson.stopsAtOnce" (list $.Top $pod)) -}}
-      {{- fail (printf "Pod %s may stop before its member has left, which would cost the quorum. It waits only with Keelson 0.5.0 and Kubernetes 1.28, or later ones. Upgrade these first. Or remove the members, and scale down when their pods are no longer ready: kubectl -n %s exec deploy/%s-admin -- etcdctl member set %s" $name $.Namespace $.Name (include "keelson.members" (list $.Top $wanted))) -}}
+      {{- $hint := "" -}}
+      {{- with get (include "keelson.history" $.Top | fromJson) "keelson/image-of-0.4.0" -}}
+        {{- $hint = printf "\nChart 0.4.0 ran the image %s. If all pods have since pulled a later release under that name, run: kubectl -n %s annotate configmap %s-members keelson/image-of-0.4.0-" . $.Namespace $.Name -}}
+      {{- end -}}
+      {{- fail (printf "Pod %s may stop before its member has left, which would cost the quorum. It waits only with Keelson 0.5.0 and Kubernetes 1.28, or later ones. Upgrade these first. Or remove the members, and scale down when their pods are no longer ready: kubectl -n %s exec deploy/%s-admin -- etcdctl member set %s%s" $name $.Namespace $.Name (include "keelson.members" (list $.Top $wanted)) $hint) -}}
     {{- end -}}
   {{- end -}}
 {{- end -}}

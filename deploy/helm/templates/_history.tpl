@@ -1,6 +1,6 @@
 {{/*
 What Helm has learned about the release, as JSON. These are the annotations of the ConfigMap NAME-members, which passes them
-on to the next revision until the release is uninstalled. Nothing else that is rendered depends on `lookup`.
+on to the next revision until the release is uninstalled. Only they and NAME-served make the objects depend on `lookup`.
 
   keelson/has-served        the cluster has existed, so its pods must not bootstrap another
   keelson/image-of-0.4.0    the image that chart 0.4.0 ran, whose tag may not show its version
@@ -16,11 +16,14 @@ on to the next revision until the release is uninstalled. Nothing else that is r
 {{- define "keelson.readHistory" -}}
 {{- $name := include "keelson.name" . }}{{ $namespace := .Release.Namespace -}}
 {{- $set := lookup "apps/v1" "StatefulSet" $namespace $name -}}
-{{- $annotations := lookup "v1" "ConfigMap" $namespace (print $name "-members") | dig "metadata" "annotations" dict -}}
+{{- $members := lookup "v1" "ConfigMap" $namespace (print $name "-members") -}}
+{{- $annotations := dig "metadata" "annotations" dict $members -}}
 {{- $history := pick $annotations "keelson/has-served" "keelson/image-of-0.4.0" "keelson/ignored-registry" -}}
 
 {{- /* `helm template --is-upgrade` sees no pods, and takes the side that can't give an empty cluster. */ -}}
 {{- $hasServed := or (dig "status" "readyReplicas" 0 $set) (and .Release.IsUpgrade (not (include "keelson.seesKubernetes" .))) -}}
+{{- /* A rollback removes the annotation, but not this object. Without its owner, it is left over from an earlier release. */ -}}
+{{- if and $members (lookup "v1" "ConfigMap" $namespace (print $name "-served")) }}{{ $hasServed = true }}{{ end -}}
 {{- /* Chart 0.4.0 kept the state in this object. It outlasts its release, so it says nothing about a later installation. */ -}}
 {{- $record := lookup "v1" "ConfigMap" $namespace (print $name "-initial-cluster") -}}
 {{- if eq (dig "data" "ETCD_INITIAL_CLUSTER_STATE" "" $record) "existing" -}}
@@ -29,12 +32,33 @@ on to the next revision until the release is uninstalled. Nothing else that is r
   {{- end -}}
 {{- end -}}
 {{- if $hasServed }}{{ $_ := set $history "keelson/has-served" "true" }}{{ end -}}
+{{- /* A restore begins a new cluster if nothing is left of the old one. A subchart can't be uninstalled for that. */ -}}
+{{- if and .Values.restore.enabled (not $set) (not (include "keelson.hasClaims" .)) -}}
+  {{- $_ := unset $history "keelson/has-served" -}}
+{{- end -}}
 
 {{- if eq (dig "metadata" "labels" "app.kubernetes.io/version" "" $set) "0.4.0" -}}
   {{- $_ := set $history "keelson/image-of-0.4.0" (first $set.spec.template.spec.containers).image -}}
   {{- with (.Values.global).imageRegistry }}{{ $_ := set $history "keelson/ignored-registry" . }}{{ end -}}
 {{- end -}}
 {{- toJson $history -}}
+{{- end }}
+
+{{/*
+Is not empty if the pods read NAME-served. Pods that read only NAME-members are not restarted for it, since a rollback to their
+installation would remove it from them anyway.
+*/}}
+{{- define "keelson.podsReadServed" -}}
+{{- $name := include "keelson.name" . -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "template" "spec" "containers" list | toJson -}}
+{{- if or (contains (print $name "-served" | quote) $running) (not (contains (print $name "-members" | quote) $running)) }}true{{ end -}}
+{{- end }}
+
+{{/* Is not empty if any of the pods would get an existing volume. */}}
+{{- define "keelson.hasClaims" -}}
+{{- range until (int .Values.replicaCount) -}}
+  {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" (include "keelson.name" $) .) }}true{{ end -}}
+{{- end -}}
 {{- end }}
 
 {{/* Is not empty if the tool asks Kubernetes, unlike `helm template`. A list without items still has a kind. */}}

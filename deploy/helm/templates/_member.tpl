@@ -101,6 +101,9 @@ envFrom:
   - secretRef: {name: {{ quote . }}}
   {{- end }}
   - configMapRef: {name: {{ include "keelson.name" . }}-members}
+  {{- if include "keelson.podsReadServed" . }}
+  - configMapRef: {name: {{ include "keelson.name" . }}-served, optional: true}
+  {{- end }}
 {{ include "keelson.mounts" (include "keelson.secrets" . | fromJson) }}
   - {name: data, mountPath: /var/lib/etcd}
   {{- if .Values.archive.keySecret }}

@@ -34,7 +34,8 @@ def template(values: str, chart: Path = CHART, *options: str) -> subprocess.Comp
 
 def template_among(objects: dict[str, Any], values: str, *options: str) -> subprocess.CompletedProcess[str]:
     """Renders a copy of the chart whose `lookup` finds these objects, which are given by kind and name."""
-    absent = ["StatefulSet/etcd", "Secret/sh.helm.release.v1.etcd.v0", "PersistentVolumeClaim/data-etcd-0"]
+    absent = ["StatefulSet/etcd", "Secret/sh.helm.release.v1.etcd.v0", "ConfigMap/etcd-served"]
+    absent += [f"PersistentVolumeClaim/data-etcd-{number}" for number in range(5)]
     absent += ["CronJob/", "Pod/", "Pod/etcd-2", "Service/etcd", "NetworkPolicy/etcd", "ServiceAccount/default"]
     absent += ["ConfigMap/etcd-members", "Service/etcd-headless", "PodDisruptionBudget/etcd"]
     absent += ["ConfigMap/etcd-initial-cluster", "Pod/etcd-0", "Pod/etcd-1", "Pod/etcd-3", "Pod/etcd-4"]
@@ -77,6 +78,7 @@ def release(objects: dict[str, Any], ready: Sequence[int] = (0, 1, 2)) -> dict[s
     """What Kubernetes has after the objects were applied, if the pods with these numbers are ready."""
     members = objects["StatefulSet/etcd"] | {"status": {"readyReplicas": len(ready)}}
     found = {"StatefulSet/etcd": members, "ConfigMap/etcd-members": objects["ConfigMap/etcd-members"]}
+    found["ConfigMap/etcd-served"] = objects.get("ConfigMap/etcd-served", {})
     image = members["spec"]["template"]["spec"]["containers"][0]["image"]
     for number in range(members["spec"]["replicas"]):
         found[f"Pod/etcd-{number}"] = {
@@ -105,6 +107,7 @@ def settings(objects: dict[str, Any], pod: int) -> dict[str, str]:
     """The server's variables in a pod."""
     variables = objects["StatefulSet/etcd"]["spec"]["template"]["spec"]["containers"][0]["env"]
     values = objects.get("ConfigMap/etcd-members", {}).get("data", {})
+    values = values | objects.get("ConfigMap/etcd-served", {}).get("data", {})
     values = values | {variable["name"]: variable.get("value", "$(POD_NAME)") for variable in variables}
     own_name = r"\$\((POD|ETCD)_NAME\)"
     return {name: re.sub(own_name, f"etcd-{pod}", it) for name, it in values.items() if name.startswith("ETCD_")}
@@ -183,8 +186,46 @@ class Chart(unittest.TestCase):
         upgraded = render("", release(installed))
         self.assertEqual([state(installed), state(upgraded)], ["new", "existing"])
         self.assertEqual([name for name in installed if installed[name] != upgraded[name]], ["ConfigMap/etcd-members"])
-        self.assertEqual(render("", release(upgraded, ready=[])), upgraded)
-        self.assertEqual(by_kind_and_name(template("", CHART, "--is-upgrade").stdout), upgraded)
+        without_hook = {name: upgraded[name] for name in installed}
+        self.assertEqual(render("", release(upgraded, ready=[])), without_hook)
+        self.assertEqual(by_kind_and_name(template("", CHART, "--is-upgrade").stdout), without_hook)
+
+    def test_rollback_to_the_installation_does_not_permit_another_bootstrap(self) -> None:
+        installed = render("")
+        installed["ConfigMap/etcd-members"]["metadata"]["uid"] = "1234"
+        hook = render("", release(installed))["ConfigMap/etcd-served"]
+        self.assertIn("pre-upgrade", hook["metadata"]["annotations"]["helm.sh/hook"])
+        self.assertEqual(hook["metadata"]["ownerReferences"][0]["uid"], "1234")
+
+        sources = installed["StatefulSet/etcd"]["spec"]["template"]["spec"]["containers"][0]["envFrom"]
+        self.assertEqual(sources[-1], {"configMapRef": {"name": "etcd-served", "optional": True}})
+        rolled_back = installed | {"ConfigMap/etcd-served": hook}
+        self.assertEqual(state(rolled_back), "existing")
+        self.assertEqual(state(render("", release(rolled_back, ready=[]))), "existing")
+
+        reinstalled = render("", {"ConfigMap/etcd-served": hook})
+        self.assertNotIn("data", reinstalled["ConfigMap/etcd-served"])
+        self.assertEqual(state(reinstalled), "new")
+
+    def test_pods_of_an_older_chart_are_not_restarted_for_the_rollback_protection(self) -> None:
+        old = render("")
+        pod = old["StatefulSet/etcd"]["spec"]["template"]
+        pod["spec"]["containers"][0]["envFrom"].pop()
+        self.assertEqual(render("", release(old))["StatefulSet/etcd"]["spec"]["template"], pod)
+
+    def test_restore_in_an_upgrade_is_rendered_or_refused(self) -> None:
+        restore = f"{ARCHIVE},restore.enabled=true"
+        served = render(ARCHIVE, release(render(ARCHIVE)))
+        left = {name: item for name, item in served.items() if name.startswith("ConfigMap/")}
+        self.assertEqual(state(render(ARCHIVE, left)), "existing")
+
+        for objects in [render(restore, left), by_kind_and_name(template(restore, CHART, "--is-upgrade").stdout)]:
+            self.assertIn("/spec/template/spec/initContainers/restore/name", fields(objects["StatefulSet/etcd"]))
+            self.assertEqual(settings(objects, 0)["ETCD_INITIAL_CLUSTER"].count("="), 3)
+
+        claim: dict[str, Any] = {"PersistentVolumeClaim/data-etcd-2": {"metadata": {}}}
+        for found in [claim, left | claim, release(served)]:
+            self.assertIn("delete the StatefulSet and all its claims", template_among(found, restore).stderr)
 
     def test_upgrade_can_correct_an_installation_or_add_the_chart_to_a_parent(self) -> None:
         for mistake in ["image.tag=wrong", "existingCluster=true"]:
@@ -252,7 +293,10 @@ class Chart(unittest.TestCase):
             objects = render(f"image.tag={tag}")
             self.assertIn(refusal, error(release(objects), tag))
             self.assertEqual(error(release(objects, ready=[0]), tag), "")
-        self.assertIn(refusal, error(release(upgraded_from_0_4_0("image.tag=own", "image.tag=own")), "own"))
+        same_tag = release(upgraded_from_0_4_0("image.tag=own", "image.tag=own"))
+        self.assertRegex(error(same_tag, "own"), f"(?s){refusal}.*configmap etcd-members keelson/image-of-0.4.0-")
+        del same_tag["ConfigMap/etcd-members"]["metadata"]["annotations"]["keelson/image-of-0.4.0"]
+        self.assertEqual(error(same_tag, "own"), "")
         for old, tag in [("own", "other"), ("0.5.0", "0.5.0"), ("0.4.0", "0.10.0")]:
             self.assertEqual(error(release(upgraded_from_0_4_0(f"image.tag={old}", f"image.tag={tag}")), tag), "")
 

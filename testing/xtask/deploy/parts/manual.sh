@@ -147,4 +147,5 @@ upgrade -f values.yaml
 stop_writer
 check_cluster 3
 eventually prints 'Lag: +0 revisions' admin archive status
+ARCHIVE_URL=s3://backups/$namespace-restored page "Restore from the archive" 3
 leave_namespace
