@@ -108,9 +108,11 @@ impl Log {
             self.first(),
             self.last()
         );
+
         let keep = (first - self.first()) as usize;
         self.entries.truncate(keep);
         self.ends.truncate(keep);
+
         let mut end = self.end(self.last());
         for entry in entries {
             end += (entry.data.len() + entry.context.len()) as u64 + ENTRY_OVERHEAD_BYTES;
@@ -135,17 +137,20 @@ impl Log {
         if snapshot.index > self.snapshot.index {
             self.snapshot = snapshot;
         }
+
         let mut upto = upto.max(self.base.0).min(self.snapshot.index);
         let bytes_max = self.catch_up_bytes_max.min(self.state_bytes.max(SMALL_STATE_BYTES));
         while self.bytes_between(upto, self.snapshot.index) > bytes_max {
             upto += 1;
         }
+
         let served = served.map_or(upto, |served| served.max(self.base.0));
         let fits = |after: &Index| self.memory_between(*after, self.snapshot.index) <= self.served_memory_max;
         let upto = (served..upto).find(fits).unwrap_or(upto);
         if upto <= self.base.0 {
             return;
         }
+
         let dropped = (upto - self.base.0) as usize;
         self.base_end = self.end(upto);
         self.base = (upto, self.entries[dropped - 1].term);
@@ -220,10 +225,13 @@ impl Storage for Log {
         if for_sending && self.burst_left.get() == 0 {
             return Err(Error::Store(StorageError::LogTemporarilyUnavailable));
         }
+
+        // Raft expects at least one entry, even if it exceeds `max_size`.
         let (from, to) = ((low - self.first()) as usize, (high - self.first()) as usize);
         let limit = self.end(low - 1).saturating_add(max_size.into().unwrap_or(u64::MAX));
         let within = self.ends.range(from..to).take_while(|end| **end <= limit).count();
         let to = from + within.max(1).min(to - from);
+
         if for_sending && to > from {
             let read = self.bytes_between(low - 1, self.base.0 + to as u64);
             self.burst_left.set(self.burst_left.get().saturating_sub(read));

@@ -43,6 +43,7 @@ impl Mvcc {
             }
             ControlFlow::Continue(())
         });
+
         let size = |(group, revisions): (_, Vec<_>)| {
             Ok(GroupSize {
                 group,
@@ -50,10 +51,8 @@ impl Mvcc {
                 bytes: self.values.memory_bytes(&revisions)?,
             })
         };
-        let sizes = groups.into_iter().map(size).collect();
-        if Result::is_ok(&sizes) {
-            *cursor = next;
-        }
-        sizes
+        let sizes = groups.into_iter().map(size).collect::<Result<_, ReadError>>()?;
+        *cursor = next;
+        Ok(sizes)
     }
 }

@@ -83,12 +83,14 @@ impl archive_server::Archive for ArchiveCalls {
         if request.key.is_empty() {
             return Err(status(ErrorKind::EmptyKey));
         }
+
         // Catch up first: a partitioned member may not know that a permission was revoked.
         calls.replica.reads().barrier().await.map_err(status)?;
         let identity = calls.access.identify(&head).await.map_err(status)?;
         let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
         calls.access.may_read(&identity, &range).map_err(status)?;
         let is_root = calls.replica.status.auth().require_root(&identity).is_ok();
+
         let archiver = archiver(&calls)?.clone();
         let turn = archiver.reading.clone().lock_owned().await;
         let (sender, receiver) = mpsc::channel(READ_QUEUE);
@@ -98,6 +100,7 @@ impl archive_server::Archive for ArchiveCalls {
             let send = |message| runtime.block_on(sender.send_timeout(Ok(message), READ_STALL_MAX));
             archiver.read(&request, &mut |message| send(message).is_ok())
         });
+
         let failure = stream::once(reader)
             .flat_map(move |result| stream::iter(result.err().map(|error| Err(refusal(&error, is_root)))));
         let still_permitted = move |message| {

@@ -126,6 +126,7 @@ impl Auth {
                     return Err(error.status());
                 }
             };
+
             let request = InternalAuthenticateRequest {
                 name: name.to_owned().into(),
                 simple_token: self.access.tokens.prefix().map_err(status)?,
@@ -286,6 +287,7 @@ impl auth_server::Auth for Auth {
     ) -> Reply<AuthRoleGrantPermissionResponse> {
         let (head, request) = audit::split(request);
         self.access.admit(&head)?;
+
         self.replica.reads().barrier().await.map_err(status)?;
         let granted = request.perm.clone().unwrap_or_default();
         if self.replica.status.auth().grant_leaves_other(&request.name, &granted) {
@@ -296,6 +298,7 @@ impl auth_server::Auth for Auth {
             };
             let revocation =
                 InternalRaftRequest { auth_role_revoke_permission: Some(revocation), ..Default::default() };
+
             // The revocation is proposed without an audit witness, because the audit log should record the
             // result of the grant.
             let identity = self.access.identify(&head).await.map_err(status)?;
@@ -305,6 +308,7 @@ impl auth_server::Auth for Auth {
                 Err(error) => return Err(status(error)),
             }
         }
+
         change!(self, head, request, auth_role_grant_permission => AuthRoleGrantPermissionResponse)
     }
 

@@ -63,6 +63,7 @@ impl cluster_server::Cluster for Cluster {
         if self.checks_quorum {
             may_add(&self.replica, is_learner).map_err(status)?;
         }
+
         let member = Member {
             id: member_id(&peer_urls, "", Some(tasks::unix_time().as_secs())),
             peer_urls,
@@ -72,6 +73,7 @@ impl cluster_server::Cluster for Cluster {
         };
         let added = etcdserverpb::Member::from(&member);
         audit::describe(&head, &added);
+
         let members = change(&self.replica, MemberChange::Add(member)).await?;
         Ok(Response::new(MemberAddResponse {
             header: Some(self.replica.header_without_revision()),

@@ -84,6 +84,7 @@ fn respond<M: UnaryResponse + 'static>(
     let Some(reserved) = reservation else {
         return Either::Left(ready(Ok(Message::Whole(response.encode_whole()))));
     };
+
     let held = |bytes: Vec<u8>, reserved| Message::Held(release_when_sent(bytes.into(), Some(reserved)));
     let message = match response.into_parts() {
         Ok((parts, length)) => {

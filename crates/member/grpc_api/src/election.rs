@@ -131,14 +131,15 @@ impl Observer {
                 self.watched = Some((self.watch_leader(&leader).await?, Vec::new().into_iter()));
                 return Ok(leader);
             };
+
             if let Some(leader) = seen.next() {
                 if leader.kv.is_some() {
                     return Ok(leader);
-                } else {
-                    self.watched = None
                 }
+                self.watched = None;
                 continue;
             }
+
             let response = watch.next().await?.ok_or_else(ended)?;
             *seen = response
                 .events

@@ -99,6 +99,7 @@ impl Iterator for RangeParts {
         if let Some(kv) = self.shared.take() {
             return Some(kv);
         }
+
         let (count, length) = next_part(self.kvs.as_slice(), PART_BYTES - self.head.len());
         let mut part = Vec::with_capacity(self.head.len() + length + KV_HEAD_BYTES_MAX);
         part.append(&mut self.head);
@@ -106,6 +107,7 @@ impl Iterator for RangeParts {
         // Drop the key-values only after all are copied. Each drop is an atomic operation, which would make
         // the processor wait for the preceding copy.
         self.kvs.by_ref().take(count).for_each(drop);
+
         match self.kvs.as_slice().first() {
             Some(kv) if kv.len() >= SHARED_BYTES_MIN => {
                 encode_kv_head(kv, &mut part);

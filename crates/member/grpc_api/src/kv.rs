@@ -62,16 +62,19 @@ impl kv_server::Kv for Kv {
         self.access.admit(&head)?;
         check::range_stream(&request).map_err(status)?;
         let _span = traces::begin_span(&head, "range_streaming", || range_attributes(&request));
+
         if !request.serializable {
             self.replica.reads().barrier().await.map_err(status)?;
         }
         let identity = self.access.identify(&head).await.map_err(status)?;
         let options = state_machine::range_options(&request);
         self.access.may_read(&identity, &options.range).map_err(status)?;
+
         let bytes = chunks::reserved_bytes(self.request_bytes_max);
         let call = self.call(&head, None);
         let requester = || call.requester(&identity, TurnKind::RangeStream);
         let reservation = call.reserve(requester, bytes).await?;
+
         self.replica.metrics.mvcc_range_total.inc();
         let chunks = RangeChunks::new(self.access.clone(), identity, options, self.request_bytes_max).await?;
         let stream = futures_util::stream::try_unfold(Some(chunks), |chunks| async move {

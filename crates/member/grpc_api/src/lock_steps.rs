@@ -196,6 +196,7 @@ pub(crate) async fn acquire<T: Send + 'static>(
             contender,
             own_lease: (options.lease == 0).then_some(lease),
         };
+
         let granted = client.wait_for_grant(&mut entry.contender, &mut response, options.lost_error).await;
         match granted {
             Ok(grant) => {
@@ -204,6 +205,7 @@ pub(crate) async fn acquire<T: Send + 'static>(
                 }
             }
             Err(error) => {
+                // Try to leave before responding, so that the caller's next attempt does not meet this entry.
                 let left = entry.try_to_leave().await;
                 // A failed send is ignored: the client may have disconnected.
                 drop(response.send(Err(error)));
@@ -243,16 +245,13 @@ impl QueueEntry {
         if let Some(id) = self.own_lease {
             let revoke =
                 InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id }), ..Default::default() };
-            return match self
-                .replica
-                .proposals()
-                .propose_as(Proposer::user(self.replica.root(), None), revoke)
-                .await
-            {
+            let root = Proposer::user(self.replica.root(), None);
+            return match self.replica.proposals().propose_as(root, revoke).await {
                 Ok(_) | Err(ErrorKind::LeaseNotFound) => Ok(()),
                 Err(error) => Err(error),
             };
         }
+
         self.contender.give_up();
         while let LockStep::Txn(txn) = self.contender.step() {
             // Propose the transaction even if it only reads, so that it sees all writes of this call.

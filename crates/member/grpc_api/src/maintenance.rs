@@ -61,6 +61,7 @@ impl maintenance_server::Maintenance for Maintenance {
             self.access.require_root(&head).await
         }
         .map_err(status)?;
+
         if AlarmAction::try_from(alarm.action).is_err() {
             return Ok(Response::new(AlarmResponse {
                 header: Some(self.replica.header(0)),
@@ -73,15 +74,10 @@ impl maintenance_server::Maintenance for Maintenance {
             // ID would make all members compare their data.
             alarm.member_id = 0;
         }
-        match self
-            .replica
-            .proposals()
-            .propose_as(
-                Proposer::user(identity, audit::witness(&head)),
-                InternalRaftRequest { alarm: Some(alarm), ..Default::default() },
-            )
-            .await
-        {
+
+        let proposer = Proposer::user(identity, audit::witness(&head));
+        let request = InternalRaftRequest { alarm: Some(alarm), ..Default::default() };
+        match self.replica.proposals().propose_as(proposer, request).await {
             Ok(Done { outcome: Outcome::Alarm(alarms), revision, .. }) => {
                 Ok(Response::new(AlarmResponse { header: Some(self.replica.header(revision)), alarms }))
             }
@@ -94,6 +90,7 @@ impl maintenance_server::Maintenance for Maintenance {
         let (head, _) = access::split(request);
         self.access.admit_on_learner(&head)?;
         self.access.require_user(&head).await.map_err(status)?;
+
         let (raft, replicated) = (self.replica.status.raft(), self.replica.status.replicated());
         let downgrade = replicated.versions.downgrade();
         // k3s and other operators treat a member as unhealthy if `errors` has any entry.
@@ -107,6 +104,7 @@ impl maintenance_server::Maintenance for Maintenance {
         errors.extend(cluster::lost_files::notice(&self.replica));
         errors.extend(self.replica.comparisons.difference());
         errors.extend(replicated.alarms.iter().map(alarm_text));
+
         let mut response = Response::new(StatusResponse {
             header: Some(self.replica.header(0)),
             version: VERSION.to_owned(),
@@ -129,6 +127,7 @@ impl maintenance_server::Maintenance for Maintenance {
                 target_version: downgrade.target_version.clone(),
             }),
         });
+
         for notice in notices(&self.replica).filter_map(|notice| notice.parse().ok()) {
             response.metadata_mut().append(NOTICE_KEY, notice);
         }
@@ -138,6 +137,7 @@ impl maintenance_server::Maintenance for Maintenance {
     async fn defragment(&self, request: Request<DefragmentRequest>) -> Reply<DefragmentResponse> {
         let (head, _) = access::split(request);
         self.access.admit_root_on_learner(&head).await?;
+
         let (replica, job) = (self.replica.clone(), self.defragmentation.clone());
         let turn = self.defragmentation_lock.clone().lock_owned().await;
         // The work continues even if the client disconnects.
@@ -188,6 +188,7 @@ impl maintenance_server::Maintenance for Maintenance {
     async fn snapshot(&self, request: Request<SnapshotRequest>) -> Reply<Self::SnapshotStream> {
         let (head, _) = access::split(request);
         self.access.admit_root_on_learner(&head).await?;
+
         let replica = self.replica.clone();
         let version = replica.storage_version().unwrap_or_default();
         let (pieces, stream) = mpsc::channel(SNAPSHOT_QUEUE);

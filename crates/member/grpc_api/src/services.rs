@@ -104,6 +104,7 @@ impl Services {
         let request_memory = limit
             .requests_bytes()
             .map(|bytes| Arc::new(RequestMemory::new(bytes, limit.waiting_requests_bytes(), refusal)));
+
         let kv = Arc::new(Kv {
             replica: replica(),
             access: access(),
@@ -143,6 +144,7 @@ impl Services {
             defragmentation_lock: Arc::default(),
         });
         let repair = Repair { replica: replica(), access: access(), refetch_order };
+
         Services {
             kv: KvServer::from_arc(kv.clone()).max_decoding_message_size(max),
             watch: WatchServer::from_arc(watches.clone()).max_decoding_message_size(max),
@@ -209,6 +211,7 @@ impl Services {
         let Some((service, method)) = path.trim_start_matches('/').rsplit_once('/') else {
             return unimplemented(format!("malformed method name: {path:?}"));
         };
+
         let (method, max) = (format!("{method} for service {service}"), self.handlers.message_bytes_max);
         let future = match service {
             "etcdserverpb.KV" => self.call_kv(request),
@@ -228,6 +231,7 @@ impl Services {
                 return unimplemented(format!("unknown service {unknown}"));
             }
         };
+
         Box::pin(future.map_ok(move |mut response| {
             reword(&mut response, &method, max);
             response
@@ -243,12 +247,14 @@ impl Services {
             };
             request.extensions_mut().insert(grpc::Precheck(Arc::new(check)));
         }
+
         // Skip the reservation for JSON requests: the gateway has already reserved memory for them.
         let Some(memory) =
             self.request_memory.as_ref().filter(|_| request.extensions().get::<AsJson>().is_none())
         else {
             return Box::pin(encode_elsewhere(admission, call(&self.kv, request)));
         };
+
         let share = Share::new(memory, Decoder::Tonic);
         let reserve: Reserve = Arc::new(move |context: &mut Context<'_>, arrived, size| {
             share.poll_reserve(context, arrived, size)

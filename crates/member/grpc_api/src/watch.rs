@@ -46,6 +46,7 @@ impl watch_server::Watch for Watches {
         let access = self.access.clone();
         let (head, requests) = access::split(request);
         self.access.admit(&head)?;
+
         let (stream, frames, counted) = self.replica.watches.open();
         stream.outbox.set_weight(counted_bytes(&head, 1) as usize);
         let (fail, failure) = oneshot::channel();
@@ -57,6 +58,7 @@ impl watch_server::Watch for Watches {
             _counted: counted,
         };
         let responses = RequireLeader::new(&self.replica, &head, responses);
+
         tasks::spawn(async move {
             if let Err(error) = forward_requests(&access, stream, head, requests).await {
                 let _client_is_gone = fail.send(error);
@@ -86,6 +88,7 @@ async fn forward_requests(
         if !stream.outbox.room().await {
             return Ok(());
         }
+
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 let create = Create::from(create);
@@ -197,6 +200,7 @@ impl Stream for ResponseStream {
         if let Some(sending) = self.sending.take() {
             sending.sent(&self.metrics);
         }
+
         let frame = self.frames.poll_next(context);
         if frame.is_pending()
             && !self.failure.is_terminated()
@@ -204,6 +208,7 @@ impl Stream for ResponseStream {
         {
             return Poll::Ready(Some(Err(error)));
         }
+
         if let Poll::Ready(Some(Ok(frame))) = &frame {
             failpoint::hit("beforeSendWatchResponse");
             if frame.head().cancel_reason == TOO_MANY_WATCHERS {

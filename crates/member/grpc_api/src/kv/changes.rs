@@ -71,6 +71,7 @@ impl<'a> KvCall<'a> {
         if leased_keys.is_empty() && !request.may_change_much() {
             return Ok(Admitted::default());
         }
+
         // Skip the check if the user lacks permission. The request then fails with the usual permission
         // error, which reveals nothing about the keys.
         if replica.status.auth_enabled()
@@ -78,6 +79,7 @@ impl<'a> KvCall<'a> {
         {
             return Ok(Admitted::default());
         }
+
         let in_flight = self.kv.admit_leased_keys(&leased_keys, limit)?;
         let turn = if request.may_change_much() {
             // Boxed, so that this rarely needed future does not add to the size of every call's future.
@@ -96,6 +98,7 @@ impl Kv {
         if keys.is_empty() {
             return Ok(None);
         }
+
         let leases = self.replica.leases();
         let measure_room = || {
             if self.needs_compaction(limit) {
@@ -105,6 +108,7 @@ impl Kv {
             let bytes_max = self.replica.memory_limit().changes_bytes_max();
             free_bytes(bytes_max, limit, used_bytes()).saturating_sub(deletion_bytes(count, key_bytes))
         };
+
         let bytes = deletion_bytes(keys.len(), keys.iter().map(|key| key.len()).sum());
         let in_flight = self.change_limits.leased_puts.admit(bytes, measure_room);
         // Keys that already have a lease are still allowed, because they add nothing to the cost of expiries.
@@ -134,6 +138,7 @@ impl Kv {
         if !self.changes_exceed(txn.clone(), bytes_max / SMALL_DIVISOR).await? {
             return Ok(None);
         }
+
         let Ok(Ok(turn)) = timeout(TURN_WAIT_MAX, self.change_limits.turn.acquire()).await else {
             return Err(status(ErrorKind::TooManyRequests));
         };
@@ -141,6 +146,7 @@ impl Kv {
         // proposed, or whose caller has given up.
         self.replica.reads().barrier().await.map_err(status)?;
         self.replica.wait_for_large_changes().await;
+
         let room = free_bytes(bytes_max, limit, used_bytes()).min(bytes_max);
         if self.changes_exceed(txn, room).await? {
             return Err(too_many_changes());

@@ -62,6 +62,7 @@ impl RangeChunks {
             }
         };
         options.revision = 0;
+
         let count = match view.count(&options.range, Wait::No) {
             Err(RangeError::Read(ReadError::WouldBlock)) => {
                 let (view, range) = (view.clone(), options.range.clone());
@@ -70,6 +71,7 @@ impl RangeChunks {
             count => count,
         };
         let count = count.map_err(range_failed)?;
+
         let remaining = match options.limit {
             _ if options.count_only => 0,
             ..=0 => count,
@@ -113,6 +115,7 @@ impl RangeChunks {
     async fn read(&mut self, mut keys: usize) -> Result<Vec<Bytes>, Status> {
         let (range, target) = (&self.options.range, self.options.target);
         let keys_only = self.options.keys_only && target != SortTarget::Value;
+
         // Under a memory limit, reduce `keys` so that the message fits its reservation. The number was chosen
         // from the sizes of earlier values, and the next values may be much larger.
         if self.access.replica.memory_limit().0.is_some() {
@@ -122,6 +125,7 @@ impl RangeChunks {
             keys = blocking(measure).await?.map_err(range_failed)?;
             self.chunk = keys;
         }
+
         let found = match self.view.chunk(range, keys_only, &mut self.cursor, keys, Wait::No) {
             Err(RangeError::Read(ReadError::WouldBlock)) => {
                 let (view, range, mut cursor) = (self.view.clone(), range.clone(), self.cursor.clone());
@@ -132,6 +136,7 @@ impl RangeChunks {
             }
             found => found,
         };
+
         let sorted = found.and_then(|mut found| {
             sort_piece(&mut found, target, self.options.keys_only)?;
             Ok(found)

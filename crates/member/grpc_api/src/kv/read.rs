@@ -70,6 +70,8 @@ impl KvCall<'_> {
         received: Instant,
     ) -> Result<RangeReply, Status> {
         let Kv { replica, access, admission, .. } = self.kv;
+
+        // Catch up before checking the permission, so that an acknowledged revocation counts.
         if !request.serializable {
             replica.reads().barrier().await.map_err(status)?;
         }
@@ -77,6 +79,7 @@ impl KvCall<'_> {
         let began = Instant::now();
         let mut options = state_machine::range_options(&request);
         access.may_read(&identity, &options.range).map_err(status)?;
+
         options.max_bytes = match options.range {
             KeyRange::One(_) => UNCOUNTED_BYTES_MAX,
             _ => LIST_BYTES_INITIAL,
@@ -91,6 +94,8 @@ impl KvCall<'_> {
                     Err(RangeError::TooLarge(bytes)) => bytes,
                     found => break (found, reservation),
                 };
+
+            // Release the memory before waiting for more, or this request could wait for itself.
             drop(reservation);
             let limit = replica.memory_limit();
             if encoder == Encoder::Direct && options.is_in_key_order() && bytes > limit.whole_range_bytes() {
@@ -102,6 +107,7 @@ impl KvCall<'_> {
                 replica.metrics.mvcc_range_total.inc();
                 return Ok(RangeReply::Long(range));
             }
+
             let bytes_max = match encoder {
                 Encoder::Direct => limit.response_bytes_max(),
                 Encoder::Tonic => self.copied_response_bytes_max(),
@@ -113,10 +119,13 @@ impl KvCall<'_> {
             }
             options.max_bytes = bytes.min(bytes_max);
         };
+
         replica.reads().measure_range(began - received, began.elapsed(), found.is_ok());
+        // The permission may have been revoked during the read.
         access.check_auth_revision(&identity).map_err(status)?;
         let (found, bytes) = found.map_err(range_failed)?;
         replica.metrics.mvcc_range_total.inc();
+
         let reservation =
             reservation.and_then(|reservation| reservation.shrink(counted_bytes(self.head, bytes)));
         let response = raw::RangeResponse {
@@ -157,10 +166,12 @@ impl KvCall<'_> {
             let auth = replica.status.auth();
             replica.leases().caller(&auth, &identity).may_run(&request).map_err(status)?;
         }
+
         let requester = || self.requester(&identity, TurnKind::ReadTxn);
         let bytes = request.response_bytes(access, &identity);
         self.check_fit(&request, bytes).await?;
         let reservation = self.reserve(requester, bytes).await?;
+
         let large = reservation.as_ref().filter(|reservation| reservation.is_large());
         let response = match large {
             Some(_) => Err(RangeError::Read(ReadError::WouldBlock)),
@@ -174,6 +185,7 @@ impl KvCall<'_> {
             }
             response => response,
         };
+
         access.check_auth_revision(&identity).map_err(status)?;
         let response = response.map_err(range_failed)?;
         replica.metrics.count_reads(Operations::of(&response));
@@ -217,17 +229,24 @@ async fn read_store(
         let bytes = found.kvs.iter().map(|kv| kv.len() as u64).sum();
         (found, bytes)
     };
+
     let mut max_bytes = options.max_bytes;
     let is_large = max_bytes > INLINE_BYTES_MAX;
     let found = if !is_large {
         replica.mvcc.range_reserving(options, Wait::No, &mut |bytes| {
-            let more = (bytes <= INLINE_BYTES_MAX).then(|| reserve_more(bytes)).flatten();
-            more.map(|more| (*reservation, max_bytes) = (more, bytes)).is_some()
+            if bytes > INLINE_BYTES_MAX {
+                return false;
+            }
+            let Some(larger) = reserve_more(bytes) else { return false };
+            *reservation = larger;
+            max_bytes = bytes;
+            true
         })
     } else {
         Err(RangeError::Read(ReadError::WouldBlock))
     };
     options.max_bytes = max_bytes;
+
     let large = reservation.as_ref().filter(|_| is_large);
     match found {
         Err(RangeError::Read(ReadError::WouldBlock)) => {

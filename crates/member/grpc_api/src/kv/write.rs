@@ -33,13 +33,16 @@ impl KvCall<'_> {
         if replica.status.auth_enabled() && request.is_disputed(access, &identity) {
             return Err(status(ErrorKind::PermissionDenied));
         }
+
         let requester = || self.requester(&identity, W::KIND);
         let bytes = request.response_bytes(access, &identity);
         self.check_fit(&request, bytes).await?;
         let _admitted = self.check_changes(&request, &identity).await?;
         let reservation = self.reserve(requester, bytes).await?;
+
         let frees_space = request.cost() == 0;
         let _in_progress = admission.writes.begin(frees_space, requester).await.map_err(status)?;
+
         let is_wrapped = request.needs_wrapping(&identity);
         if is_wrapped {
             audit::set_wrapped(self.head);
@@ -51,6 +54,7 @@ impl KvCall<'_> {
         };
         let proposal = replica.proposals().propose_as(proposer, request.into_entry(is_wrapped));
         let done = span.record_proposal(proposal).await.map_err(status)?;
+
         let mut response = W::response(done, is_wrapped)?;
         complete_header(W::header(&mut response), replica);
         Ok(Reserved { response, reservation })
