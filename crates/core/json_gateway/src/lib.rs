@@ -19,7 +19,7 @@
 //! * Requests are untrusted input, so their size and depth are limited, and they are kept in memory only
 //!   once.
 //!
-//! Sources: the proto3 JSON mapping in protobuf's documentation, and the responses of etcd 3.5.30 that are
+//! Sources: the proto3 JSON mapping in protobuf's documentation, and the responses of etcd 3.7.1 that are
 //! recorded in `testing/conformance/scripts/gateway`.
 
 mod deadline;

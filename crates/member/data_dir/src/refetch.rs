@@ -185,7 +185,7 @@ impl Refetch {
             return apply(&dir.store(), &mut |_, _| {}).map(|()| true);
         }
 
-        // Any other store is rebuilt next to the old one, and compared with what is still readable of that.
+        // Otherwise, build a new store beside the old one. It must agree with the old one's readable parts.
         removal::check_room_aside(&*disk, &dir)?;
         removal::discard_fetched(&*disk, &dir)?;
         let mut is_explained = true;

@@ -103,8 +103,8 @@ impl RestoreSource {
     pub fn at(path: &Path) -> RestoreSource {
         let parent = disk::parent(path);
         if path.is_dir() {
-            // `member/kv` stands for the whole member, unless the member also has etcd's database. In that
-            // case the user wants to inspect the store and the database separately.
+            // The path `member/kv` usually selects the whole member, including its log. If the member also
+            // has etcd's database, it selects only the store, so that the two can be inspected separately.
             let is_only_state = path.ends_with("kv") && !parent.join("snap/db").exists();
             return if path.join("member").is_dir() {
                 RestoreSource::Member(path.join("member"))

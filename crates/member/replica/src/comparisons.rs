@@ -81,7 +81,7 @@ impl Comparisons {
         self.requested.notify_one();
     }
 
-    /// Waits for the next comparison.
+    /// Takes the pending request for a comparison, and waits if there is none.
     pub async fn next(&self) -> Requested {
         loop {
             if let Some(requested) = self.state.lock().next.take() {

@@ -83,8 +83,8 @@ impl PeerReceiver {
         }
 
         if self.lineages.accepts_message(MemberId(message.from)) {
-            // If the leader has committed entries beyond this message, this member lags. Mark them as a
-            // backlog, which the quota check exempts until it is compressed.
+            // This member lags if the leader has committed entries beyond this message. Record how far, so
+            // that the data of these entries counts against the quota only after it has been compressed.
             if message.r#type() == MessageType::MsgApp
                 && message.commit.saturating_sub(message.index) > message.entries.len() as u64
             {

@@ -15,8 +15,8 @@ pub struct ArchivingMember<'a> {
     pub cluster_id: u64,
     /// The ID of the cluster's lineage (its descent from one bootstrap or restore), if it has one.
     pub history_id: Option<u64>,
-    /// Whether the cluster existed before it got its lineage ID. Its histories may then have another ID in
-    /// their names.
+    /// Whether the cluster is older than its lineage ID, as after a migration from etcd. The archive may then
+    /// have histories of this cluster that are named after an earlier ID.
     pub is_migrated: bool,
     /// A random number that identifies this process of the member.
     pub run: u64,

@@ -132,9 +132,9 @@ pub fn remove_incomplete(disk: &dyn Disk, snap_dir: &Path) -> io::Result<()> {
     remove(disk, snap_dir, |name| name.contains(SUFFIX) && name.ends_with(ARRIVING))
 }
 
-fn remove(disk: &dyn Disk, dir: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<()> {
+fn remove(disk: &dyn Disk, dir: &Path, is_obsolete: impl Fn(&str) -> bool) -> io::Result<()> {
     let names = disk.list(dir).map_err(error_at(dir))?;
-    for name in names.iter().filter(|name| is_wanted(name)) {
+    for name in names.iter().filter(|name| is_obsolete(name)) {
         let path = dir.join(name);
         disk.remove(&path).map_err(error_at(&path))?;
     }

@@ -8,7 +8,7 @@ use std::thread;
 /// The delay for a slow disk. An SSD takes a millisecond or less, and an idle hard disk about ten.
 pub(crate) const SLOW_DISK_MS: u32 = 200;
 
-/// Sets the delay of a member's disk.
+/// Sends the delay to the member's standard input, from which [`obey`] reads it.
 pub(crate) fn set(member: &mut Child, delay_ms: u32) {
     // The write fails only if the process has ended.
     let _ = member.stdin.as_mut().map(|input| writeln!(input, "{delay_ms}"));

@@ -41,7 +41,7 @@ pub(crate) struct ArchiverState {
     pub status_pause: Duration,
     /// The repair that the last status calls for. The `archive-upkeep` thread takes and performs it.
     pub repair: Repair,
-    /// Whether the upload thread has started, and has not done its last upload.
+    /// True from the start of the upload thread until the end of its final upload.
     pub is_uploading: bool,
     pub is_stopping: bool,
 }

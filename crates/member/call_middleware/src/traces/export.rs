@@ -96,10 +96,12 @@ impl Exporter {
             let mut due = None;
             loop {
                 let next = self.items.recv_many(&mut items, BATCH_MAX);
-                let received = match due {
-                    None => next.await,
-                    Some(due) => timeout_at(due, next).await.unwrap_or(usize::MAX),
+                // Only a closed queue returns no items.
+                let is_closed = match due {
+                    None => next.await == 0,
+                    Some(due) => timeout_at(due, next).await == Ok(0),
                 };
+
                 let mut flushes = Vec::new();
                 for item in items.drain(..) {
                     match item {
@@ -107,18 +109,20 @@ impl Exporter {
                         Item::Flush(done) => flushes.push(done),
                     }
                 }
+
                 let is_due = due.is_some_and(|due| due <= Instant::now());
-                if is_due || spans.len() >= BATCH_MAX || !flushes.is_empty() || received == 0 {
+                if is_due || spans.len() >= BATCH_MAX || !flushes.is_empty() || is_closed {
                     self.export(std::mem::take(&mut spans)).await;
                     due = None;
                 } else if due.is_none() {
                     due = Some(Instant::now() + BATCH_DELAY);
                 }
+
                 // The waiting task may have ended.
                 for done in flushes {
                     let _ = done.send(());
                 }
-                if received == 0 {
+                if is_closed {
                     return;
                 }
             }

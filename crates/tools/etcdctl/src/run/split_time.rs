@@ -46,24 +46,15 @@ impl SplitTime {
         words: &[OsString],
         needs_key: bool,
     ) -> Option<SplitTime> {
-        let is_time = |at: &usize| {
-            line[*at] == *format!("--{flag}={time}")
-                || (line[*at] == *time && line[at - 1] == *format!("--{flag}"))
-        };
-        let after = &line[(1..line.len()).rfind(is_time)? + 1..];
-        let after = &after[..after.iter().take_while(|word| words.contains(word)).count()];
-        let joined = |rest: &[OsString]| rest.join(" ".as_ref()).to_string_lossy().into_owned();
-        let continues = |rest: &[OsString]| human_time::is_time(&format!("{time} {}", joined(rest)));
-        let spare = after.len().min(words.len().saturating_sub(needs_key.into()));
-        let rest = (1..=spare).rev().map(|count| &after[..count]).find(|rest| continues(rest));
-        // Also catch a time of day that is given as the second argument but does not directly follow its
-        // date.
-        let rest = rest.or_else(|| {
-            let end = words.get(1..).filter(|end| end.len() == 1)?;
-            let is_figure = joined(end).starts_with(|it: char| it.is_ascii_digit());
-            let is_marked = line.iter().any(|word| word == "--");
-            (is_figure && continues(end) && !is_marked).then_some(end)
-        })?;
+        let continues = |rest: &&[OsString]| human_time::is_time(&format!("{time} {}", joined(rest)));
+
+        // Prefer the longest continuation that directly follows the time.
+        let following = words_after_flag(line, flag, time)?;
+        let positional = following.iter().take_while(|word| words.contains(word)).count();
+        let spare = positional.min(words.len().saturating_sub(needs_key.into()));
+        let candidates = (1..=spare).rev().map(|count| &following[..count]);
+        let rest = candidates.chain(numeric_range_end(line, words)).find(continues)?;
+
         let start = words.windows(rest.len()).rposition(|part| part == rest)?;
         Some(SplitTime {
             rest: joined(rest),
@@ -78,6 +69,29 @@ impl SplitTime {
             self.rest
         ))
     }
+}
+
+/// The part of the command line after the last `--flag=value` or `--flag value`.
+fn words_after_flag<'a>(line: &'a [OsString], flag: &str, value: &str) -> Option<&'a [OsString]> {
+    let has_value = |&at: &usize| {
+        let is_one_word = line[at] == *format!("--{flag}={value}");
+        let is_second_word = line[at] == *value && line[at - 1] == *format!("--{flag}");
+        is_one_word || is_second_word
+    };
+    let at = (1..line.len()).rfind(has_value)?;
+    Some(&line[at + 1..])
+}
+
+/// The second of two positional arguments, if it may be a time of day that stands apart from its date.
+fn numeric_range_end<'a>(line: &[OsString], words: &'a [OsString]) -> Option<&'a [OsString]> {
+    let [_, end] = words else { return None };
+    let is_numeric = end.to_string_lossy().starts_with(|it: char| it.is_ascii_digit());
+    let is_marked_as_key = line.iter().any(|word| word == "--");
+    (is_numeric && !is_marked_as_key).then_some(&words[1..])
+}
+
+fn joined(words: &[OsString]) -> String {
+    words.join(" ".as_ref()).to_string_lossy().into_owned()
 }
 
 #[cfg(test)]
