@@ -8,9 +8,6 @@ use std::time::Duration;
 
 use types::go;
 
-/// The quota that applies if `--quota-backend-bytes` is 0.
-const QUOTA_DEFAULT: i64 = 2 << 30;
-
 /// Flags that should have the same value on all members, each with etcd's default. Members with different
 /// values still work, but start elections at different times, reject different requests, or reject each
 /// other's tokens.
@@ -64,7 +61,7 @@ pub(crate) fn normalized(flags: &BTreeMap<String, String>) -> BTreeMap<String, S
         ("tls-min-version", "") => Some("TLS1.2".to_owned()),
         ("tls-max-version", "") => Some("TLS1.3".to_owned()),
         ("quota-backend-bytes", _) => Some(match go::parse_int(text).ok()? {
-            0 => QUOTA_DEFAULT.to_string(),
+            0 => types::QUOTA_DEFAULT_BYTES.to_string(),
             bytes => bytes.max(-1).to_string(),
         }),
         _ if COMPARED.contains(&(flag, "true")) || COMPARED.contains(&(flag, "false")) => {

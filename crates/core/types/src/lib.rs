@@ -24,6 +24,9 @@ use bytes::Bytes;
 /// enable.
 pub const VERSION: &str = "3.7.1";
 
+/// The quota of a store if `--quota-backend-bytes` is 0, as in etcd.
+pub const QUOTA_DEFAULT_BYTES: u64 = 2 << 30;
+
 /// A key. The empty key is not valid, and requests that contain it are refused.
 pub type Key = Bytes;
 

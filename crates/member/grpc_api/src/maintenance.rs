@@ -31,8 +31,6 @@ use crate::responses::{blocking, range_failed, unexpected_outcome};
 
 /// Maximum number of backup chunks that are buffered for a client that reads slowly.
 const SNAPSHOT_QUEUE: usize = 8;
-/// etcd's default quota, which `Status` reports if none is configured.
-const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 /// The gRPC metadata key under which a `Status` response carries each of the member's [`notices`]. Crate
 /// `client` reads it.
 const NOTICE_KEY: &str = "keelson-notice";
@@ -117,11 +115,7 @@ impl maintenance_server::Maintenance for Maintenance {
             db_size_in_use: self.replica.store.size_in_use() as i64,
             is_learner: raft.learner,
             storage_version: self.replica.storage_version().unwrap_or_default(),
-            db_size_quota: self
-                .replica
-                .store_size()
-                .quota_bytes
-                .map_or(DEFAULT_QUOTA_BYTES, |quota| quota as i64),
+            db_size_quota: self.replica.store_size().quota_bytes.unwrap_or(types::QUOTA_DEFAULT_BYTES) as i64,
             downgrade_info: Some(DowngradeInfo {
                 enabled: downgrade.enabled,
                 target_version: downgrade.target_version.clone(),

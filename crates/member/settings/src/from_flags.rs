@@ -5,8 +5,6 @@ use std::time::Duration;
 use crate::flags::{Flags, file, positive};
 use crate::{AuthToken, AutoCompaction, BCRYPT_COST_DEFAULT, Config, Keepalive, MemoryLimit, Threads, Tls};
 
-/// The quota if `--quota-backend-bytes` is 0.
-const QUOTA_DEFAULT_BYTES: u64 = 2 << 30;
 /// The interval between progress notifications if `--watch-progress-notify-interval` is 0.
 const WATCH_PROGRESS_DEFAULT: Duration = Duration::from_secs(600);
 /// Shortest interval between progress notifications.
@@ -61,7 +59,7 @@ impl Config {
             max_snapshots: unless_zero(flags.max_snapshots),
             max_wals: unless_zero(flags.max_wals),
             quota_backend_bytes: match flags.quota_backend_bytes {
-                0 => Some(QUOTA_DEFAULT_BYTES),
+                0 => Some(types::QUOTA_DEFAULT_BYTES),
                 bytes => u64::try_from(bytes).ok(),
             },
             full_disk_alarm: flags.full_disk_alarm,
