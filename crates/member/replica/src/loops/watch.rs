@@ -25,7 +25,7 @@ use crate::prefix_counts::prefix_of;
 use crate::queue::Queue;
 use metrics::Metrics;
 
-/// Once this many requests are queued, further changes are skipped, and watchers read them from the store.
+/// Once this many batches are queued, further changes are skipped, and watchers read them from the store.
 /// Queued changes only reference memory that the store keeps anyway, but beyond this number, large reads from
 /// the store are faster.
 const QUEUE_MAX: usize = 1024;
@@ -94,9 +94,18 @@ struct Shared {
     queue: Queue<Request>,
     /// The number of streams that are open or being opened. If it is 0, no changes are queued.
     streams: AtomicUsize,
+    /// The number of batches in the queue. The requests of streams don't count, because a burst of them must
+    /// not make all other watchers catch up from the store.
+    batches: AtomicUsize,
     /// The highest revision whose changes were left out of the queue, or 0 if none were.
     skipped: AtomicI64,
     counts: parking_lot::Mutex<watch::Metrics>,
+}
+
+impl Shared {
+    fn skips_changes(&self) -> bool {
+        self.streams.load(SeqCst) == 0 || self.batches.load(SeqCst) >= QUEUE_MAX
+    }
 }
 
 impl Wake for Shared {
@@ -133,7 +142,7 @@ impl Drop for StreamGuard {
 impl WatchHandle {
     /// Opens a stream. Returns its request side, its responses, and the guard that counts it as open.
     pub fn open(&self) -> (OpenStream, watch::Frames, StreamGuard) {
-        // The stream must be counted before the hub reads the current revision: see `publish`.
+        // The stream must be counted before the loop gets its first request: see `publish`.
         self.shared.streams.fetch_add(1, SeqCst);
         let guard = StreamGuard(self.shared.clone());
 
@@ -149,16 +158,19 @@ impl WatchHandle {
         self.stream_wakers[runtime].clone().run().await;
     }
 
-    /// Sends changes to the hub, unless no stream is open. The changes must already be visible in the store,
-    /// so that the hub can read them there for a new stream that is not counted yet.
+    /// Sends changes to the hub. If no stream is open or the hub lags, this only records the gap. So the
+    /// changes must already be visible in the store, where the hub then reads them.
     pub fn publish(&self, revision: i64, changes: Vec<Change>) {
-        if self.shared.streams.load(SeqCst) == 0 {
-            return;
-        }
-        if self.shared.queue.len() >= QUEUE_MAX {
+        if self.shared.skips_changes() {
             self.shared.skipped.fetch_max(revision, SeqCst);
-            return;
+            // Check again, because the loop may just have taken a new stream or its backlog, and gone to
+            // sleep without seeing the gap. The queued batch then wakes it.
+            if self.shared.skips_changes() {
+                return;
+            }
         }
+
+        self.shared.batches.fetch_add(1, SeqCst);
         self.shared.queue.push_unbounded(Request::Published(revision, changes));
     }
 
@@ -221,6 +233,7 @@ pub fn new(
     let shared = Arc::new(Shared {
         queue: Queue::new(QUEUE_MAX),
         streams: AtomicUsize::new(0),
+        batches: AtomicUsize::new(0),
         skipped: AtomicI64::new(0),
         counts: Default::default(),
     });
@@ -259,19 +272,10 @@ impl WatchLoop {
                 return;
             }
 
-            // The hub must learn of a gap before it gets the changes that follow the gap.
-            let skipped = self.shared.skipped.swap(0, SeqCst);
-            if skipped > 0 {
-                self.hub.overflow(skipped);
-            }
-
-            join_published(&mut requests);
-            for request in requests.drain(..) {
-                if let Err(error) = self.handle(request) {
-                    return self
-                        .failure
-                        .report("the store contains a change that is not a key-value pair", error);
-                }
+            if let Err(error) = self.handle_all(&mut requests) {
+                return self
+                    .failure
+                    .report("the store contains a change that is not a key-value pair", error);
             }
 
             self.tick();
@@ -308,13 +312,24 @@ impl WatchLoop {
         self.started.elapsed().as_millis() as u64
     }
 
+    fn handle_all(&mut self, requests: &mut Vec<Request>) -> Result<(), prost::DecodeError> {
+        // Make room before looking for a gap: see `WatchHandle::publish`.
+        let batches = requests.iter().filter(|request| matches!(request, Request::Published(..))).count();
+        self.shared.batches.fetch_sub(batches, SeqCst);
+
+        // The hub must learn of a gap before it gets the changes that follow the gap.
+        let skipped = self.shared.skipped.swap(0, SeqCst);
+        if skipped > 0 {
+            self.hub.overflow(skipped);
+        }
+
+        join_published(requests);
+        requests.drain(..).try_for_each(|request| self.handle(request))
+    }
+
     fn handle(&mut self, request: Request) -> Result<(), prost::DecodeError> {
         match request {
-            Request::Open(outbox) => {
-                // Changes are not queued while no stream is open, so the hub may have missed some.
-                self.hub.overflow(self.mvcc.current());
-                self.hub.open(outbox, self.now_ms());
-            }
+            Request::Open(outbox) => self.hub.open(outbox, self.now_ms()),
             Request::Create(stream, create, current) => self.hub.create(stream, create, current),
             Request::Refuse(stream, error) => self.hub.refuse(stream, error),
             Request::Cancel(stream, watch_id) => self.hub.cancel(stream, watch_id),
@@ -418,38 +433,4 @@ fn previous(mvcc: &Mvcc, key: &[u8], revision: i64) -> Result<Option<Bytes>, Unr
 }
 
 #[cfg(test)]
-mod tests {
-    use types::Revision;
-
-    use super::*;
-
-    #[test]
-    fn watch_batches_are_joined_but_not_across_other_requests() {
-        let published = |main| {
-            let change =
-                Change { rev: Revision::new(main, 0), tombstone: false, kv: Bytes::new(), offset: 0 };
-            Request::Published(main, vec![change])
-        };
-        let mut requests =
-            vec![published(2), published(3), published(4), Request::Compacted(4), published(5)];
-        join_published(&mut requests);
-        let describe = |request: &Request| match request {
-            Request::Published(revision, changes) => {
-                (*revision, changes.iter().map(|it| it.rev.main).collect())
-            }
-            _ => (0, vec![]),
-        };
-        let joined: Vec<_> = requests.iter().map(describe).collect();
-        assert_eq!(joined, [(4, vec![2, 3, 4]), (0, vec![]), (5, vec![5])]);
-    }
-
-    #[test]
-    fn watch_loop_pauses_only_for_many_writes_and_many_watchers() {
-        for (revisions, responses, pause_us) in
-            [(7, 10_000, 0), (1000, 31, 0), (8, 32, 3200), (8, 10_000, 10_000)]
-        {
-            assert_eq!(pause_after(revisions, 1000, responses).as_micros(), pause_us);
-            assert_eq!(pause_after(revisions, 100_000, responses), Duration::ZERO);
-        }
-    }
-}
+mod tests;
