@@ -13,6 +13,7 @@ use crate::fan_out::{FannedOut, fan_out, remove_from_index};
 use crate::index::{Index, WatcherSlot};
 use crate::outbox::Opener;
 use crate::range::WatchRange;
+use crate::read_size::ReadSize;
 use crate::ready::Ready;
 use crate::stream::{Stream, Watcher};
 use crate::{Create, Event, Frame, Limits, Lookup, Outbox, StreamId, Unreadable};
@@ -36,6 +37,7 @@ pub struct Hub {
     index: Index,
     /// The streams that have watchers catching up, and room in their outbox for the missed events.
     ready: Ready,
+    read_size: ReadSize,
     /// When each stream's next progress notifications are due, in milliseconds.
     ticks: BTreeSet<(u64, StreamId)>,
     /// The watchers whose start revision was beyond the store's next revision when they were created, as
@@ -128,6 +130,7 @@ impl Hub {
             watchers: Slab::new(),
             index: Index::default(),
             ready: Ready::default(),
+            read_size: ReadSize::default(),
             ticks: BTreeSet::new(),
             future: BTreeSet::new(),
             deferred: Vec::new(),
@@ -238,6 +241,9 @@ impl Hub {
         }
         if skips_changes(next_revision, now) {
             self.future.insert((progress_from, key));
+        }
+        if next_revision <= self.revision() {
+            self.read_size.shrink();
         }
 
         // This comes last, because it cancels a watcher whose start is compacted, and the client must see the
@@ -460,7 +466,7 @@ impl Hub {
         let from = self.ready.next()?;
         let limits = &self.options.limits;
         let upto = self.revision().min(from.saturating_add(limits.catch_up_revisions - 1));
-        Some(CatchUp { from, upto, max_bytes: limits.catch_up_bytes })
+        Some(CatchUp { from, upto, max_bytes: self.read_size.bytes(limits) })
     }
 
     /// Delivers history to all watchers that need it.
@@ -485,6 +491,8 @@ impl Hub {
             prev_kv,
         );
         self.deferred.extend(deferred);
+        self.read_size.record_read(served.len(), refused.len(), &self.options.limits);
+
         for key in served {
             let watcher = &mut self.watchers[key];
             if index.member_at(watcher.place) == Some(key) {

@@ -107,6 +107,7 @@ mod interval;
 mod limits;
 mod outbox;
 mod range;
+mod read_size;
 mod ready;
 mod request;
 mod runtime_waker;

@@ -721,6 +721,53 @@ fn history_is_read_in_batches() {
     assert_eq!(pieces, [(2, 11, 77), (12, 21, 77), (22, 26, 77)]);
 }
 
+const VALUE_BYTES: usize = 8 << 10;
+const REVISIONS: usize = 600;
+
+fn with_long_history() -> World {
+    let mut w = with_limits(Limits::default());
+    (0..REVISIONS).for_each(|_| w.apply(&[put("k", &"v".repeat(VALUE_BYTES))]));
+    w.publish();
+    w
+}
+
+/// Reads as many bytes of that history as the hub requests. Returns the number of revisions.
+fn read_as_requested(w: &mut World) -> Option<usize> {
+    let job = w.hub.next_job()?;
+    let revisions = (job.max_bytes / VALUE_BYTES).min((job.from..=job.upto).count());
+    let batch = w.read_history(revisions as i64)?;
+    w.deliver(&batch);
+    Some(revisions)
+}
+
+#[test]
+fn catch_up_reads_little_more_than_an_outbox_takes() {
+    let mut w = with_long_history();
+    w.create(0, from(one("k"), 2));
+
+    let mut revisions = 0;
+    while w.hub.metrics().slow_watchers > 0 {
+        revisions += std::iter::from_fn(|| read_as_requested(&mut w)).sum::<usize>();
+        w.clients[0].read_all();
+        w.collect();
+    }
+    assert!((REVISIONS..REVISIONS * 3 / 2).contains(&revisions), "{revisions}");
+}
+
+#[test]
+fn catch_up_shares_reads_among_watchers_that_are_created_in_turn() {
+    let mut w = with_long_history();
+    let mut reads = Vec::new();
+    for _ in 0..50 {
+        w.create(0, from(one("other"), 2));
+        reads.extend(read_as_requested(&mut w));
+    }
+    reads.extend(std::iter::from_fn(|| read_as_requested(&mut w)));
+
+    assert!(reads.iter().sum::<usize>() < 3 * REVISIONS, "{reads:?}");
+    assert!(reads.iter().any(|read| *read > 8 * reads[0]), "reads grow again: {reads:?}");
+}
+
 #[test]
 fn hub_is_woken_once_when_an_outbox_drains_below_half() {
     let mut w = with_limits(small_limits());
