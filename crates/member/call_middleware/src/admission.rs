@@ -3,13 +3,14 @@
 //! * [`fair_pool`] divides a limited resource among callers, in the order that `fair_queue` computes.
 //! * [`response_memory`] limits the memory of responses that are not sent yet.
 //! * [`large_reads`] moves long reads off the connections' threads.
-//! * `write_limit` limits the writes in progress.
+//! * `write_limit` limits the writes in progress, and `write_bytes` their bytes.
 //! * [`write_coalescing`] lets a connection's thread pause under load, so that writes arrive in batches.
 
 pub mod fair_pool;
 mod fair_queue;
 pub mod large_reads;
 pub mod response_memory;
+mod write_bytes;
 pub mod write_coalescing;
 mod write_limit;
 

@@ -50,7 +50,7 @@ impl lease_server::Lease for Leases {
         let identity = self.access.require_user(&head).await.map_err(status)?;
 
         let requester = || Requester::new(TurnKind::LeaseGrant, &identity, &head, None);
-        let _write = self.admission.writes.begin(false, requester).await.map_err(status)?;
+        let _write = self.admission.writes.begin(false, 0, requester).await.map_err(status)?;
 
         let generates_id = grant.id == 0;
         loop {
@@ -80,7 +80,7 @@ impl lease_server::Lease for Leases {
         let identity = self.access.require_user(&head).await.map_err(status)?;
 
         let requester = || Requester::new(TurnKind::LeaseRevoke, &identity, &head, None);
-        let _write = self.admission.writes.begin(true, requester).await.map_err(status)?;
+        let _write = self.admission.writes.begin(true, 0, requester).await.map_err(status)?;
 
         let mut span = traces::begin_span(&head, "lease_revoke", || [("id", Value::IntValue(request.id))]);
         let revoke = InternalRaftRequest { lease_revoke: Some(request), ..Default::default() };

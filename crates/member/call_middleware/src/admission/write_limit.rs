@@ -11,6 +11,7 @@ use std::time::Duration;
 use types::ErrorKind;
 
 use crate::admission::fair_pool::{BUSY_CLIENTS, FairPool, Permit, Requester};
+use crate::admission::write_bytes::{PendingBytes, WriteBytes};
 use crate::admission::write_coalescing;
 
 /// The limit for writes in progress that may add data. Raft refuses proposals when the same number of
@@ -31,6 +32,7 @@ pub struct WriteLimit {
     ordinary: Limit,
     /// For deletions, and revocations of leases.
     urgent: Limit,
+    bytes: WriteBytes,
 }
 
 struct Limit {
@@ -47,29 +49,43 @@ impl WriteLimit {
         WriteLimit {
             ordinary: Limit::new(WRITES_MAX, timeout),
             urgent: Limit::new(URGENT_WRITES_MAX, timeout),
+            bytes: WriteBytes::new(PLACES, timeout),
         }
     }
 
-    /// Waits until a write may be proposed. The write counts as in progress until the returned `Write` is
-    /// dropped.
+    /// Waits until a write that adds `bytes` of data may be proposed. The write counts as in progress until
+    /// the returned `Write` is dropped.
     ///
     /// # Errors
     /// `TooManyRequests` after the timeout, or if the caller has too many waiting writes.
     pub async fn begin(
         &self,
         is_urgent: bool,
-        requester: impl FnOnce() -> Requester,
+        bytes: u64,
+        requester: impl Fn() -> Requester,
     ) -> Result<Write<'_>, ErrorKind> {
         write_coalescing::count_write();
+
+        // Wait for the bytes first, so that a large write holds no place that a small one could use. The
+        // futures are boxed, because they are larger than that of the write, and rarely needed.
+        let is_busy = self.bytes.is_busy();
+        let pending = self.bytes.count(bytes);
+        let turn = if is_busy {
+            Box::pin(self.bytes.wait_for_turn(requester(), bytes)).await?.map(Box::new)
+        } else {
+            None
+        };
+
         let limit = if is_urgent { &self.urgent } else { &self.ordinary };
-        if limit.uncounted.fetch_add(1, Relaxed) < limit.uncounted_max {
-            return Ok(Write::Uncounted(&limit.uncounted));
-        }
-        limit.uncounted.fetch_sub(1, Relaxed);
-        let requester = requester();
-        // The future is boxed, because it is larger than that of the write, and rarely needed.
-        let permit = Box::pin(limit.counted.acquire(&requester, 1, 1)).await?;
-        Ok(Write::Counted { _permit: Box::new(permit) })
+        let uncounted = limit.uncounted.fetch_add(1, Relaxed);
+        let place = if uncounted < limit.uncounted_max {
+            Place::Uncounted(&limit.uncounted)
+        } else {
+            limit.uncounted.fetch_sub(1, Relaxed);
+            let permit = Box::pin(limit.counted.acquire(&requester(), 1, 1)).await?;
+            Place::Counted { _permit: Box::new(permit) }
+        };
+        Ok(Write { _place: place, _pending: pending, _turn: turn })
     }
 }
 
@@ -85,15 +101,22 @@ impl Limit {
 }
 
 /// A write in progress.
-pub enum Write<'a> {
+pub struct Write<'a> {
+    _place: Place<'a>,
+    _pending: Option<PendingBytes<'a>>,
+    _turn: Option<Box<Permit>>,
+}
+
+/// A write's part of a [`Limit`].
+enum Place<'a> {
     Uncounted(&'a AtomicU64),
     Counted { _permit: Box<Permit> },
 }
 
-impl Drop for Write<'_> {
+impl Drop for Place<'_> {
     #[inline]
     fn drop(&mut self) {
-        if let Write::Uncounted(count) = self {
+        if let Place::Uncounted(count) = self {
             count.fetch_sub(1, Relaxed);
         }
     }
@@ -119,7 +142,7 @@ mod tests {
         name: &'static str,
         kind: TurnKind,
     ) -> Vec<Write<'a>> {
-        let begin = || limit.begin(is_urgent, || user(name, kind)).now_or_never();
+        let begin = || limit.begin(is_urgent, 0, || user(name, kind)).now_or_never();
         std::iter::from_fn(begin).map(Result::unwrap).collect()
     }
 
@@ -132,10 +155,56 @@ mod tests {
         assert_eq!(fill(&limit, true, "a", TurnKind::DeleteRange).len(), 500 + 375);
         assert_eq!(fill(&limit, true, "a", TurnKind::LeaseRevoke).len(), 500 + 375);
         assert!(!fill(&limit, false, "b", TurnKind::Put).is_empty());
-        let refusal = limit.begin(false, || user("a", TurnKind::Put)).await.err();
+        let refusal = limit.begin(false, 0, || user("a", TurnKind::Put)).await.err();
         assert_eq!(refusal, Some(ErrorKind::TooManyRequests), "after the timeout");
         drop(writes);
         assert_eq!(fill(&limit, false, "a", TurnKind::Put).len(), 2500 + 1875);
         assert!(logging::Limit::was_logged("writes in progress on a member"));
+    }
+
+    const MEGABYTE: u64 = 1_000_000;
+
+    fn try_put<'a>(limit: &'a WriteLimit, name: &'static str, bytes: u64) -> Option<Write<'a>> {
+        limit.begin(false, bytes, || user(name, TurnKind::Put)).now_or_never().map(Result::unwrap)
+    }
+
+    /// Begins as many of 40 large puts as need not wait.
+    fn flood<'a>(limit: &'a WriteLimit, name: &'static str) -> Vec<Write<'a>> {
+        (0..40).map_while(|_| try_put(limit, name, MEGABYTE)).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn write_bytes_are_limited_only_while_another_caller_writes() {
+        let limit = WriteLimit::new(Duration::from_secs(7));
+        let writes = flood(&limit, "noisy");
+        assert_eq!(writes.len(), 40);
+        assert!(try_put(&limit, "quiet", 300).is_some());
+        drop(writes);
+
+        let writes = flood(&limit, "noisy");
+        assert_eq!(writes.len(), 3, "one that makes the member busy, and a share of two");
+        assert!(try_put(&limit, "quiet", MEGABYTE).is_some());
+        assert!(try_put(&limit, "noisy", 300).is_some());
+        drop(writes);
+
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert_eq!(flood(&limit, "noisy").len(), 40);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn write_bytes_let_another_caller_overtake_waiting_writes() {
+        let limit = WriteLimit::new(Duration::from_secs(7));
+        let _uncounted = [try_put(&limit, "noisy", MEGABYTE), try_put(&limit, "quiet", 300)];
+        let mut writes = flood(&limit, "noisy");
+
+        let put = |name, bytes| Box::pin(limit.begin(false, bytes, move || user(name, TurnKind::Put)));
+        let mut earlier = put("noisy", MEGABYTE);
+        let mut later = put("quiet", MEGABYTE * 3 / 2);
+        assert!(earlier.as_mut().now_or_never().is_none());
+        assert!(later.as_mut().now_or_never().is_none());
+
+        writes.pop();
+        let _later = later.now_or_never().unwrap().unwrap();
+        assert!(earlier.now_or_never().is_none());
     }
 }

@@ -40,8 +40,9 @@ impl KvCall<'_> {
         let _admitted = self.check_changes(&request, &identity).await?;
         let reservation = self.reserve(requester, bytes).await?;
 
-        let frees_space = request.cost() == 0;
-        let _in_progress = admission.writes.begin(frees_space, requester).await.map_err(status)?;
+        let cost = request.cost();
+        let frees_space = cost == 0;
+        let _in_progress = admission.writes.begin(frees_space, cost, requester).await.map_err(status)?;
 
         let is_wrapped = request.needs_wrapping(&identity);
         if is_wrapped {
