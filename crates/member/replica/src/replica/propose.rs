@@ -42,6 +42,10 @@ const EXPIRY_DELAY: Duration = Duration::from_millis(10);
 /// refused the proposals that never reached raft, with an error that lets clients retry.
 const LEADERLESS_DELAY_TICKS: u32 = 3;
 
+/// From this size on, a request's permissions are checked before it is proposed. Otherwise a client without
+/// any permission could keep the disks of all members busy.
+const PRECHECKED_BYTES_MIN: usize = 16 << 10;
+
 thread_local! {
     /// The data of entries is allocated here. An arena suits it, because the log drops entries in the order
     /// in which they were proposed.
@@ -105,7 +109,7 @@ pub struct Proposals {
     pub(crate) store: Arc<Store>,
     /// The revision at which this member last caught up after a restart, a snapshot or a lag.
     pub(crate) backlog_end: AtomicI64,
-    /// While an alarm is active, requests are checked against the leases before they are proposed.
+    /// Some requests are checked against the leases before they are proposed.
     pub(crate) lessor: Arc<Mutex<Lessor>>,
     /// Catches up before such a check refuses a request.
     pub(crate) reads: Reads,
@@ -185,10 +189,10 @@ impl Proposals {
         self.propose(alarm_request(AlarmAction::Activate, self.nospace_alarm())).await
     }
 
-    /// While an alarm is active, refuses a request that apply would refuse because of the alarm or for lack
-    /// of permission: see [`state_machine::admits`]. Before refusing, it catches up and checks again, because
-    /// the local state may be stale.
-    async fn check_alarms(&self, data: &Bytes) -> Result<(), ErrorKind> {
+    /// Refuses a request that apply would refuse because of an alarm or for lack of permission: see
+    /// [`state_machine::admits`]. Before refusing, it catches up and checks again, because the local state
+    /// may be stale.
+    async fn precheck(&self, data: &Bytes) -> Result<(), ErrorKind> {
         let admits = || state_machine::admits(data, &self.status.alarms(), &self.status.auth(), &self.lessor);
         if admits().is_ok() {
             return Ok(());
@@ -221,8 +225,10 @@ impl Proposals {
         let start = self.status.loop_times.start_request();
         let is_leaders_own = only_in.is_some();
         let mut submitted_at = start.at;
-        if !is_leaders_own && self.status.has_alarms() {
-            Box::pin(self.check_alarms(&proposal.data)).await?;
+        let is_large = (PRECHECKED_BYTES_MIN..=proposal.bytes_max).contains(&proposal.data.len());
+        let needs_precheck = self.status.has_alarms() || is_large && self.status.auth_enabled();
+        if !is_leaders_own && needs_precheck {
+            Box::pin(self.precheck(&proposal.data)).await?;
             // Restart the clock, because the check may have waited for a new leader. With the earlier time,
             // the proposal could count as lost with the old leader.
             submitted_at = Instant::now();
