@@ -1,6 +1,6 @@
-//! Data of the releases with store format 2, and the archive of release 0.3.0.
+//! Data of the releases with store format 2, and their archives.
 //!
-//! The file `want` of a sample has the output that [`describe`] repeats. The sample of 0.3.0 also has an
+//! The file `want` of a sample has the output that [`describe`] repeats. From 0.3.0 on, a sample also has an
 //! archive with its key, which protects nothing else, and the file `time-of-500`.
 
 use std::fs;
@@ -15,9 +15,6 @@ use testkit::tools::Tools;
 
 use super::{as_root, release_dir, sorted, text, unpack};
 
-/// The commit of release 0.3.0.
-const WITH_ARCHIVE: &str = "e0dc78a6";
-
 /// The data directory has all that the release has shown, also after this version has written to it.
 pub(crate) async fn check_data(tools: &Tools, commit: &str) -> Result<(), String> {
     let (mut server, want) = (server_with(tools, commit)?, want(commit)?);
@@ -29,8 +26,8 @@ pub(crate) async fn check_data(tools: &Tools, commit: &str) -> Result<(), String
     Ok(())
 }
 
-pub(crate) async fn restore_archive(tools: &Tools) -> Result<(), String> {
-    let (sample, want) = (server_with(tools, WITH_ARCHIVE)?, want(WITH_ARCHIVE)?);
+pub(crate) async fn restore_archive(tools: &Tools, commit: &str) -> Result<(), String> {
+    let (sample, want) = (server_with(tools, commit)?, want(commit)?);
     let restored = restore(tools, &sample, &[]).await?;
     expect_equal(&[digest(tools, &restored, &[]).await?], &want[..1])?;
     expect_equal(&tables(tools, &restored).await?, &want[3..])?;
@@ -41,8 +38,8 @@ pub(crate) async fn restore_archive(tools: &Tools) -> Result<(), String> {
 }
 
 /// The upgraded member extends the same history, and the archive has no gap.
-pub(crate) async fn continue_archive(tools: &Tools) -> Result<(), String> {
-    let mut server = server_with(tools, WITH_ARCHIVE)?;
+pub(crate) async fn continue_archive(tools: &Tools, commit: &str) -> Result<(), String> {
+    let mut server = server_with(tools, commit)?;
     let [url, key] = archive_of(&server);
     // The sample gets older, and must not expire.
     let settings = ["--archive-interval=50ms", "--archive-retention=36500d"].map(str::to_owned);
