@@ -245,10 +245,10 @@ flags! {
     strict_reconfig_check: bool = "true", Served, "Reject membership changes that could lose the quorum.";
     wait_for_all_bootstrap_members: bool = "false", Served, "Begin a new cluster only when all members of \
         --initial-cluster run, so that a majority that has lost its data bootstraps no second one. (Keelson)";
-    join_timeout: Duration = "0s", Served, "Without data, wait this long until the cluster lists this \
-        member's peer URLs; its members may then differ from --initial-cluster. With the state 'new', this \
-        applies if a listed member is in a running cluster. A removed member whose peer URLs were added \
-        again moves its data aside, and joins. 0 turns all this off. (Keelson)";
+    join_timeout: Duration = "0s", Served, "How long a member without data waits to be added to a running \
+        cluster, whose members may differ from --initial-cluster. With the state 'new', it waits only if a \
+        listed member is in such a cluster. This flag also lets a removed member move its data aside and \
+        join, if its peer URLs were added again. 0 turns both off. (Keelson)";
     auto_replace_delay: Duration = "30s", Served, "Delay before a member that lost its data is replaced \
         automatically, 0 for never. (Keelson)";
     auto_replace_interval: Duration = "1h0m0s", Served, "Time after an automatic replacement in which no \
