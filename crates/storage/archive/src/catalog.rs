@@ -231,19 +231,22 @@ impl Catalog {
     /// Returns the objects that together hold all listed sections, without objects that were merged into a
     /// larger one.
     pub(crate) fn needed(&self) -> impl Iterator<Item = Changes> {
-        let mut last = 0;
-        self.changes.iter().copied().filter(move |it| {
-            let is_needed = it.last > last;
-            last = last.max(it.last);
-            is_needed
-        })
+        without_covered(self.changes.iter().copied())
     }
 
     /// Returns the objects that hold the sections after `sequence`, up to the first missing section.
     pub(crate) fn following(&self, sequence: u64) -> impl Iterator<Item = Changes> {
-        let mut next = sequence + 1;
-        let later = self.needed().filter(move |it| it.last > sequence);
-        later.take_while(move |it| it.first <= std::mem::replace(&mut next, it.last + 1))
+        let chain = |first_min: u64| {
+            let objects = self.changes.iter().copied();
+            let later = objects.filter(move |it| it.first >= first_min && it.last > sequence);
+            let mut next = sequence + 1;
+            without_covered(later).take_while(move |it| it.first <= std::mem::replace(&mut next, it.last + 1))
+        };
+
+        // Avoid an object that begins earlier, if others reach as far. A recent catalog may not list it, and
+        // a restore has to read the same objects as a check.
+        let reach = |first_min| chain(first_min).last().map(|it| it.last);
+        chain(if reach(sequence + 1) == reach(0) { sequence + 1 } else { 0 })
     }
 
     pub(crate) fn last_sequence(&self) -> u64 {
@@ -313,6 +316,16 @@ impl Catalog {
         });
         parts.chain(sections).collect()
     }
+}
+
+/// Leaves out each of the sorted `objects` whose sections are all in an earlier one.
+fn without_covered(objects: impl Iterator<Item = Changes>) -> impl Iterator<Item = Changes> {
+    let mut last = 0;
+    objects.filter(move |it| {
+        let is_needed = it.last > last;
+        last = last.max(it.last);
+        is_needed
+    })
 }
 
 #[cfg(test)]

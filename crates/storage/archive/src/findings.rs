@@ -1,14 +1,12 @@
 //! What a member has learned while reading or writing its history, and that a listing of the objects does not
 //! show.
 //!
-//! Objects are not supposed to change, so the last check stays valid while two conditions hold: the objects
-//! that a restore reads keep their [tags](crate::Listed::tag), and the member has not continued an unchecked
-//! section of another process.
+//! The last check stays valid while two conditions hold: a restore reads only [trusted](KnownObjects)
+//! objects, and the member has not continued an unchecked section of another process.
 
-use std::collections::HashMap;
-
-use crate::catalog::{Base, Catalog};
-use crate::{Error, HistoryDirectory};
+use crate::Error;
+use crate::catalog::Catalog;
+use crate::known_objects::KnownObjects;
 
 #[derive(Default)]
 pub(crate) struct Findings {
@@ -24,12 +22,10 @@ pub(crate) struct Findings {
     pub clock_error: i64,
     /// The error of the last attempt to remove old objects, if it failed.
     pub removal_error: Option<Error>,
-    /// The bytes and the number of the objects that a [recent catalog](HistoryDirectory::recent_catalog)
-    /// leaves out.
+    /// The bytes and the number of the objects that a
+    /// [recent catalog](crate::HistoryDirectory::recent_catalog) leaves out.
     pub unlisted: (u64, u64),
-    /// By name, the expected tag (hash of size and ETag) of each object that a restore reads. A tag is noted
-    /// when the object is written, checked or first listed.
-    tags: HashMap<String, u32>,
+    pub objects: KnownObjects,
 }
 
 impl Findings {
@@ -46,42 +42,5 @@ impl Findings {
         if sequence == self.written && began <= ended {
             self.clock_error = stored_secs.clamp(began, ended).saturating_sub(stored_secs);
         }
-    }
-
-    /// Fails if an object that a restore from `base` reads has changed, as shown by its tag. Forgets the tags
-    /// of all other objects.
-    pub(crate) fn compare_tags(
-        &mut self,
-        history: &HistoryDirectory,
-        catalog: &Catalog,
-        base: &Base,
-    ) -> Result<(), Error> {
-        let mut before = std::mem::take(&mut self.tags);
-        before.extend(history.archive.bucket.take_written());
-        let parts = base.parts.iter().map(|(number, it)| (base.part(*number), it.tag));
-        let changes = catalog.following(base.name.sequence);
-        let mut result = Ok(());
-        for (name, tag) in parts.chain(changes.map(|it| (it.to_string(), it.tag))) {
-            let name = history.path(&name);
-            let known = before.remove(&name).unwrap_or(tag);
-            if known != tag {
-                result = Err(Error::Changed(name.clone()));
-            }
-            self.tags.insert(name, known);
-        }
-        result
-    }
-
-    /// Notes that a check has read the objects in `catalog`. Their present tags become the expected ones.
-    pub(crate) fn note_check(
-        &mut self,
-        history: &HistoryDirectory,
-        catalog: &Catalog,
-        base: &Base,
-        sequence: u64,
-    ) {
-        history.archive.bucket.take_written();
-        self.tags.clear();
-        self.checked = self.compare_tags(history, catalog, base).is_ok().then_some(sequence);
     }
 }

@@ -34,6 +34,7 @@ mod format;
 mod history_directory;
 mod history_name;
 mod key_check;
+mod known_objects;
 mod loss;
 mod member;
 mod repeated;

@@ -70,9 +70,7 @@ impl Archived {
         let end = summary.spans.last().map(|it| it.end).unwrap_or_default();
         let lag_secs = lag_secs(member, revision, &end, summary.head.as_ref())?;
 
-        // In a quiet cluster, minutes can pass before another member takes over and checks.
-        let is_uploader_away = summary.uploader != member.id && !(member.is_connected)(summary.uploader);
-        let needs_own_check = is_uploader_away && self.findings.lock().checked.is_none();
+        let needs_own_check = self.needs_own_check(member, summary.uploader, catalog);
 
         let find_problem = || {
             let plan =
@@ -103,7 +101,9 @@ impl Archived {
             if base.name.sequence < self.findings.lock().old_key_end {
                 return Err(Error::KeyChanged);
             }
-            self.findings.lock().compare_tags(history, catalog, base)?;
+            self.findings.lock().objects.compare_tags(history, catalog, base);
+            self.findings.lock().objects.check_unchanged()?;
+
             // Only a copy of this member writes under its ID. `fit` can't judge the tables of that section if
             // this member has changed its own since; the check after its next upload does.
             let is_of_copy = head.position.uploader == member.id
@@ -142,6 +142,20 @@ impl Archived {
             needs_own_check,
             summary,
         })
+    }
+
+    /// Whether the status depends on a check by this member that the upkeep would not start by itself.
+    fn needs_own_check(&self, member: &ArchivingMember<'_>, uploader: u64, catalog: &Catalog) -> bool {
+        // A standby does not wait for a disconnected uploader, because in a quiet cluster minutes can pass
+        // before another member takes over and checks.
+        let relies_on_uploader = uploader != member.id && (member.is_connected)(uploader);
+        if relies_on_uploader || self.awaits_check(member.id) {
+            return false;
+        }
+
+        let findings = self.findings.lock();
+        let is_trusted = catalog.newest_base().is_some_and(|it| findings.objects.trusts_restore(catalog, it));
+        findings.checked.is_none() || !is_trusted
     }
 }
 

@@ -167,7 +167,7 @@ impl Upkeep {
             catalog = history.recent_catalog()?;
         }
 
-        merge::merge(member, history, &mut catalog, &self.settings)?;
+        merge::merge(member, &end, &mut catalog, &self.settings)?;
         self.covered = merge::covered(&catalog);
         self.count_unlisted(&end, &catalog)
     }
@@ -238,7 +238,11 @@ impl Upkeep {
             &name.to_string(),
             vec![Section { to: position, failure: failure.clone(), ..Section::default() }],
         )?;
-        end.findings.lock().note_check(history, &catalog, base, position.sequence);
+
+        let mut findings = end.findings.lock();
+        findings.objects.note_check(history, &catalog, base, position.sequence, !name.has_failed);
+        findings.checked = Some(position.sequence);
+        drop(findings);
 
         if name.has_failed {
             tracing::error!(error = failure, "the check of the archive has failed; a new base follows");

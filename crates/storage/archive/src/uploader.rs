@@ -252,10 +252,10 @@ impl Uploader {
                 |checked: &mut u64| is_gap || follows_other_process && *checked != from.sequence;
             self.findings.lock().checked.take_if(is_outdated);
 
-            let name = Changes::single(to.sequence).to_string();
+            let changes = Changes::single(to.sequence);
             let began_secs = member.now().secs;
-            if !end.history.create(&name, vec![section])? {
-                self.follow_other_writer(member, &end, &name)?;
+            if !end.create_trusted(changes, vec![section])? {
+                self.follow_other_writer(member, &end, &changes.to_string())?;
                 return Ok(None);
             }
             log_upload(end.history.name, &from, &to);
@@ -342,6 +342,11 @@ impl Uploader {
                 return self.find_end(member);
             }
         };
+
+        // This process has written the next section, but the response was lost.
+        if position.sequence == end.position.sequence + 1 && run == member.run {
+            self.findings.lock().objects.trust(Changes::single(position.sequence));
+        }
         Ok(self.remember(member, end.history, position, run))
     }
 
@@ -497,6 +502,16 @@ impl Archived {
     /// store.
     pub(crate) fn awaits_check(&self, member: u64) -> bool {
         self.position.uploader == member && self.findings.lock().checked.is_none()
+    }
+
+    /// Writes an object that needs no check. Returns false if the name is taken.
+    pub(crate) fn create_trusted(&self, changes: Changes, sections: Vec<Section>) -> Result<bool, Error> {
+        self.findings.lock().objects.trust(changes);
+        let created = self.history.create(&changes.to_string(), sections);
+        if created != Ok(true) {
+            self.findings.lock().objects.distrust(changes);
+        }
+        created
     }
 
     /// Whether the archive still has the very section that ends at `self.position`. If that section was lost,

@@ -165,14 +165,17 @@ impl Log {
         // If a global subscriber is already installed, it stays in place.
         let _ = tracing::subscriber::set_global_default(self);
         std::panic::set_hook(Box::new(|panic| {
-            if tasks::is_panic_for_lack_of_threads() {
+            let thread = std::thread::current();
+            let is_contained = thread.name().is_some_and(|name| name.starts_with("archive-"));
+            if tasks::is_panic_for_lack_of_threads()
+                || is_contained && tasks::is_refused_thread(panic.payload())
+            {
                 THREADS.delays();
                 return;
             }
 
             log_panic(panic);
-            let thread = std::thread::current();
-            if !thread.name().is_some_and(|name| name.starts_with("archive-")) {
+            if !is_contained {
                 std::process::exit(2);
             }
         }));

@@ -33,6 +33,12 @@ pub fn is_panic_for_lack_of_threads() -> bool {
     IS_QUEUEING.get()
 }
 
+/// Whether `payload` is that of tokio's panic for a refused thread. That reaches the callers of a library
+/// which queues its blocking work by itself.
+pub fn is_refused_thread(payload: &(dyn std::any::Any + Send)) -> bool {
+    payload.downcast_ref::<String>().is_some_and(|text| text.starts_with("OS can't spawn worker thread"))
+}
+
 pub(crate) fn queue(runtime: &Handle, work: Box<dyn FnOnce() + Send>) {
     let slot = Arc::new(Mutex::new(Some(work)));
     if queue_and_find_thread(runtime, &slot) {

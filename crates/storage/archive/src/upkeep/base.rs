@@ -65,6 +65,7 @@ pub(super) fn write(
         number += 1;
         let section =
             Section { to: end.position, events, writer: member.writer.to_owned(), ..Section::default() };
+        end.findings.lock().objects.trust_part(name, part.clone());
         let is_new = end.history.create(&part, vec![section])?;
         // No other member uses this name, so a taken name means that the request was retried after a lost
         // response. It is then enough to check that the part can be read.

@@ -4,7 +4,7 @@ use prost::Message;
 
 use crate::catalog::{Catalog, Changes, LEVEL_MAX};
 use crate::history_directory::if_readable;
-use crate::{ArchivingMember, Error, HistoryDirectory, Settings};
+use crate::{Archived, ArchivingMember, Error, HistoryDirectory, Settings};
 
 /// The minimum number of objects for merging a group that can't grow any more. Fewer are not worth another
 /// upload.
@@ -14,7 +14,7 @@ const CLOSED_GROUP_MIN: usize = 4;
 /// `catalog` is listed again.
 pub(super) fn merge(
     member: &ArchivingMember<'_>,
-    history: &HistoryDirectory,
+    end: &Archived,
     catalog: &mut Catalog,
     settings: &Settings,
 ) -> Result<(), Error> {
@@ -43,14 +43,18 @@ pub(super) fn merge(
             let is_long = group.iter().filter(|it| it.level + 1 == level).count() >= settings.merged_objects;
             if is_long || is_closed && count >= CLOSED_GROUP_MIN {
                 while group.len() > 1 {
-                    group = &group[merge_first(history, group, level, settings.section_bytes)?..];
+                    group = &group[merge_first(end, group, level, settings.section_bytes)?..];
                     member.step()?;
                 }
                 has_merged = true;
             }
         }
         if has_merged {
-            *catalog = history.recent_catalog()?;
+            // Compare the tags while the sources still exist, because one may have been overwritten.
+            *catalog = end.history.recent_catalog()?;
+            if let Some(base) = catalog.newest_base() {
+                end.findings.lock().objects.compare_tags(&end.history, catalog, base);
+            }
         }
     }
     Ok(())
@@ -58,15 +62,10 @@ pub(super) fn merge(
 
 /// Merges the first objects of `group` into one, stopping at `bytes_max` or before an unreadable object.
 /// Returns how many objects the caller should skip, which is at least 1.
-fn merge_first(
-    history: &HistoryDirectory,
-    group: &[Changes],
-    level: u8,
-    bytes_max: usize,
-) -> Result<usize, Error> {
+fn merge_first(end: &Archived, group: &[Changes], level: u8, bytes_max: usize) -> Result<usize, Error> {
     let (mut sections, mut bytes, mut count) = (Vec::new(), 0, 0);
     for changes in group {
-        let Some(read) = if_readable(history.read_changes(*changes))? else {
+        let Some(read) = if_readable(end.history.read_changes(*changes))? else {
             break;
         };
         bytes += read.iter().map(Message::encoded_len).sum::<usize>();
@@ -76,9 +75,17 @@ fn merge_first(
             break;
         }
     }
-    if let Some(last) = group[..count].last() {
-        let first = group[0].first;
-        history.create(&Changes { level, first, ..*last }.to_string(), sections)?;
+
+    let sources = &group[..count];
+    if let Some(last) = sources.last() {
+        let merged = Changes { level, first: sources[0].first, ..*last };
+        let is_trusted = |it: &Changes| end.findings.lock().objects.is_trusted(&it.to_string());
+        if sources.iter().all(is_trusted) {
+            end.create_trusted(merged, sections)?;
+        } else {
+            end.findings.lock().objects.distrust(merged);
+            end.history.create(&merged.to_string(), sections)?;
+        }
     }
     Ok(count.max(1))
 }

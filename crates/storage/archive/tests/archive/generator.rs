@@ -579,7 +579,8 @@ impl World {
         self.note(format!("the archive is moved: {:?}", self.other_place.as_ref().map(|it| it.1)));
         for _ in 0..self.below(6) {
             self.write(at);
-            self.wait(1);
+            // A longer wait lets the uploader merge.
+            self.wait(if self.seed % 4 == 2 { 15 } else { 1 });
             self.check_statuses();
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use archive::{Archive, Bucket, Error, Listed, Settings, Target};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use sim_bucket::MemoryBucket;
+use sim_bucket::{Fault, MemoryBucket};
 
 use crate::common::{Node, flip_bit, names, new_archive, remove_all, restore, restore_default};
 
@@ -355,4 +355,69 @@ fn status_shows_no_moment_that_a_failed_check_has_put_in_doubt() {
     for revision in status.summary.spans.iter().flat_map(|it| it.first.revision..=it.last.revision) {
         restore_default(&archive, Target::Revision(revision)).unwrap();
     }
+}
+
+/// Returns a member whose archive has moved, its bucket, and the old place. Both places have used the same
+/// numbers for other sections, and the old one has merged them.
+fn moved_archive() -> (Node, Arc<MemoryBucket>, Arc<MemoryBucket>) {
+    let (old, archive) = new_archive();
+    let mut left_behind = Node::start(&archive);
+    write(&mut left_behind, 8);
+    left_behind.wait(60);
+
+    let (bucket, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    node.wait(5);
+    write(&mut node, 12);
+    (node, bucket, old)
+}
+
+fn copy_objects(from: &MemoryBucket, to: &MemoryBucket, part: &str) {
+    for name in names(from, part) {
+        to.objects.lock().insert(name.clone(), from.objects.lock()[&name].clone());
+    }
+}
+
+fn assert_fails_until_repaired(node: &mut Node) {
+    assert!(restore_default(&node.archive, Target::Latest).is_err());
+    assert!(!node.status().unwrap().passes());
+
+    node.wait(62);
+    assert!(node.status().unwrap().passes());
+    assert_eq!(restore_default(&node.archive, Target::Latest), Ok(node.state()));
+}
+
+#[test]
+fn status_fails_after_a_merged_object_of_another_place_was_added() {
+    let (mut node, bucket, old) = moved_archive();
+    assert_eq!(node.problem(), None);
+    copy_objects(&old, &bucket, "changes/1/");
+    assert_fails_until_repaired(&mut node);
+}
+
+#[test]
+fn status_fails_after_the_member_has_merged_an_overwritten_section() {
+    for secs in [60, 200] {
+        let (mut node, bucket, old) = moved_archive();
+        copy_objects(&old, &bucket, "changes/0/000000000005");
+        node.wait(secs);
+        assert_fails_until_repaired(&mut node);
+    }
+}
+
+#[test]
+fn status_needs_no_check_for_own_uploads_merges_and_bases() {
+    let (bucket, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    for number in 0..150 {
+        node.put("key", &number.to_string());
+        node.secs += 4;
+        if number == 20 {
+            bucket.faults.lock().push_back(Fault::LostResponse);
+            assert!(node.upload().is_err());
+        }
+        node.wait(1);
+        assert_eq!(node.problem(), None, "{number}");
+    }
+    assert_eq!([names(&bucket, "checks/").len(), names(&bucket, "-last").len()], [1, 2]);
 }
