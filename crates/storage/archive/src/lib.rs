@@ -40,6 +40,7 @@ mod member;
 mod repeated;
 mod replay;
 mod restore;
+mod scratch_store;
 mod section;
 mod status;
 mod upkeep;
@@ -73,12 +74,14 @@ pub struct Archive {
     /// If a history has more objects under `changes/` than this, routine work lists only those after the
     /// newest base (full copy).
     pub listed_max: usize,
+    /// A restore drops overwritten and deleted values from its temporary store only above this size.
+    pub obsolete_bytes_min: u64,
 }
 
 impl Archive {
     /// The key file is read again for each object, so it can be replaced at any time.
     pub fn new(bucket: Arc<dyn Bucket>, key_file: Option<PathBuf>) -> Self {
-        Archive { bucket, key_file, listed_max: 5000 }
+        Archive { bucket, key_file, listed_max: 5000, obsolete_bytes_min: 16 << 20 }
     }
 
     /// Returns all histories, the oldest first. It skips the empty directory that a removed history may

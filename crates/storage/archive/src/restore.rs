@@ -7,10 +7,9 @@ use std::sync::Arc;
 
 use disk::Disk;
 use human_time::timeline::Mark;
-use mvcc::{Batch, Head, KvFields, Table};
+use mvcc::{Batch, Head, KvFields, Mvcc, Table};
 use prost::Message;
 use proto::leasepb::Lease;
-use proto::storepb::Commit;
 use state_transfer::RESTORED_DIGEST_ROW;
 use store::{Snapshot, Store, Tables};
 use types::Revision;
@@ -18,7 +17,8 @@ use types::Revision;
 use crate::catalog::Base;
 use crate::descent::{FORK_ROW, ORIGIN_ROW, URL_ROW};
 use crate::format::ObjectKind;
-use crate::replay::{Reached, ReplayPlan};
+use crate::replay::ReplayPlan;
+use crate::scratch_store::{ScratchStore, commit_at};
 use crate::{Error, Fork, HistoryDirectory, HistoryName, OnReplayProgress, Target};
 
 /// The TTL for a lease that keys use but the archive has no row for. That happens if the lease was granted
@@ -56,6 +56,7 @@ pub struct RestoredArchive {
 }
 
 impl HistoryDirectory {
+    /// Restores from the newest intact base before the target, in this history or in an ancestor.
     pub fn restore(
         &self,
         restore: &Restore<'_>,
@@ -95,6 +96,9 @@ impl HistoryDirectory {
                 Err(error) if error.is_damage_of(&base.name.to_string()) => damage.push(error),
                 result => return result.map(Some),
             }
+
+            // The failed attempt may have left changes in the store.
+            restore.disk.remove_dir_all(restore.dir).map_err(Error::of_store)?;
         }
         Ok(None)
     }
@@ -108,74 +112,99 @@ impl HistoryDirectory {
     ) -> Result<RestoredArchive, Error> {
         let options = store::Options { compression: false, ..store::Options::default() };
         let (store, empty) = Store::open(restore.disk.clone(), restore.dir, options)?;
-        let (mut load, mut tables) = (store.load()?, Tables::new());
+        let mvcc = empty.mvcc;
+
+        // The keys go to the disk. The tables stay in memory, because only their last state is needed.
+        let mut scratch = ScratchStore::new(&store, &mvcc, self.archive.obsolete_bytes_min);
+        let mut tables = Tables::new();
         let mut sink = |kind| match kind {
-            ObjectKind::Change(it) => load
-                .push_change(Revision::new(it.main, it.sub), it.tombstone, &it.kv)
-                .map_err(Error::of_store),
+            ObjectKind::Change(change) => scratch.push(&change, restore.compactable(&tables)),
             other => {
                 other.apply_to(&mut tables);
                 Ok(())
             }
         };
-        let Reached { mark: reached, mut has_tables, is_end, .. } =
-            self.replay(plan, base, &mut sink, report)?;
-        let last_sequence = plan.catalog.last_number();
-        let is_whole = restore.target == Target::Latest || is_end && plan.last_sequence == last_sequence;
-        let fork = Fork { parent: self.name, revision: reached.revision, secs: reached.secs };
+        let reached = self.replay(plan, base, &mut sink, report)?;
+        let revision = reached.mark.revision;
 
         // Drop the alarms: they concern the disks of members that the new cluster does not have.
         tables.remove(&Table::Alarm);
+
+        let last_sequence = plan.catalog.last_number();
+        let is_whole =
+            restore.target == Target::Latest || reached.is_end && plan.last_sequence == last_sequence;
+        self.note_origin(&mut tables, reached.mark, is_whole.then_some(last_sequence))?;
+
+        let mut batch = Batch::default();
+        for (table, rows) in &tables {
+            for (key, value) in rows {
+                batch.table(revision, *table, key, Some(value));
+            }
+        }
+        let compacted = restore.compactable(&tables).min(revision).max(mvcc.compacted());
+        let commit = commit_at(revision, compacted);
+        scratch.finish(&batch.seal(commit.clone()))?;
+
+        // Only the finished store shows which keys exist, and so which leases are needed.
+        let unknown = unknown_leases(&store, &mvcc, &tables)?;
+        for &id in &unknown {
+            let row = Lease { id, ttl: UNKNOWN_TTL_SECS, remaining_ttl: 0 };
+            batch.table(revision, Table::Lease, &id.to_be_bytes(), Some(&row.encode_to_vec()));
+        }
+        store.append(batch.seal(commit.clone()));
+
+        // The digest comes last, because it covers those leases too.
+        let digest = state_transfer::digest_current(&store.snapshot()?, &mvcc)?;
+        batch.table(revision, Table::Meta, RESTORED_DIGEST_ROW, Some(&digest.to_be_bytes()));
+        store.append(batch.seal(commit));
+
+        Ok(RestoredArchive {
+            snapshot: store.snapshot()?,
+            reached: reached.mark,
+            damage: Vec::new(),
+            history: self.name,
+            has_tables: reached.has_tables && unknown.is_empty(),
+            is_whole,
+            last_section: reached.is_end.then_some(plan.last_sequence),
+        })
+    }
+
+    /// Adds the rows that let the new cluster begin a history that forks from this one at `reached`.
+    /// `last_sequence` is this history's last section, if the restore has taken everything.
+    fn note_origin(
+        &self,
+        tables: &mut Tables,
+        reached: Mark,
+        last_sequence: Option<u64>,
+    ) -> Result<(), Error> {
         let newest = self.archive.histories()?.pop().map_or(self.name, |it| it.name);
+        let fork = Fork { parent: self.name, revision: reached.revision, secs: reached.secs };
+
         let meta = tables.entry(Table::Meta).or_default();
         meta.insert(URL_ROW.into(), self.archive.bucket.url().into());
         meta.insert(ORIGIN_ROW.into(), newest.to_string().into());
-        meta.insert(FORK_ROW.into(), fork.with(if is_whole { last_sequence } else { 0 }).into());
-        let compacted = meta.get(Head::SCHEDULED_COMPACT).and_then(|row| Revision::from_bolt_key(row));
-        let commit = Commit {
-            applied_index: 1,
-            term: 1,
-            conf_state: None,
-            revision: reached.revision,
-            compact_revision: if restore.compacts {
-                reached.revision
-            } else {
-                compacted.map_or(-1, |it| it.main.clamp(-1, reached.revision))
-            },
-        };
-        let mut batch = Batch::default();
-        for (table, rows) in &tables {
-            rows.iter().for_each(|(key, value)| batch.table(commit.revision, *table, key, Some(value)));
-        }
-        load.push(&batch.seal(commit.clone()))?;
-        load.finish().and_then(|loaded| loaded.adopt(&empty.mvcc))?;
+        meta.insert(FORK_ROW.into(), fork.with(last_sequence.unwrap_or(0)).into());
+        Ok(())
+    }
+}
 
-        for id in unknown_leases(&store, &empty.mvcc, &tables)? {
-            has_tables = false;
-            let row = Lease { id, ttl: UNKNOWN_TTL_SECS, remaining_ttl: 0 };
-            batch.table(commit.revision, Table::Lease, &id.to_be_bytes(), Some(&row.encode_to_vec()));
+impl Restore<'_> {
+    /// Returns the revision up to which the result may be compacted, given the cluster's `tables`, or -1.
+    fn compactable(&self, tables: &Tables) -> i64 {
+        if self.compacts {
+            return i64::MAX;
         }
-        store.append(batch.seal(commit.clone()));
-        let snapshot = store.snapshot()?;
-        let digest = state_transfer::digest_current(&snapshot, &empty.mvcc)?;
-        batch.table(commit.revision, Table::Meta, RESTORED_DIGEST_ROW, Some(&digest.to_be_bytes()));
-        store.append(batch.seal(commit));
-        Ok(RestoredArchive {
-            snapshot: store.snapshot()?,
-            reached,
-            damage: Vec::new(),
-            history: self.name,
-            has_tables,
-            is_whole,
-            last_section: is_end.then_some(plan.last_sequence),
-        })
+        let row = tables.get(&Table::Meta).and_then(|rows| rows.get(Head::SCHEDULED_COMPACT));
+        row.and_then(|row| Revision::from_bolt_key(row)).map_or(-1, |it| it.main)
     }
 }
 
 /// Returns the IDs of leases that current keys use but `tables` lacks. Without such a lease, its keys would
 /// never expire.
-fn unknown_leases(store: &Store, mvcc: &Arc<mvcc::Mvcc>, tables: &Tables) -> Result<BTreeSet<i64>, Error> {
-    let (snapshot, view) = (store.snapshot()?, mvcc.view());
+fn unknown_leases(store: &Store, mvcc: &Arc<Mvcc>, tables: &Tables) -> Result<BTreeSet<i64>, Error> {
+    let snapshot = store.snapshot()?;
+    let view = mvcc.view();
+
     let mut unknown = BTreeSet::new();
     for change in snapshot.changes_with_lease() {
         let change = change?;

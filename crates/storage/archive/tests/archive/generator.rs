@@ -291,6 +291,9 @@ impl World {
         if self.seed % 5 < 2 {
             archive.inner.listed_max = 6;
         }
+        if self.seed.is_multiple_of(7) {
+            archive.inner.obsolete_bytes_min = 0;
+        }
         archive
     }
 

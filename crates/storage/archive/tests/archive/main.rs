@@ -5,5 +5,6 @@ mod descent;
 mod generator;
 mod histories;
 mod moments;
+mod room;
 mod status;
 mod upkeep;
