@@ -1,5 +1,6 @@
 //! The `archive` commands: restore, list and verify an archive (the continuous backup) without a cluster.
 
+mod interruptible;
 mod peers;
 mod restore;
 
