@@ -19,7 +19,7 @@ pub mod jwt;
 pub mod login_limit;
 pub mod passwords;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use auth::{Principal, Tokens};
@@ -27,13 +27,13 @@ use bytes::Bytes;
 use connections::{ClientAddress, ClientLoad, TlsClient};
 use http::HeaderMap;
 use parking_lot::Mutex;
-use replica::Replica;
+use replica::{Proposer, Replica};
 use settings::{AuthToken, Config};
 use tasks::unix_time;
 use tonic::{Request, Status};
 use types::{ErrorKind, Index, KeyRange};
 
-use crate::audit::AuditRecord;
+use crate::audit::{self, AuditRecord};
 use crate::status;
 use jwt::{Jwt, JwtError};
 use login_limit::LoginAttempt;
@@ -67,6 +67,16 @@ pub(crate) fn token_in(headers: &HeaderMap) -> Option<&str> {
 #[inline]
 pub fn requires_leader(head: &CallHead) -> bool {
     head.metadata().get("hasleader").is_some_and(|value| value == "true")
+}
+
+/// The client's address and port, for the log.
+pub fn remote(head: &CallHead) -> Option<SocketAddr> {
+    head.extensions().get::<Arc<ClientLoad>>()?.remote()
+}
+
+/// Proposes for the client of a call. The result goes to the call's audit record.
+pub fn proposer(identity: Principal, head: &CallHead) -> Proposer<'_> {
+    Proposer::user_at(remote(head), identity, audit::witness(head))
 }
 
 /// The client's IP address. `None` for calls that did not arrive over the network.

@@ -4,6 +4,7 @@
 //! never enter the log: it contains only their hashes, or the fact that a password was correct.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use auth::Principal;
 use auth::password::BYTES_MAX;
@@ -15,7 +16,7 @@ use grpc::Reply;
 use grpc::etcdserverpb::auth_server;
 use proto::etcdserverpb::*;
 use replica::pending::Done;
-use replica::{Proposer, Replica, Witness};
+use replica::{Proposer, Replica};
 use state_machine::{Outcome, check};
 use tonic::{Request, Response, Status};
 use types::ErrorKind;
@@ -53,16 +54,15 @@ impl Auth {
     ) -> Result<(Option<ResponseHeader>, auth::Response), Status> {
         self.access.admit(head)?;
         let identity = self.access.identify(head).await.map_err(status)?;
-        self.propose_as(identity, request, audit::witness(head)).await
+        self.propose_as(access::proposer(identity, head), request).await
     }
 
     async fn propose_as(
         &self,
-        identity: Principal,
+        proposer: Proposer<'_>,
         request: InternalRaftRequest,
-        witness: Option<&dyn Witness>,
     ) -> Result<(Option<ResponseHeader>, auth::Response), Status> {
-        let done = self.replica.proposals().propose_as(Proposer::user(identity, witness), request).await;
+        let done = self.replica.proposals().propose_as(proposer, request).await;
         match done.map_err(status)? {
             Done { outcome: Outcome::Auth(response), revision, .. } => {
                 Ok((Some(self.replica.header(revision)), response))
@@ -100,15 +100,30 @@ impl Auth {
         Ok(auth::hash_in_request(&hash))
     }
 
+    /// Names a client that logs in so often that the checks queue up. Its proposals may still be fast.
+    fn log_slow_password_check(&self, head: &CallHead, user: &str, took: Duration) {
+        if took >= self.replica.config.warning_unary_request_duration {
+            tracing::warn!(
+                "time spent" = %types::go::duration(took),
+                request = "Authenticate",
+                remote = access::remote(head).map(tracing::field::display),
+                user,
+                "request stats"
+            );
+        }
+    }
+
     /// Verifies the password and creates a token. Starts over if users or roles changed between the two
     /// steps.
     async fn authenticate_now(
         &self,
+        head: &CallHead,
         attempt: LoginAttempt,
         name: &str,
         password: &str,
     ) -> Result<(Option<ResponseHeader>, String), Status> {
         loop {
+            let began = Instant::now();
             let revision = match self.access.check_password(attempt, name, password.to_owned()).await {
                 Ok(revision) => revision,
                 Err(error @ (LoginError::Other(ErrorKind::AuthNotEnabled) | LoginError::OverLimit(_))) => {
@@ -127,13 +142,16 @@ impl Auth {
                 }
             };
 
+            self.log_slow_password_check(head, name, began.elapsed());
+
             let request = InternalAuthenticateRequest {
                 name: name.to_owned().into(),
                 simple_token: self.access.tokens.prefix().map_err(status)?,
                 ..Default::default()
             };
             let request = InternalRaftRequest { authenticate: Some(request), ..Default::default() };
-            match self.propose_as(Principal::default(), request, None).await? {
+            let proposer = Proposer::user_at(access::remote(head), Principal::default(), None);
+            match self.propose_as(proposer, request).await? {
                 (header, auth::Response::Authenticated { user, token, revision: then })
                     if then == revision =>
                 {
@@ -181,7 +199,7 @@ impl auth_server::Auth for Auth {
             Ok(()) | Err(ErrorKind::TwoLineages) => {}
             Err(error) => return Err(status(error)),
         }
-        let (header, token) = self.authenticate_now(attempt, &name, &password).await?;
+        let (header, token) = self.authenticate_now(&head, attempt, &name, &password).await?;
         if let Some(record) = audit::record(&head) {
             record.set_user(name.as_bytes());
         }

@@ -18,7 +18,6 @@ use proto::etcdserverpb::{
 };
 use proto::otlp::any_value::Value;
 use proto::raw;
-use replica::Proposer;
 use state_machine::check;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
@@ -110,8 +109,7 @@ impl kv_server::Kv for Kv {
             [("is_physical", Value::BoolValue(physical)), ("rev", Value::IntValue(compact_revision))]
         });
         let compaction = InternalRaftRequest { compaction: Some(request), ..Default::default() };
-        let proposal =
-            self.replica.proposals().propose_as(Proposer::user(identity, audit::witness(&head)), compaction);
+        let proposal = self.replica.proposals().propose_as(access::proposer(identity, &head), compaction);
         let revision = span.record_proposal(proposal).await.map_err(status)?.revision;
         if physical {
             self.replica.compactions.wait(compact_revision).await;

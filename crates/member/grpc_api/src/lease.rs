@@ -18,8 +18,8 @@ use proto::etcdserverpb::{
     LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use proto::otlp::any_value::Value;
+use replica::Replica;
 use replica::pending::{Done, ProposalResult};
-use replica::{Proposer, Replica};
 use state_machine::{Outcome, check};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -84,7 +84,7 @@ impl lease_server::Lease for Leases {
 
         let mut span = traces::begin_span(&head, "lease_revoke", || [("id", Value::IntValue(request.id))]);
         let revoke = InternalRaftRequest { lease_revoke: Some(request), ..Default::default() };
-        let proposer = Proposer::user(identity, audit::witness(&head));
+        let proposer = access::proposer(identity, &head);
         let proposal = self.replica.proposals().propose_as(proposer, revoke);
         let done = span.record_proposal(proposal).await.map_err(status)?;
 
@@ -157,7 +157,7 @@ async fn propose_grant(
         [("id", Value::IntValue(grant.id)), ("ttl", Value::IntValue(grant.ttl))]
     });
     let grant = InternalRaftRequest { lease_grant: Some(grant), ..Default::default() };
-    let proposer = Proposer::user(identity, audit::witness(head));
+    let proposer = access::proposer(identity, head);
     span.record_proposal(replica.proposals().propose_as(proposer, grant)).await
 }
 

@@ -15,10 +15,10 @@ use proto::etcdserverpb::{
     HashResponse, InternalRaftRequest, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest,
     SnapshotResponse, StatusRequest, StatusResponse,
 };
+use replica::Replica;
 use replica::job_progress::JobProgress;
 use replica::pending::Done;
 use replica::snapshot_stream::{Aborted, send_piece};
-use replica::{Proposer, Replica};
 use settings::VERSION;
 use state_machine::{Outcome, check};
 use tokio::sync::mpsc;
@@ -73,7 +73,7 @@ impl maintenance_server::Maintenance for Maintenance {
             alarm.member_id = 0;
         }
 
-        let proposer = Proposer::user(identity, audit::witness(&head));
+        let proposer = access::proposer(identity, &head);
         let request = InternalRaftRequest { alarm: Some(alarm), ..Default::default() };
         match self.replica.proposals().propose_as(proposer, request).await {
             Ok(Done { outcome: Outcome::Alarm(alarms), revision, .. }) => {

@@ -54,8 +54,8 @@ pub struct Console {
 /// write or a login, begins and returns an audit record.
 pub(crate) fn begin(console: &Console, route: ConsoleRoute, request: &mut Parts) -> Option<AuditRecord> {
     if let ConsoleRoute::Keys(_) = route {
-        let load =
-            console.insight.client_loads.open(request.extensions.get().copied(), request.extensions.get());
+        let address = request.extensions.get().copied();
+        let load = console.insight.client_loads.open(address, None, request.extensions.get());
         load.count_request();
         request.extensions.insert(load);
     }

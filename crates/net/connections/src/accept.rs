@@ -216,10 +216,11 @@ impl Acceptor {
                 Err(error) => return warn!(error = %error, "failed to register a connection"),
             };
             let address = from.map(|from| ClientAddress(from.ip()));
+            let remote_port = from.map(|from| from.port());
             service.set_local_address(socket.local_address());
             let client = |tls: Option<TlsClient>| Client {
                 address,
-                load: client_loads.as_ref().map(|loads| loads.open(address, tls.as_ref())),
+                load: client_loads.as_ref().map(|loads| loads.open(address, remote_port, tls.as_ref())),
                 tls,
                 ..Client::default()
             };

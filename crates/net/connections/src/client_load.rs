@@ -3,7 +3,7 @@
 //!
 //! Each connection has its own counters, so that connections don't wait for each other.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,6 +18,8 @@ use crate::client::{ClientAddress, TlsClient};
 pub struct ClientLoad {
     /// `None` for Unix sockets.
     pub address: Option<IpAddr>,
+    /// The client's port, or 0 if it is not known.
+    port: u16,
     /// The common name of the client's certificate.
     pub certificate: Option<Arc<str>>,
     /// The user name of the latest authenticated request. Most clients have a single user.
@@ -27,6 +29,12 @@ pub struct ClientLoad {
 }
 
 impl ClientLoad {
+    /// The client's end of the connection. Its port tells apart the processes on one machine.
+    #[inline]
+    pub fn remote(&self) -> Option<SocketAddr> {
+        self.address.map(|address| SocketAddr::new(address.to_canonical(), self.port))
+    }
+
     #[inline]
     pub fn count_request(&self) {
         self.requests.fetch_add(1, Relaxed);
@@ -61,9 +69,15 @@ pub struct ClientLoads(Arc<Mutex<Vec<Arc<ClientLoad>>>>);
 
 impl ClientLoads {
     /// Creates and registers the counters for a new connection.
-    pub fn open(&self, address: Option<ClientAddress>, tls: Option<&TlsClient>) -> Arc<ClientLoad> {
+    pub fn open(
+        &self,
+        address: Option<ClientAddress>,
+        port: Option<u16>,
+        tls: Option<&TlsClient>,
+    ) -> Arc<ClientLoad> {
         let load = Arc::new(ClientLoad {
             address: address.map(|address| address.0),
+            port: port.unwrap_or(0),
             certificate: tls.and_then(|tls| tls.common_name.clone()),
             ..ClientLoad::default()
         });

@@ -1,10 +1,11 @@
 //! The state and the steps that the handlers of the KV service share.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use auth::Principal;
-use call_middleware::access::{Access, CallHead};
+use call_middleware::access::{self, Access, CallHead};
 use call_middleware::admission::Admission;
 use call_middleware::admission::fair_pool::{Requester, TurnKind};
 use call_middleware::admission::response_memory::{Reservation, UNCOUNTED_BYTES_MAX, counted_bytes};
@@ -53,6 +54,13 @@ impl KvCall<'_> {
             client.set_user(&identity.user);
         }
         Ok(identity)
+    }
+
+    pub(super) fn remote(&self) -> Option<SocketAddr> {
+        match self.client {
+            Some(client) => client.remote(),
+            None => access::remote(self.head),
+        }
     }
 
     pub(super) fn requester(&self, identity: &Principal, kind: TurnKind) -> Requester {

@@ -3,15 +3,16 @@
 //! Reads use a view of the store (the store at one revision) and run on the connection's thread. A read moves
 //! to another thread if it is large or has to wait for the disk.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use auth::Principal;
 use call_middleware::access::{Access, CallHead};
 use call_middleware::admission::fair_pool::TurnKind;
 use call_middleware::admission::response_memory::{
     LIST_BYTES_INITIAL, Reservation, Reserved, UNCOUNTED_BYTES_MAX, counted_bytes,
 };
 use call_middleware::admission::{Admission, write_coalescing};
-use call_middleware::{status, traces};
+use call_middleware::{printable, status, traces};
 use connections::INLINE_BYTES_MAX;
 use connections::direct::MessageStream;
 use futures_util::FutureExt;
@@ -24,7 +25,7 @@ use proto::raw;
 use replica::Replica;
 use state_machine::{Operations, check, keys};
 use tonic::Status;
-use types::KeyRange;
+use types::{KeyRange, go};
 
 use super::call::{Kv, KvCall, too_large};
 use super::long_range::LongRange;
@@ -79,6 +80,11 @@ impl KvCall<'_> {
         let began = Instant::now();
         let mut options = state_machine::range_options(&request);
         access.may_read(&identity, &options.range).map_err(status)?;
+        let measure = |is_success| {
+            let took = began.elapsed();
+            replica.metrics.measure_range(took, is_success);
+            self.log_if_slow(RANGE, &identity, began - received, took);
+        };
 
         options.max_bytes = match options.range {
             KeyRange::One(_) => UNCOUNTED_BYTES_MAX,
@@ -101,7 +107,7 @@ impl KvCall<'_> {
             if encoder == Encoder::Direct && options.is_in_key_order() && bytes > limit.whole_range_bytes() {
                 // Boxed, so that this rarely needed future does not add to the size of every call's future.
                 let range = Box::pin(LongRange::measure(self.kv, requester(), options)).await;
-                replica.reads().measure_range(began - received, began.elapsed(), range.is_ok());
+                measure(range.is_ok());
                 access.check_auth_revision(&identity).map_err(status)?;
                 let range = Box::new(range?);
                 replica.metrics.mvcc_range_total.inc();
@@ -120,7 +126,7 @@ impl KvCall<'_> {
             options.max_bytes = bytes.min(bytes_max);
         };
 
-        replica.reads().measure_range(began - received, began.elapsed(), found.is_ok());
+        measure(found.is_ok());
         // The permission may have been revoked during the read.
         access.check_auth_revision(&identity).map_err(status)?;
         let (found, bytes) = found.map_err(range_failed)?;
@@ -147,7 +153,7 @@ impl KvCall<'_> {
         write_coalescing::count_read();
         count_reads(replica, &request);
         let (key, began) = (keys::first_of_txn(&request), Instant::now());
-        let response = self.read_txn(request).await;
+        let response = self.read_txn(request, began).await;
         let took = began.elapsed();
         replica.metrics.measure_request(READ_TXN, took, response.is_ok());
         self.record_if_slow("Txn", &key, took);
@@ -156,7 +162,11 @@ impl KvCall<'_> {
         Ok(Reserved { response, reservation })
     }
 
-    async fn read_txn(self, request: TxnRequest) -> Result<(raw::TxnResponse, Option<Reservation>), Status> {
+    async fn read_txn(
+        self,
+        request: TxnRequest,
+        received: Instant,
+    ) -> Result<(raw::TxnResponse, Option<Reservation>), Status> {
         let Kv { replica, access, admission, .. } = self.kv;
         if !check::is_serializable(&request) {
             replica.reads().barrier().await.map_err(status)?;
@@ -172,6 +182,7 @@ impl KvCall<'_> {
         self.check_fit(&request, bytes).await?;
         let reservation = self.reserve(requester, bytes).await?;
 
+        let began = Instant::now();
         let large = reservation.as_ref().filter(|reservation| reservation.is_large());
         let response = match large {
             Some(_) => Err(RangeError::Read(ReadError::WouldBlock)),
@@ -185,11 +196,27 @@ impl KvCall<'_> {
             }
             response => response,
         };
+        self.log_if_slow(READ_TXN, &identity, began - received, began.elapsed());
 
         access.check_auth_revision(&identity).map_err(status)?;
         let response = response.map_err(range_failed)?;
         replica.metrics.count_reads(Operations::of(&response));
         Ok((response, reservation))
+    }
+
+    /// `waited` is the time before the read began.
+    fn log_if_slow(&self, request: &str, identity: &Principal, waited: Duration, took: Duration) {
+        if waited + took >= self.kv.replica.config.warning_unary_request_duration {
+            tracing::warn!(
+                "time spent" = %go::duration(waited + took),
+                queue = %go::duration(waited),
+                read = %go::duration(took),
+                request,
+                remote = self.remote().map(tracing::field::display),
+                user = (!identity.user.is_empty()).then(|| printable(&identity.user)),
+                "request stats"
+            );
+        }
     }
 }
 

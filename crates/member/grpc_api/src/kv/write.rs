@@ -1,13 +1,15 @@
 //! The common code path of puts, deletions and transactions. Trait [`Write`] has the steps in which they
 //! differ.
 
+use std::time::{Duration, Instant};
+
 use auth::Principal;
 use call_middleware::access::{Access, CallHead};
 use call_middleware::admission::fair_pool::TurnKind;
 use call_middleware::admission::response_memory::Reserved;
 use call_middleware::audit::{self, Subject};
-use call_middleware::status;
 use call_middleware::traces::{self, HandlerSpan};
+use call_middleware::{printable, status};
 use mvcc::RangeOptions;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
@@ -19,11 +21,15 @@ use replica::Proposer;
 use replica::pending::Done;
 use state_machine::{Outcome, Proposable, check, read, wrapped};
 use tonic::Status;
-use types::{ErrorKind, KeyRange};
+use types::{ErrorKind, KeyRange, go};
 
 use super::call::{Kv, KvCall, too_large};
+use super::prefix_quota;
 use crate::encode::UnaryResponse;
 use crate::responses::{blocking, complete_header, unexpected_outcome};
+
+/// Smaller writes seldom wait for a turn, so they are spared reading the clock.
+const TIMED_BYTES_MIN: u64 = 2 << 10;
 
 impl KvCall<'_> {
     pub(crate) async fn write<W: Write>(self, request: W) -> Result<Reserved<W::Response>, Status> {
@@ -42,7 +48,12 @@ impl KvCall<'_> {
 
         let cost = request.cost();
         let frees_space = cost == 0;
-        let _in_progress = admission.writes.begin(frees_space, cost, requester).await.map_err(status)?;
+        let queued_at = (cost >= TIMED_BYTES_MIN).then(Instant::now);
+        let turn = admission.writes.begin(frees_space, cost, requester).await;
+        if let Some(queued_at) = queued_at {
+            self.log_if_queued_long(W::METHOD, cost, &identity, queued_at.elapsed());
+        }
+        let _in_progress = turn.map_err(status)?;
 
         let is_wrapped = request.needs_wrapping(&identity);
         if is_wrapped {
@@ -50,6 +61,7 @@ impl KvCall<'_> {
         }
         let proposer = Proposer::User {
             identity,
+            remote: self.remote(),
             witness: audit::witness(self.head),
             on_slow: &|key, took| self.record_if_slow(W::METHOD, key, took),
         };
@@ -59,6 +71,21 @@ impl KvCall<'_> {
         let mut response = W::response(done, is_wrapped)?;
         complete_header(W::header(&mut response), replica);
         Ok(Reserved { response, reservation })
+    }
+
+    /// Names a client that writes so much that it waits for its turns. Its proposals may still be fast.
+    fn log_if_queued_long(&self, request: &str, size: u64, identity: &Principal, waited: Duration) {
+        if waited >= self.kv.replica.config.warning_unary_request_duration {
+            tracing::warn!(
+                "time spent" = %go::duration(waited),
+                queue = %go::duration(waited),
+                request,
+                "request size" = size,
+                remote = self.remote().map(tracing::field::display),
+                user = (!identity.user.is_empty()).then(|| printable(&identity.user)),
+                "request stats"
+            );
+        }
     }
 
     /// Rejects a request whose response can't fit into the memory limit. A large `estimate` alone rejects

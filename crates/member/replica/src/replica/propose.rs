@@ -4,6 +4,7 @@
 //! rare steps are boxed.
 
 use std::cell::RefCell;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -73,6 +74,8 @@ pub enum Proposer<'a> {
     Leader(Term),
     User {
         identity: Principal,
+        /// The client's address, for the log.
+        remote: Option<SocketAddr>,
         witness: Option<&'a dyn Witness>,
         on_slow: OnSlow<'a>,
     },
@@ -81,7 +84,16 @@ pub enum Proposer<'a> {
 impl<'a> Proposer<'a> {
     /// A client's proposal, without a callback for slow requests. Slow requests are still logged.
     pub fn user(identity: Principal, witness: Option<&'a dyn Witness>) -> Self {
-        Proposer::User { identity, witness, on_slow: IGNORE_SLOW }
+        Self::user_at(None, identity, witness)
+    }
+
+    /// Like [`user`](Self::user), for a client whose address is known.
+    pub fn user_at(
+        remote: Option<SocketAddr>,
+        identity: Principal,
+        witness: Option<&'a dyn Witness>,
+    ) -> Self {
+        Proposer::User { identity, remote, witness, on_slow: IGNORE_SLOW }
     }
 }
 
@@ -133,16 +145,21 @@ impl Proposals {
         proposer: Proposer<'a>,
         request: R,
     ) -> impl Future<Output = ProposalResult> + Send + use<'a, R> {
+        let remote = match proposer {
+            Proposer::User { remote, .. } => remote,
+            Proposer::Member | Proposer::Leader(_) => None,
+        };
+
         // `--max-request-bytes` applies only to clients. A member that could not publish itself would never
         // become ready.
         let (identity, bytes_max, only_in, witness, on_slow) = match proposer {
             Proposer::Member => (Principal::default(), usize::MAX, None, None, IGNORE_SLOW),
             Proposer::Leader(term) => (self.status.root(), usize::MAX, Some(term), None, IGNORE_SLOW),
-            Proposer::User { identity, witness, on_slow } => {
+            Proposer::User { identity, witness, on_slow, .. } => {
                 (identity, self.config.max_request_bytes, None, witness, on_slow)
             }
         };
-        self.submit_and_wait(self.encode(identity, request, bytes_max), only_in, on_slow, witness)
+        self.submit_and_wait(self.encode(identity, request, bytes_max), only_in, remote, on_slow, witness)
     }
 
     /// Proposes a membership change, and waits until this member has applied it.
@@ -219,6 +236,7 @@ impl Proposals {
         &self,
         proposal: Proposal,
         only_in: Option<Term>,
+        remote: Option<SocketAddr>,
         on_slow: OnSlow<'_>,
         witness: Option<&dyn Witness>,
     ) -> ProposalResult {
@@ -261,7 +279,7 @@ impl Proposals {
         if !is_leaders_own && took >= self.config.warning_unary_request_duration {
             let returned_at = result.as_ref().ok().map(|done| done.returned_at);
             let spent = self.status.loop_times.time_spent(&start, returned_at, Instant::now());
-            log_slow_request(kind, data.len(), &spent, result.as_ref().err());
+            log_slow_request(kind, data, remote, &spent, result.as_ref().err());
             on_slow(&keys::first_of_entry(data), took);
         }
         result
@@ -342,7 +360,13 @@ impl Proposals {
     }
 }
 
-fn log_slow_request(request: &str, size: usize, spent: &TimeSpent, failure: Option<&ErrorKind>) {
+fn log_slow_request(
+    request: &str,
+    data: &Bytes,
+    remote: Option<SocketAddr>,
+    spent: &TimeSpent,
+    failure: Option<&ErrorKind>,
+) {
     tracing::warn!(
         "time spent" = %go::duration(spent.total),
         queue = %go::duration(spent.queue),
@@ -350,10 +374,22 @@ fn log_slow_request(request: &str, size: usize, spent: &TimeSpent, failure: Opti
         apply = %go::duration(spent.apply),
         send = %go::duration(spent.send),
         request,
-        "request size" = size,
+        "request size" = data.len(),
+        remote = remote.map(tracing::field::display),
+        user = user_of(data),
         failure = failure.map(|error| error.text()),
         "request stats"
     );
+}
+
+/// Returns the user who has sent an entry, or who logs in with it.
+fn user_of(data: &Bytes) -> Option<String> {
+    let request = InternalRaftRequest::decode(data.clone()).ok()?;
+    let name = match request.authenticate {
+        Some(login) => login.name,
+        None => request.header?.username,
+    };
+    (!name.is_empty()).then(|| String::from_utf8_lossy(&name).into_owned())
 }
 
 /// An encoded request.

@@ -111,18 +111,4 @@ impl Reads {
             Err(error) => Err(error.kind().unwrap_or(ErrorKind::Corrupt)),
         }
     }
-
-    /// Records how long a range request took. `waited` is the time before the read began.
-    pub fn measure_range(&self, waited: Duration, took: Duration, success: bool) {
-        self.metrics.measure_range(took, success);
-        if waited + took >= self.config.warning_unary_request_duration {
-            warn!(
-                "time spent" = %go::duration(waited + took),
-                queue = %go::duration(waited),
-                read = %go::duration(took),
-                request = "Range",
-                "request stats"
-            );
-        }
-    }
 }
