@@ -30,28 +30,42 @@ impl Mvcc {
         cursor: &mut Cursor,
         group_of: fn(&[u8]) -> &[u8],
     ) -> Result<Vec<GroupSize>, ReadError> {
+        self.group_sizes_in(&KeyRange::All, self.current(), cursor, &|key| Some(group_of(key)))
+    }
+
+    /// Like [`group_sizes`](Self::group_sizes), for the keys of `range` that have a group. It reads at
+    /// `revision`, or at the compact revision if that is later.
+    pub fn group_sizes_in(
+        &self,
+        range: &KeyRange,
+        revision: i64,
+        cursor: &mut Cursor,
+        group_of: &impl Fn(&[u8]) -> Option<&[u8]>,
+    ) -> Result<Vec<GroupSize>, ReadError> {
         let mut groups = Vec::<(Vec<u8>, Vec<Revision>)>::new();
-        let (mut key, mut next) = (Vec::new(), cursor.clone());
-        let at = self.current();
-        self.index.read().walk(&KeyRange::All, at, &mut next, STEP_KEYS, |parts, meta| {
+        let mut key = Vec::new();
+        let mut next = cursor.clone();
+
+        // Lock the index first, so that no compaction can pass `at` before the walk.
+        let index = self.index.read();
+        let at = revision.max(self.compacted());
+        index.walk(range, at, &mut next, STEP_KEYS, |parts, meta| {
             key.clear();
             parts.write_to(&mut key);
-            let group = group_of(&key);
-            match groups.last_mut() {
-                Some((last, revisions)) if last == group => revisions.push(meta.mod_rev),
-                _ => groups.push((group.to_vec(), vec![meta.mod_rev])),
+            match (group_of(&key), groups.last_mut()) {
+                (Some(group), Some((last, revisions))) if last == group => revisions.push(meta.mod_rev),
+                (Some(group), _) => groups.push((group.to_vec(), vec![meta.mod_rev])),
+                (None, _) => {}
             }
             ControlFlow::Continue(())
         });
+        drop(index);
 
-        let size = |(group, revisions): (_, Vec<_>)| {
-            Ok(GroupSize {
-                group,
-                keys: revisions.len() as u64,
-                bytes: self.values.memory_bytes(&revisions)?,
-            })
-        };
-        let sizes = groups.into_iter().map(size).collect::<Result<_, ReadError>>()?;
+        let mut sizes = Vec::with_capacity(groups.len());
+        for (group, revisions) in groups {
+            let bytes = self.values.memory_bytes(&revisions)?;
+            sizes.push(GroupSize { group, keys: revisions.len() as u64, bytes });
+        }
         *cursor = next;
         Ok(sizes)
     }

@@ -19,11 +19,14 @@
 //! * a census never loses keys or bytes: a small directory is merged into its parent;
 //! * the number of directories, prefixes and stored samples is bounded, whatever the keys are.
 //!
+//! A census is too coarse for refusing writes, so module [`quota`] has counts of its own.
+//!
 //! This crate reads no clock: the caller passes the time in. The caller also counts reads and writes as they
 //! happen, under the prefix numbers that [`Prefixes::find`] returns.
 
 mod census;
 mod prefixes;
+pub mod quota;
 mod usage;
 
 pub use census::{Census, Size, directory};

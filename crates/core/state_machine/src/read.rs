@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use mvcc::{Mvcc, Pieces, RangeError, RangeOptions, Wait};
 use proto::etcdserverpb::request_op::Request as Op;
-use proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
+use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use proto::raw;
 use types::KeyRange;
 
@@ -47,6 +47,13 @@ pub fn txn_bytes_min(mvcc: &Arc<Mvcc>, request: &TxnRequest) -> u64 {
         txn::TxnPlan::resolve(state, request).map(|plan| plan.bytes_min(state, &mut Vec::new()))
     };
     newest(mvcc, Wait::Yes, measure).unwrap_or(0)
+}
+
+/// Returns the puts that a transaction would make if it ran now, or none if its compares can't be read. This
+/// function may wait for the disk.
+pub fn chosen_puts<'r>(mvcc: &Arc<Mvcc>, request: &'r TxnRequest) -> Vec<&'r PutRequest> {
+    let choose = |state: &Published| Ok(txn::TxnPlan::resolve(state, request)?.puts());
+    newest(mvcc, Wait::Yes, choose).unwrap_or_default()
 }
 
 /// Whether the changes of a transaction can be much larger than the request.

@@ -64,6 +64,16 @@ impl<'r> TxnPlan<'r> {
         Ok(TxnPlan { succeeded, steps: branch.iter().map(step).collect::<Result<_, RangeError>>()? })
     }
 
+    /// Returns the puts that will run, including those of nested transactions.
+    pub(crate) fn puts(&self) -> Vec<&'r PutRequest> {
+        let of_step = |step: &Step<'r>| match step {
+            Step::Put(put) => vec![*put],
+            Step::Txn(plan) => plan.puts(),
+            _ => vec![],
+        };
+        self.steps.iter().flat_map(of_step).collect()
+    }
+
     /// Returns the ranges of stored data that the plan writes again: the keys of deletions, and the values of
     /// puts with `ignore_value`.
     pub(crate) fn rewritten(&self) -> Vec<RangeOptions> {

@@ -4,6 +4,7 @@ mod call;
 mod changes;
 mod chunks;
 mod long_range;
+mod prefix_quota;
 mod read;
 mod write;
 

@@ -40,6 +40,9 @@ pub fn spawn_periodic_tasks(replica: &Arc<Replica>, on_expiry: OnExpiry) {
     tasks::spawn(quota::warn_before_full(replica.clone()));
     tasks::spawn(quota::mark_backlogs(replica.clone()));
     tasks::spawn(warn_without_leader(replica.clone()));
+    if let Some(quotas) = &replica.prefix_quotas {
+        crate::prefix_quotas::spawn_tasks(quotas, &replica.status);
+    }
 }
 
 pub type OnExpiry = Box<dyn Fn(LeaseId, &ProposalResult) + Send + Sync>;

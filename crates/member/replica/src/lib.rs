@@ -13,6 +13,7 @@
 //! * [`pacer`] makes backups and other long jobs pause while clients write. `disk_pace` decides how fast they
 //!   may use the disk.
 //! * [`prefix_counts`] counts keys, reads and writes by prefix, for operators.
+//! * [`prefix_quotas`] finds the prefixes that may get no new keys.
 //! * [`lineages`] refuses members of another lineage: those descended from a different bootstrap or restore.
 
 pub mod background;
@@ -33,6 +34,7 @@ mod peer_receiver;
 pub mod peers;
 pub mod pending;
 pub mod prefix_counts;
+pub mod prefix_quotas;
 mod queue;
 mod replica;
 pub mod request_ids;

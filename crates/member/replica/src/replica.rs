@@ -31,6 +31,7 @@ use crate::pacer::Pacer;
 use crate::peers::Peers;
 use crate::pending::{BACKLOG, PendingRequests};
 use crate::prefix_counts::PrefixCounts;
+use crate::prefix_quotas::PrefixQuotas;
 use crate::queue::Refused;
 use crate::shared_status::SharedStatus;
 
@@ -63,6 +64,8 @@ pub struct Replica {
     pub watches: WatchHandle,
     pub metrics: Arc<Metrics>,
     pub prefix_counts: PrefixCounts,
+    /// `None` without `--prefix-quota`.
+    pub prefix_quotas: Option<Arc<PrefixQuotas>>,
     pub compactions: Arc<Compactions>,
     pub comparisons: Comparisons,
 

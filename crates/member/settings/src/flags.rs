@@ -9,8 +9,10 @@ mod value;
 
 use std::time::Duration;
 
+use prefix_usage::quota::Rules;
+
 use crate::{ClusterState, Gates, NameSet, Url};
-use value::{DiscoveryFallback, Origins, V2Deprecation, Value};
+use value::{DiscoveryFallback, KeptHistory, Origins, V2Deprecation, Value};
 
 pub use value::{ValueKind, file, parse_time, positive, without_url_extras};
 
@@ -187,6 +189,8 @@ flags! {
     max_wals: u64 = "5", Served, "WAL files to keep, 0 for all.";
     quota_backend_bytes: i64 = "0", Served, "Database size that raises the NOSPACE alarm; 0 means 2 GiB, \
         negative means unlimited.";
+    prefix_quota: Rules = "", Served, "Refuse new keys below a prefix whose live data exceeds a size, as in \
+        '/registry/*/=1GiB,/jobs/=50MB'. A star gives each directory its own quota. (Keelson)";
     full_disk_alarm: bool = "true", Served, "Raise the NOSPACE alarm, which refuses puts, when too few \
         members for a quorum have disk space left. (Keelson)";
     nospace_clear_delay: Duration = "1m0s", Served, "Clear the NOSPACE alarm once all members have had free \
@@ -262,6 +266,8 @@ flags! {
     auto_compaction_retention: String = "0", Served, "Key history to keep: a time in periodic mode (30m, or \
         2 for two hours), a number of revisions in revision mode; 0 disables auto-compaction.";
     auto_compaction_mode: String = "periodic", Served, "Auto-compaction mode: 'periodic' or 'revision'.";
+    compact_when_full: KeptHistory = "0s", Served, "Compact when a store nears its quota, but keep at least \
+        this much history, such as 5m; 0 for never. (Keelson)";
     v2_deprecation: V2Deprecation = "write-only", Served, "Accepted and ignored. Deprecated.";
 }
 "Security" {

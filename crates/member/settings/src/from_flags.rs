@@ -62,6 +62,7 @@ impl Config {
                 0 => Some(types::QUOTA_DEFAULT_BYTES),
                 bytes => u64::try_from(bytes).ok(),
             },
+            prefix_quotas: flags.prefix_quota.clone(),
             full_disk_alarm: flags.full_disk_alarm,
             nospace_clear_delay: positive(flags.nospace_clear_delay),
             confine_files: flags.confine_files,

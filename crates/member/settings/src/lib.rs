@@ -162,6 +162,8 @@ pub struct Config {
     pub max_wals: Option<usize>,
     /// Size of the store at which alarm NOSPACE is raised.
     pub quota_backend_bytes: Option<u64>,
+    /// The sizes above which prefixes get no new keys.
+    pub prefix_quotas: prefix_usage::quota::Rules,
     /// Whether alarm NOSPACE is also raised when the members with free disk space no longer form a quorum.
     pub full_disk_alarm: bool,
     /// How long all members must have had enough space before the leader clears alarm NOSPACE.

@@ -38,6 +38,7 @@ impl Config {
             ("max-txn-ops", self.max_txn_ops.to_string()),
             ("peer-client-cert-auth", self.peer_tls.client_cert_auth.to_string()),
             ("pre-vote", self.pre_vote.to_string()),
+            ("prefix-quota", self.prefix_quotas.to_string()),
             ("quota-backend-bytes", quota.to_string()),
             ("strict-reconfig-check", self.strict_reconfig_check.to_string()),
             ("tls-max-version", version(protocols.max)),

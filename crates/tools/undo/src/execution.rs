@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use client::Client;
+use prefix_usage::quota;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
@@ -275,8 +276,13 @@ async fn is_unchanged(client: &Client, step: &Step) -> bool {
 async fn has_no_effect(client: &Client, error: &client::Error, steps: &[Step]) -> bool {
     let refusals = [ErrorKind::LeaseNotFound, ErrorKind::TooManyOps, ErrorKind::PermissionDenied];
     is_too_large(error)
+        || exceeds_prefix_quota(error)
         || refusals.into_iter().any(|kind| is_kind(error, kind))
         || (is_kind(error, ErrorKind::NoSpace) && !may_have_filled_store(client, steps).await)
+}
+
+fn exceeds_prefix_quota(error: &client::Error) -> bool {
+    matches!(error, client::Error::Server { message, .. } if message.starts_with(quota::EXCEEDED))
 }
 
 /// Whether a transaction that failed with NOSPACE may have been applied anyway: etcd applies the transaction

@@ -40,6 +40,13 @@ impl KvCall<'_> {
             return Err(status(ErrorKind::PermissionDenied));
         }
 
+        if let Some(quotas) = &replica.prefix_quotas
+            && request.has_put(&|put| prefix_quota::refusal(quotas, put).is_some())
+        {
+            // Boxed, so that this rarely needed future does not add to the size of every call's future.
+            Box::pin(self.check_prefix_quotas(quotas.clone(), request.to_txn(), &identity)).await?;
+        }
+
         let requester = || self.requester(&identity, W::KIND);
         let bytes = request.response_bytes(access, &identity);
         self.check_fit(&request, bytes).await?;
@@ -146,6 +153,11 @@ pub(crate) trait Write: Subject + Send + Sync + Sized + 'static {
         false
     }
 
+    /// Whether a put in any branch of the request `matches`.
+    fn has_put(&self, _matches: &impl Fn(&PutRequest) -> bool) -> bool {
+        false
+    }
+
     /// The keys that the request may attach to a lease.
     fn leased_keys(&self) -> Vec<&[u8]> {
         Vec::new()
@@ -191,6 +203,10 @@ impl Write for PutRequest {
         }
         let previous = RangeOptions::new(KeyRange::One(self.key.clone()));
         access.replica.mvcc.memory_bytes(&previous)
+    }
+
+    fn has_put(&self, matches: &impl Fn(&PutRequest) -> bool) -> bool {
+        matches(self)
     }
 
     fn leased_keys(&self) -> Vec<&[u8]> {
@@ -323,6 +339,14 @@ impl Write for TxnRequest {
 
     fn may_change_much(&self) -> bool {
         read::may_change_much(self)
+    }
+
+    fn has_put(&self, matches: &impl Fn(&PutRequest) -> bool) -> bool {
+        self.success.iter().chain(&self.failure).any(|operation| match &operation.request {
+            Some(Operation::RequestPut(put)) => matches(put),
+            Some(Operation::RequestTxn(nested)) => nested.has_put(matches),
+            _ => false,
+        })
     }
 
     fn leased_keys(&self) -> Vec<&[u8]> {

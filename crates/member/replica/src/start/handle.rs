@@ -23,6 +23,7 @@ use crate::outgoing_transfers::OutgoingTransfers;
 use crate::peer_receiver::PeerReceiver;
 use crate::peers::Peers;
 use crate::pending::PendingRequests;
+use crate::prefix_quotas::PrefixQuotas;
 use crate::replica::{Leases, Proposals, RaftGroup, Reads, Replica};
 use crate::request_ids::{RequestIds, random_seed};
 use crate::snapshot_sender::SnapshotSender;
@@ -124,6 +125,7 @@ pub(crate) fn create(
     let leases =
         Leases { lessor: data.lessor.clone(), ids, election_timeout: config.election_timeout, started };
 
+    let prefix_quotas = PrefixQuotas::new(&config.prefix_quotas, &data.mvcc);
     let joined = options.bootstrap.as_ref().filter(|it| !it.is_new_cluster);
     let replica = Arc::new(Replica {
         reads,
@@ -148,6 +150,7 @@ pub(crate) fn create(
         watches,
         metrics,
         prefix_counts: Default::default(),
+        prefix_quotas,
         compactions,
         comparisons: Comparisons::new(data.commit.applied_index),
         may_have_published: false.into(),

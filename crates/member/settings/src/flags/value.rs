@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use prefix_usage::quota::Rules;
 use types::go::{self, NumberError};
 
 use crate::{ClusterState, Gates, NameSet, Url};
@@ -124,6 +125,23 @@ pub fn positive(duration: Duration) -> Option<Duration> {
     (!duration.is_zero()).then_some(duration)
 }
 
+/// The value of `--compact-when-full`. `None` switches it off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeptHistory(pub Option<Duration>);
+
+impl Value for KeptHistory {
+    const KIND: ValueKind = ValueKind::Duration;
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let time = positive(Duration::parse(text)?);
+        // In a configuration file, a number without a unit means nanoseconds.
+        if text.starts_with('-') || time.is_some_and(|time| time < Duration::from_secs(1)) {
+            return Err("it must be 0, or at least 1s".into());
+        }
+        Ok(KeptHistory(time))
+    }
+}
+
 impl Value for Vec<String> {
     const KIND: ValueKind = ValueKind::List;
 
@@ -192,6 +210,18 @@ impl Value for Gates {
     }
 
     /// A later value overrides only the gates that it names.
+    fn merge(&mut self, later: Self) {
+        self.extend(later);
+    }
+}
+
+impl Value for Rules {
+    const KIND: ValueKind = ValueKind::List;
+
+    fn parse(text: &str) -> Result<Self, String> {
+        Rules::parse(text)
+    }
+
     fn merge(&mut self, later: Self) {
         self.extend(later);
     }

@@ -61,6 +61,7 @@ fn flag_table_has_etcds_flags_and_ours() {
         "full-disk-alarm",
         "join-timeout",
         "nospace-clear-delay",
+        "prefix-quota",
         "public-prefix-metrics",
         "slow-disk-handover",
         "strict-flags",

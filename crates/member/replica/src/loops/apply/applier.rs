@@ -143,6 +143,9 @@ impl Applier {
         self.snapshot_index = index;
         let keys = count_keys(self.head.mvcc()).map_err(|error| error.to_string())?;
         self.replica.status.set_live_keys(keys);
+        if let Some(quotas) = &self.replica.prefix_quotas {
+            quotas.store_replaced();
+        }
 
         // As for a batch, publish the state before the applied index, which releases waiting reads.
         self.publish_replicated();

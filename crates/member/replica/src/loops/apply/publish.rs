@@ -27,6 +27,9 @@ impl Applier {
         let backlog = self.replica.store.append(batch);
         failpoint::hit("afterWritebackBuf");
         self.head.mvcc().publish(revision, compacted);
+        if let Some(quotas) = &self.replica.prefix_quotas {
+            quotas.add_changes(&changes);
+        }
         if !changes.is_empty() {
             self.replica.watches.publish(revision, changes);
         }
