@@ -11,9 +11,11 @@
 //! | [`state_hash`], [`comparison`] | whether the members have the same data |
 //! | [`comparison_schedule`] | when their contents are compared |
 //! | [`quota`], [`full_disk`] | when alarm NOSPACE is raised and cleared |
+//! | [`compact_when_full`] | when and how far a nearly full store is compacted |
 //!
 //! None of this affects how a log entry is applied.
 
+pub mod compact_when_full;
 pub mod comparison;
 pub mod comparison_schedule;
 pub mod full_disk;

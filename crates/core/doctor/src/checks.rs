@@ -490,6 +490,15 @@ fn flags(facts: &ClusterFacts) -> Vec<Finding> {
 }
 
 fn compaction(facts: &ClusterFacts) -> Vec<Finding> {
+    let compacts_when_full = |member: &MemberFacts| {
+        let kept = member.flags.as_ref().and_then(|flags| flags.get("compact-when-full"));
+        kept.is_some_and(|kept| kept != "0s")
+    };
+    // Any member may become the leader.
+    if facts.members.iter().filter(|member| member.status.is_some()).all(compacts_when_full) {
+        return Vec::new();
+    }
+
     let longest = facts.members.iter().filter_map(|member| {
         let measured = &member.measurements;
         let compacted = measured.compact_revision?;

@@ -21,12 +21,14 @@
 //! | [`lost_files`] | refuses writes once its files are gone |
 //! | `election_timeouts` | leaves early elections to voters with shorter timeouts |
 //! | [`full_disk`], [`nospace`] | raises and clears alarm NOSPACE |
+//! | [`compact_when_full`] | compacts the history before it fills a store |
 //! | [`scale_down`] | removes a member whose pod was scaled away |
 //!
 //! `docs/formats/peer.md` lists the requests. `PeerEndpoints` in crate `server` routes them to these modules.
 
 mod affiliation;
 pub mod bootstrap;
+pub mod compact_when_full;
 pub mod comparison;
 pub mod corruption;
 pub mod damage;

@@ -99,7 +99,7 @@ impl PrefixCounts {
     }
 
     /// Counts the keys and bytes of each prefix in the whole store.
-    pub(crate) fn take_census(&self, mvcc: &Mvcc, pacer: &Pacer, now_ms: u64) -> Result<(), ReadError> {
+    pub fn take_census(&self, mvcc: &Mvcc, pacer: &Pacer, now_ms: u64) -> Result<(), ReadError> {
         let (mut census, mut cursor) = (Census::default(), Cursor::default());
         while !cursor.is_done() {
             for group in mvcc.group_sizes(&mut cursor, directory)? {

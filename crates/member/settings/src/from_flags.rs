@@ -92,6 +92,7 @@ impl Config {
             auth_min_password_length: flags.auth_min_password_length as usize,
             bcrypt_cost: BCRYPT_COST_DEFAULT,
             auto_compaction: AutoCompaction::Off,
+            compact_when_full: flags.compact_when_full.0,
             archive: None,
             watch_progress_notify_interval: positive(flags.watch_progress_notify_interval)
                 .unwrap_or(WATCH_PROGRESS_DEFAULT)

@@ -210,6 +210,8 @@ pub struct Config {
     pub leaves_root_to_script: bool,
 
     pub auto_compaction: AutoCompaction,
+    /// The history that the leader keeps when it compacts a store that nears its quota.
+    pub compact_when_full: Option<Duration>,
     pub archive: Option<ArchiveConfig>,
     /// The interval between progress notifications of an idle watch.
     pub watch_progress_notify_interval: Duration,

@@ -31,6 +31,7 @@ impl Config {
             ("auto-compaction-mode", mode.to_owned()),
             ("auto-compaction-retention", retention),
             ("client-cert-auth", self.client_tls.client_cert_auth.to_string()),
+            ("compact-when-full", go::duration(self.compact_when_full.unwrap_or_default()).to_string()),
             ("election-timeout", self.election_timeout.as_millis().to_string()),
             ("heartbeat-interval", self.heartbeat_interval.as_millis().to_string()),
             ("max-learners", self.max_learners.to_string()),

@@ -511,5 +511,10 @@ fn spawn_periodic_tasks(shell: &Shell, parts: &MemberParts) {
     if let Some(archiver) = &parts.archiver {
         spawn(archiver::limit_hold(archiver.clone()));
     }
+
+    let archiver = parts.archiver.clone();
+    let archived = Box::new(move || archiver.as_ref()?.revision_if_working());
+    cluster::compact_when_full::spawn_tasks(&parts.replica, archived);
+
     background::spawn_periodic_tasks(&parts.replica, Box::new(audit::expiries(parts.audit.clone())));
 }

@@ -54,6 +54,7 @@ fn flag_table_has_etcds_flags_and_ours() {
         "auto-replace-delay",
         "auto-replace-interval",
         "client-cert-allowed-cn",
+        "compact-when-full",
         "confine-files",
         "console",
         "console-writes",
