@@ -3,7 +3,7 @@
 //!
 //! Every field may be missing, because the member may run another release.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -126,6 +126,27 @@ pub struct CallerRate {
     pub address: String,
     pub per_sec: f64,
     pub bytes_per_sec: f64,
+}
+
+/// Selects up to `max` callers, in turns the one with most bytes and the one with most requests. Either
+/// kind of load can slow a member down. The selected callers keep their order.
+pub fn busiest_callers(callers: &[CallerRate], max: usize) -> Vec<CallerRate> {
+    let ranking = |load: fn(&CallerRate) -> f64| {
+        let mut positions = Vec::from_iter(0..callers.len());
+        positions.sort_by(|a, b| load(&callers[*b]).total_cmp(&load(&callers[*a])));
+        positions
+    };
+    let by_bytes = ranking(|caller| caller.bytes_per_sec);
+    let by_requests = ranking(|caller| caller.per_sec);
+
+    let mut selected = BTreeSet::new();
+    for position in by_bytes.into_iter().zip(by_requests).flat_map(|(a, b)| [a, b]) {
+        if selected.len() == max {
+            break;
+        }
+        selected.insert(position);
+    }
+    selected.into_iter().map(|position| callers[position].clone()).collect()
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use call_middleware::printable;
-use doctor::insight::CallerRate;
+use doctor::insight::{CallerRate, busiest_callers};
 
 use super::samples::RATE_INTERVALS;
 
@@ -58,7 +58,7 @@ impl Callers {
         loads[RATE_INTERVALS - 1].bytes += bytes;
     }
 
-    /// The callers with the most requests.
+    /// The callers with the most requests and those with the most bytes, sorted by requests.
     pub(crate) fn report(&self) -> Vec<CallerRate> {
         let secs = ((self.times_ms[RATE_INTERVALS] - self.times_ms[0]) as f64 / 1e3).max(1e-3);
         let rate = |(caller, loads): (&Caller, &[Load; RATE_INTERVALS])| {
@@ -74,8 +74,7 @@ impl Callers {
         let mut rates: Vec<_> = self.by_caller.iter().map(rate).collect();
         let order = |rate: &CallerRate| (rate.per_sec, rate.bytes_per_sec);
         rates.sort_by(|a, b| order(b).partial_cmp(&order(a)).unwrap_or(std::cmp::Ordering::Equal));
-        rates.truncate(REPORTED_MAX);
-        rates
+        busiest_callers(&rates, REPORTED_MAX)
     }
 }
 
@@ -114,5 +113,16 @@ mod tests {
             callers.begin(2000);
         }
         assert!(callers.by_caller.is_empty());
+    }
+
+    #[test]
+    fn callers_with_most_requests_and_with_most_bytes_are_reported() {
+        let mut callers = Callers::default();
+        callers.begin(1000);
+        for number in 1..=100 {
+            callers.add((number.to_string().into(), None, None), (1000 - number, number));
+        }
+        let reported = callers.report().into_iter().map(|caller| caller.user.parse::<u64>().unwrap());
+        assert_eq!(Vec::from_iter(reported), Vec::from_iter((1..=25).chain(76..=100)));
     }
 }

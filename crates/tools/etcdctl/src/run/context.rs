@@ -117,6 +117,18 @@ impl Context {
         self.connect_to(endpoints, true).await
     }
 
+    /// Whether the user has limited the time for logging in.
+    pub fn has_login_timeout(&self) -> bool {
+        self.given.has("dial_timeout") || self.given.has("command_timeout")
+    }
+
+    /// Like [`connect_without_leader`](Self::connect_without_leader), but the login may take `limit`.
+    pub async fn connect_with_slow_login(&self, limit: Duration) -> Result<Client, Failure> {
+        let config = self.config(self.endpoints().await?, true, &self.credentials())?;
+        let config = Config { dial_timeout: limit, call_timeout: Some(limit), ..config };
+        Ok(self.open(config, Duration::ZERO).await?.with_timeout(self.global.command_timeout))
+    }
+
     /// Connects a client whose calls have no timeout, and waits indefinitely for a server that is down. An
     /// explicit `--command-timeout` limits both the calls and the wait.
     pub async fn connect_for_long_job(&self) -> Result<Client, Failure> {

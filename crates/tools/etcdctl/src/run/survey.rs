@@ -5,6 +5,7 @@
 //! need no login.
 
 use std::collections::{BTreeSet, HashSet};
+use std::time::{Duration, Instant};
 
 use client::{Client, User};
 use doctor::KeyHash;
@@ -24,12 +25,18 @@ use crate::failure::Failure;
 /// member that is.
 const SOME_LEADER: u64 = u64::MAX;
 
+/// The time for a second login if the first one has timed out although there is a leader. Operators need
+/// these commands most when a client overloads the cluster.
+const SLOW_LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
+
 pub struct Survey<'a> {
     context: &'a Context,
     /// `None` until a login has succeeded.
     client: Option<Client>,
     /// Whether no endpoint had a leader at the last check. A login would then just time out.
     is_leaderless: bool,
+    /// Whether some endpoint had a leader at the last check.
+    has_leader: bool,
     /// Whether to request the members' key-value hashes. Hashing is too expensive to repeat often.
     pub wants_hashes: bool,
 }
@@ -45,7 +52,7 @@ pub struct Members {
 
 impl<'a> Survey<'a> {
     pub fn new(context: &'a Context) -> Self {
-        Self { context, client: None, is_leaderless: false, wants_hashes: false }
+        Self { context, client: None, is_leaderless: false, has_leader: false, wants_hashes: false }
     }
 
     pub async fn members(&mut self) -> Result<Members, Failure> {
@@ -55,10 +62,25 @@ impl<'a> Survey<'a> {
         {
             return Ok(members);
         }
-        match self.listed().await {
-            Ok((found, unlisted)) => Ok(Members { found, unlisted, is_partial: false }),
-            Err(failure) => self.without_login().await.ok_or(failure),
+
+        // Prompt for the password first, so that typing it does not count as a slow login.
+        let has_password = matches!(self.context.user()?, Some(User::Password { .. }));
+        let began = Instant::now();
+        let failure = match self.listed().await {
+            Ok(members) => return Ok(members),
+            Err(failure) => failure,
+        };
+        let is_login_slow =
+            has_password && self.client.is_none() && began.elapsed() >= self.context.global.dial_timeout;
+
+        if let Some(members) = self.without_login().await {
+            return Ok(members);
         }
+        if !is_login_slow || !self.has_leader || self.context.has_login_timeout() {
+            return Err(failure);
+        }
+        self.client = Some(self.context.connect_with_slow_login(SLOW_LOGIN_TIMEOUT).await?);
+        self.listed().await
     }
 
     /// Returns the `Authorization` header for HTTP routes: the login token, or the password if no login was
@@ -109,12 +131,13 @@ impl<'a> Survey<'a> {
         Some(client.range(read).await.ok()?.header?.revision)
     }
 
-    async fn listed(&mut self) -> Result<(Vec<FoundMember>, Vec<Responding>), Failure> {
+    async fn listed(&mut self) -> Result<Members, Failure> {
         let client = match &self.client {
             Some(client) => client,
             None => self.client.insert(self.context.connect_without_leader().await?),
         };
-        Ok(members::find(client).await?)
+        let (found, unlisted) = members::find(client).await?;
+        Ok(Members { found, unlisted, is_partial: false })
     }
 
     /// Describes the members at the given endpoints from their metrics, which need no login. Returns `None`
@@ -127,6 +150,7 @@ impl<'a> Survey<'a> {
         found.retain(|member| member.found.as_ref().map_or(true, |member| ids.insert(member.id())));
         let leaderless = members::responding(&found).filter(|member| member.status.leader == 0).count();
         self.is_leaderless = leaderless > 0 && leaderless == ids.len();
+        self.has_leader = leaderless < ids.len();
         (leaderless > 0).then_some(Members { found, unlisted: Vec::new(), is_partial: true })
     }
 }

@@ -1,7 +1,7 @@
 //! Turns a report into lines for a terminal or a pipe.
 
 use cli::terminal::{self, Line, Style, pad, pad_left};
-use doctor::insight::SlowRequest;
+use doctor::insight::{CallerRate, SlowRequest, busiest_callers};
 use types::print::size;
 
 use super::insight::Server;
@@ -55,11 +55,13 @@ impl Panel {
         }
     }
 
-    fn table(self, report: &TopReport) -> Table {
+    /// Of more than `callers_max` callers, the table has the busiest by requests and by bytes. Cutting it off
+    /// instead would hide one of the two kinds.
+    fn table(self, report: &TopReport, callers_max: usize) -> Table {
         match self {
             Panel::Requests => requests(report),
             Panel::Prefixes => prefixes(report),
-            Panel::Callers => callers(report),
+            Panel::Callers => callers(&busiest_callers(&report.callers, callers_max)),
             Panel::Slow => slow(report),
         }
     }
@@ -70,7 +72,7 @@ pub fn text(report: &TopReport, width: usize) -> Vec<Line> {
     let mut lines = vec![summary(report)];
     lines.extend(members(report, width));
     for panel in Panel::ALL {
-        let table = panel.table(report);
+        let table = panel.table(report, ROWS_MAX);
         if !table.rows.is_empty() {
             lines.push(Line::default());
             lines.extend(table.lines(width, 0, ROWS_MAX));
@@ -87,13 +89,16 @@ pub fn screen(report: &TopReport, view: &View, width: usize, height: usize) -> V
     // Limit the member list to half of the screen, so that a large cluster leaves room for the other tables.
     lines.truncate((height / 2).max(3));
     let room = height.saturating_sub(lines.len() + 1);
-    let tables: Vec<Table> = match view.panel {
-        Some(panel) => vec![panel.table(report)],
-        None if report.has_accounts => Panel::ALL.map(|panel| panel.table(report)).into(),
-        None => vec![Panel::Requests.table(report)],
+    let panels = match view.panel {
+        Some(panel) => vec![panel],
+        None if report.has_accounts => Panel::ALL.into(),
+        None => vec![Panel::Requests],
     };
-    let lengths: Vec<_> = tables.iter().map(|table| table.rows.len().max(1)).collect();
-    for (table, rows) in tables.iter().zip(share(&lengths, room)) {
+    let lengths: Vec<_> =
+        panels.iter().map(|panel| panel.table(report, usize::MAX).rows.len().max(1)).collect();
+    let is_overview = view.panel.is_none() && view.offset == 0;
+    for (panel, rows) in panels.iter().zip(share(&lengths, room)) {
+        let table = panel.table(report, if is_overview { rows } else { usize::MAX });
         lines.push(Line::default());
         lines.extend(table.lines(width, view.offset, rows));
     }
@@ -268,11 +273,10 @@ fn prefixes(report: &TopReport) -> Table {
     }
 }
 
-fn callers(report: &TopReport) -> Table {
+fn callers(callers: &[CallerRate]) -> Table {
     Table {
         columns: vec![("USERS AND ADDRESSES", 0), ("PER S", 8), ("BYTES/S", 8)],
-        rows: report
-            .callers
+        rows: callers
             .iter()
             .map(|caller| {
                 vec![

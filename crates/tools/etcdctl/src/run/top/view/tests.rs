@@ -143,3 +143,21 @@ fn top_filter_selects_prefixes_callers_and_slow_requests() {
         [(40, 1, 1), (11, 0, 0), (0, 1, 0), (0, 0, 1)]
     );
 }
+
+#[test]
+fn top_shows_the_callers_with_most_requests_and_with_most_bytes() {
+    let caller = |user: &str, per_sec, bytes_per_sec| CallerRate {
+        user: user.into(),
+        per_sec,
+        bytes_per_sec,
+        ..Default::default()
+    };
+    let mut report = report();
+    report.callers = vec![caller("other", 30.0, 3e3); 60];
+    report.callers.insert(0, caller("poller", 90.0, 1e3));
+    report.callers.push(caller("lister", 10.0, 18e6));
+    for lines in [text(&report, 80), screen(&report, &View::default(), 80, 24)] {
+        let lines = shown(&lines, 80).join("\n");
+        assert!(lines.contains("poller") && lines.contains("lister"), "{lines}");
+    }
+}
