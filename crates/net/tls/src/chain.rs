@@ -177,7 +177,7 @@ impl Authorities {
         self.all.is_empty()
     }
 
-    fn of<'a>(&'a self, subject: &[u8]) -> impl Iterator<Item = &'a Certificate> {
+    pub(crate) fn of<'a>(&'a self, subject: &[u8]) -> impl Iterator<Item = &'a Certificate> {
         self.by_subject.get(subject).into_iter().flatten().map(|place| &self.all[*place])
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
-use rustls::sign::SingleCertAndKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -17,7 +17,7 @@ use crate::describe::with_reason;
 use crate::files::{Contents, system_authorities};
 use crate::reload::Reloading;
 use crate::verify::{ServerTrust, ServerVerifier};
-use crate::{Alpn, Identity, Settings, TlsError, Trust};
+use crate::{Alpn, Derived, Expiry, Identity, Settings, TlsError, Trust};
 
 /// Opens TLS connections. Cheap to clone.
 #[derive(Clone)]
@@ -27,6 +27,7 @@ struct Loaded {
     config: Arc<ClientConfig>,
     /// A copy of the verifier in `config`, from which `connect` derives a verifier for a specific host.
     verifier: ServerVerifier,
+    expiry: Option<Expiry>,
 }
 
 impl Client {
@@ -42,6 +43,23 @@ impl Client {
         let settings = settings.clone();
         let make = move |contents: &Contents| load(&settings, identity.as_ref(), alpn, contents);
         Reloading::new(files, Box::new(make)).map(|config| Client(Arc::new(config)))
+    }
+
+    /// A client that takes its certificate and its authorities from `derived`, instead of the files in
+    /// `settings`.
+    pub fn with_derived(settings: &Settings, derived: &Arc<Derived>, alpn: Alpn) -> Result<Self, TlsError> {
+        let settings = settings.clone();
+        let derived = derived.clone();
+        let make = move |_: &Contents| {
+            let trust = ServerTrust::Authorities(derived.authorities.clone());
+            configure(&settings, Some(derived.identity.clone()), trust, alpn)
+        };
+        Reloading::new(BTreeSet::new(), Box::new(make)).map(|config| Client(Arc::new(config)))
+    }
+
+    /// Reads the files again, and returns the expiry of the certificate that this client presents.
+    pub async fn expiry(&self) -> Option<Expiry> {
+        self.0.current().await.expiry.clone()
     }
 
     /// Performs the handshake with a server, whose certificate must be valid for `host`, a name or an
@@ -75,28 +93,39 @@ fn load(
     alpn: Alpn,
     contents: &Contents,
 ) -> Result<Loaded, TlsError> {
-    let provider = settings.protocols.provider();
-    let verifier = ServerVerifier {
-        host: None,
-        trust: match &settings.trust {
-            Trust::Anyone => ServerTrust::Anyone,
-            Trust::Authorities(file) => ServerTrust::Authorities(contents.authorities(file)?),
-            Trust::System => ServerTrust::Authorities(system_authorities()),
-        },
-        allowed: settings.allowed.clone(),
-        provider: provider.clone(),
+    let trust = match &settings.trust {
+        Trust::Anyone => ServerTrust::Anyone,
+        Trust::Authorities(file) => ServerTrust::Authorities(contents.authorities(file)?),
+        Trust::System => ServerTrust::Authorities(system_authorities()),
     };
-    let identity = identity.map(|identity| contents.identity(identity, &provider));
+    let Some(identity) = identity else {
+        return configure(settings, None, trust, alpn);
+    };
+
+    let own = contents.identity(identity, &settings.protocols.provider())?;
+    let expiry = Expiry::of_identity(&identity.cert, &own.cert);
+    Ok(Loaded { expiry, ..configure(settings, Some(Arc::new(own)), trust, alpn)? })
+}
+
+fn configure(
+    settings: &Settings,
+    identity: Option<Arc<CertifiedKey>>,
+    trust: ServerTrust,
+    alpn: Alpn,
+) -> Result<Loaded, TlsError> {
+    let provider = settings.protocols.provider();
+    let verifier =
+        ServerVerifier { host: None, trust, allowed: settings.allowed.clone(), provider: provider.clone() };
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&settings.protocols.versions())
         .map_err(TlsError::NoProtocol)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier.clone()));
-    let mut config = match identity.transpose()? {
+    let mut config = match identity {
         None => builder.with_no_client_auth(),
         Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
     };
     config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
     config.resumption = Resumption::disabled();
-    Ok(Loaded { config: Arc::new(config), verifier })
+    Ok(Loaded { config: Arc::new(config), verifier, expiry: None })
 }

@@ -37,7 +37,7 @@ fn matches(pattern: &str, host: &str) -> bool {
     }
 }
 
-fn is_pattern(name: &str) -> bool {
+pub(crate) fn is_pattern(name: &str) -> bool {
     is_host(name.strip_prefix("*.").unwrap_or(name))
 }
 

@@ -1,4 +1,4 @@
-//! Creates certificates with P-256 keys: for `--auto-tls`, and for the clusters of `etcd demo`.
+//! Creates certificates with P-256 keys: for `--auto-tls`, for the TLS secret, and for `etcd demo`.
 
 use std::net::IpAddr;
 use std::ops::Range;
@@ -8,7 +8,12 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, SanType,
 };
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::PrivateKeyDer;
+use rustls::sign::CertifiedKey;
 use x509_parser::time::ASN1Time;
+
+use crate::Certificate;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IssueError {
@@ -65,6 +70,12 @@ impl<'a> NewCertificate<'a> {
         }
     }
 
+    /// A certificate that is valid only for server authentication.
+    pub(crate) fn server(name: &'a str, hosts: &'a [String], validity: Range<i64>) -> Self {
+        let purpose = Some(ExtendedKeyUsagePurpose::ServerAuth);
+        NewCertificate { purpose, ..Self::member(name, hosts, validity) }
+    }
+
     /// A self-signed server certificate like the one that etcd creates for `--auto-tls`.
     pub(crate) fn self_signed(organization: &'a str, hosts: &'a [String], validity: Range<i64>) -> Self {
         NewCertificate {
@@ -80,7 +91,16 @@ impl<'a> NewCertificate<'a> {
     /// Generates a key pair and a certificate for it, signed by `issuer`, or self-signed if `issuer` is
     /// `None`.
     pub fn issue(&self, issuer: Option<&IssuedCertificate>) -> Result<IssuedCertificate, IssueError> {
-        let (params, key) = (self.params()?, KeyPair::generate()?);
+        self.issue_for(KeyPair::generate()?, issuer)
+    }
+
+    /// Like [`Self::issue`], for an existing key.
+    pub(crate) fn issue_for(
+        &self,
+        key: KeyPair,
+        issuer: Option<&IssuedCertificate>,
+    ) -> Result<IssuedCertificate, IssueError> {
+        let params = self.params()?;
         let certificate = match issuer {
             Some(issuer) => params.signed_by(&key, &Issuer::from_params(&issuer.params, &issuer.key))?,
             None => params.self_signed(&key)?,
@@ -124,6 +144,17 @@ impl IssuedCertificate {
     pub fn key_pem(&self) -> String {
         self.key.serialize_pem()
     }
+
+    pub(crate) fn parsed(&self) -> Result<Certificate, IssueError> {
+        Certificate::read(self.certificate.der()).map_err(|_| IssueError::Cryptography)
+    }
+
+    /// The certificate and its key, as rustls presents them.
+    pub(crate) fn certified_key(&self) -> Result<CertifiedKey, IssueError> {
+        let chain = vec![self.certificate.der().clone()];
+        let key = PrivateKeyDer::Pkcs8(self.key.serialize_der().into());
+        CertifiedKey::from_der(chain, key, &default_provider()).map_err(|_| IssueError::Cryptography)
+    }
 }
 
 fn alternative_name(host: &str) -> Result<SanType, IssueError> {
@@ -136,10 +167,8 @@ fn alternative_name(host: &str) -> Result<SanType, IssueError> {
 
 #[cfg(test)]
 mod tests {
-    use rustls::crypto::aws_lc_rs::default_provider;
-
     use super::*;
-    use crate::{Authorities, Certificate, Purpose, pem};
+    use crate::{Authorities, Purpose, pem};
 
     fn read(issued: &IssuedCertificate) -> Certificate {
         let parts = pem::read(issued.certificate_pem().as_bytes());

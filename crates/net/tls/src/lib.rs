@@ -9,6 +9,9 @@
 //! warning is logged and the last good content stays in use (module `reload`). The authorities that the
 //! operating system trusts are read once per process, as in Go.
 //!
+//! **Certificates can come from [`Secrets`] instead of files.** Such a [`Derived`] certificate exists only in
+//! memory, and does not change while the process runs.
+//!
 //! **Sessions are never resumed.** Every connection presents its certificate again, so that a revocation or a
 //! changed authority takes effect with the next connection. [`RevocationWatch`] reports when a certificate
 //! that was presented on an open connection is revoked.
@@ -23,16 +26,20 @@ mod address;
 mod certificate;
 mod chain;
 mod client;
+mod derived;
 mod describe;
+mod expiry;
 mod files;
 mod hosts;
 mod issue;
 mod keys;
+mod mismatch;
 mod names;
 pub mod pem;
 mod policies;
 mod protocol;
 mod reload;
+mod secret;
 mod self_signed;
 mod server;
 mod signature;
@@ -47,10 +54,14 @@ pub use address::{AddressError, check_address};
 pub use certificate::Certificate;
 pub use chain::{Authorities, CertificateRefusal, Purpose};
 pub use client::Client;
+pub use derived::{Derived, InvalidHost, Port, certificate_host};
 pub use describe::{Flaw, cause, describe};
+pub use expiry::{Expiries, Expiry};
 pub use files::set_permission_hint;
 pub use issue::{IssueError, IssuedCertificate, NewCertificate};
+pub use mismatch::PeerMismatch;
 pub use protocol::{Protocols, Suite, SuiteError, Version};
+pub use secret::{SECRET_VARIABLE, SecretError, SecretFault, Secrets, generate_secret};
 pub use self_signed::{SelfSignedError, self_signed};
 pub use server::{ClientCertificate, RevocationWatch, Server};
 pub use strict_der::Malformed;

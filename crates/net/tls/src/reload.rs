@@ -98,6 +98,9 @@ impl<T: Send + Sync + 'static> Reloading<T> {
 
     /// Like [`Self::reload`], for async code.
     pub(crate) async fn current(self: &Arc<Self>) -> Arc<T> {
+        if self.files.is_empty() {
+            return self.last();
+        }
         let this = self.clone();
         match tasks::run_blocking(move || this.reload()).await {
             Ok(current) => current,

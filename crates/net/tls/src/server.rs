@@ -10,7 +10,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::sign::SingleCertAndKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
@@ -20,7 +20,7 @@ use crate::describe::with_reason;
 use crate::files::{Contents, system_authorities};
 use crate::reload::Reloading;
 use crate::verify::{ClientVerifier, common_name, serials};
-use crate::{Alpn, Identity, Settings, TlsError, Trust};
+use crate::{Alpn, Authorities, Derived, Expiries, Expiry, Identity, Settings, TlsError, Trust};
 
 /// The limit on the bytes that are encrypted for one socket write: a little more than half of an HTTP/2
 /// connection's output buffer. With rustls's default of 64 KiB, each write would exceed the largest TCP
@@ -38,6 +38,7 @@ pub struct Server {
 struct LoadedFiles {
     config: Arc<ServerConfig>,
     revoked: Arc<BTreeSet<Vec<u8>>>,
+    expiries: Expiries,
 }
 
 /// The verified certificate that a client presented in the handshake, if any.
@@ -88,6 +89,24 @@ impl Server {
         Ok(Server { loaded, has_revocation_list })
     }
 
+    /// A server that takes its certificate and its authorities from `derived`, instead of the files in
+    /// `settings`.
+    pub fn with_derived(settings: &Settings, derived: &Arc<Derived>, alpn: Alpn) -> Result<Self, TlsError> {
+        let settings = settings.clone();
+        let derived = derived.clone();
+        let make = move |_: &Contents| {
+            let authorities = settings.requires_certificate.then(|| derived.authorities.clone());
+            configure(&settings, derived.identity.clone(), authorities, Arc::default(), alpn)
+        };
+        let loaded = Arc::new(Reloading::new(BTreeSet::new(), Box::new(make))?);
+        Ok(Server { loaded, has_revocation_list: false })
+    }
+
+    /// Reads the files again, and returns the expiries of the certificates in use.
+    pub async fn expiries(&self) -> Expiries {
+        self.loaded.current().await.expiries.clone()
+    }
+
     /// Performs the handshake with a client. There is no timeout, so the caller must set one.
     pub async fn accept<S>(&self, socket: S) -> io::Result<(TlsStream<S>, ClientCertificate)>
     where
@@ -130,24 +149,40 @@ fn load(
     contents: &Contents,
 ) -> Result<LoadedFiles, TlsError> {
     let revoked = Arc::new(settings.revoked(contents)?);
+    let own = contents.identity(identity, &settings.protocols.provider())?;
+    let authorities = match &settings.trust {
+        _ if !settings.requires_certificate => None,
+        Trust::Authorities(file) => Some(contents.authorities(file)?),
+        Trust::System | Trust::Anyone => Some(system_authorities()),
+    };
+
+    let now = tasks::unix_time().as_secs() as i64;
+    let bundle = settings.trust.file().zip(authorities.as_ref());
+    let expiries = Expiries {
+        identity: Expiry::of_identity(&identity.cert, &own.cert),
+        authorities: bundle.and_then(|(file, all)| Expiry::of_authorities(file, all, &own.cert, now)),
+    };
+    Ok(LoadedFiles { expiries, ..configure(settings, Arc::new(own), authorities, revoked, alpn)? })
+}
+
+/// Clients need a certificate if `authorities` is given.
+fn configure(
+    settings: &Settings,
+    identity: Arc<CertifiedKey>,
+    authorities: Option<Arc<Authorities>>,
+    revoked: Arc<BTreeSet<Vec<u8>>>,
+    alpn: Alpn,
+) -> Result<LoadedFiles, TlsError> {
     let provider = settings.protocols.provider();
-    let identity = contents.identity(identity, &provider)?;
-    let clients: Arc<dyn ClientCertVerifier> = if !settings.requires_certificate {
-        WebPkiClientVerifier::no_client_auth()
-    } else {
-        let authorities = match &settings.trust {
-            Trust::Authorities(file) => contents.authorities(file)?,
-            Trust::System | Trust::Anyone => system_authorities(),
-        };
-        if authorities.is_empty() {
-            return Err(TlsError::NoAuthority);
-        }
-        Arc::new(ClientVerifier::new(
+    let clients: Arc<dyn ClientCertVerifier> = match authorities {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(authorities) if authorities.is_empty() => return Err(TlsError::NoAuthority),
+        Some(authorities) => Arc::new(ClientVerifier::new(
             authorities,
             settings.allowed.clone(),
             Arc::clone(&revoked),
             provider.clone(),
-        ))
+        )),
     };
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&settings.protocols.versions())
@@ -157,7 +192,7 @@ fn load(
     config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(LoadedFiles { config: Arc::new(config), revoked })
+    Ok(LoadedFiles { config: Arc::new(config), revoked, expiries: Expiries::default() })
 }
 
 impl Settings {

@@ -1,0 +1,65 @@
+//! Explains why two members fail in their handshake, and which settings cure that.
+
+/// The way in which the TLS settings of two members disagree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerMismatch {
+    Authority,
+    Validity,
+    Host,
+    Scheme,
+    NotConfigured,
+    Other,
+}
+
+impl PeerMismatch {
+    /// Recognizes a mismatch in the error text of a request to another member. Returns `None` for errors that
+    /// a stopped member or the network can cause, such as a connection that closes during the handshake.
+    pub fn from_description(text: &str) -> Option<Self> {
+        let parts = [
+            ("signed by unknown authority", PeerMismatch::Authority),
+            ("unknown certificate authority", PeerMismatch::Authority),
+            ("certificate expired", PeerMismatch::Validity),
+            ("expired certificate", PeerMismatch::Validity),
+            ("certificate not valid yet", PeerMismatch::Validity),
+            ("certificate not valid for name", PeerMismatch::Host),
+            ("does not look like a TLS handshake", PeerMismatch::Scheme),
+            // hyper reports this if the response to a plain request is a TLS alert.
+            ("invalid HTTP version", PeerMismatch::Scheme),
+            ("TLS is not configured", PeerMismatch::NotConfigured),
+            ("certificate authentication failed", PeerMismatch::Other),
+            ("remote error: tls: ", PeerMismatch::Other),
+            ("tls: invalid peer certificate", PeerMismatch::Other),
+        ];
+        parts.into_iter().find_map(|(part, mismatch)| text.contains(part).then_some(mismatch))
+    }
+
+    /// The cause and its cure. The text has no names or addresses, so every port may show it.
+    pub fn cure(self) -> &'static str {
+        match self {
+            PeerMismatch::Authority => {
+                "the members' TLS secrets or CAs differ; every member needs the first secret of each other \
+                 one in KEELSON_TLS_SECRET or --tls-secret-file, or its CA in --peer-trusted-ca-file"
+            }
+            PeerMismatch::Validity => {
+                "a member's TLS certificate has expired or is not valid yet; renew its --peer-cert-file, or \
+                 correct the clocks"
+            }
+            PeerMismatch::Host => {
+                "a member's TLS certificate lacks the host of its peer URL; add the host to its \
+                 --peer-cert-file, or with a TLS secret to its --tls-extra-names"
+            }
+            PeerMismatch::Scheme => {
+                "a member is called with TLS and listens without, or the reverse; put both an http and an \
+                 https URL into its --listen-peer-urls until `etcdctl member update` has changed its URL"
+            }
+            PeerMismatch::NotConfigured => {
+                "a member has no TLS settings, but must call an https URL; give it KEELSON_TLS_SECRET or \
+                 --tls-secret-file, or --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+            }
+            PeerMismatch::Other => {
+                "the members' TLS settings do not fit; compare their TLS secrets, or their --peer-cert-file, \
+                 --peer-trusted-ca-file, allowed names and TLS versions"
+            }
+        }
+    }
+}

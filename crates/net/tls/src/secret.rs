@@ -1,0 +1,185 @@
+//! Reads the secrets from which members derive their certificate authorities (module `derived`).
+//!
+//! Whoever connects to a port sees a signature of its authority, and can test guesses of the secret offline.
+//! So a text that was probably not meant as a secret is refused. No error contains any part of the text.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+use std::{env, fmt};
+
+use crate::IssueError;
+
+/// The name does not begin with `ETCD_`, because etcd logs the values of such variables.
+pub const SECRET_VARIABLE: &str = "KEELSON_TLS_SECRET";
+const FILE_SOURCE: &str = "the file of --tls-secret-file";
+
+/// In hexadecimal, this many characters have 128 bits.
+const CHARACTERS_MIN: usize = 32;
+/// A rotation needs two secrets. Each one lengthens every handshake between members.
+const SECRETS_MAX: usize = 8;
+/// A longer file is refused, because it is some other file, or a device without an end.
+const FILE_BYTES_MAX: u64 = 16 << 10;
+
+/// Why the secrets can't be used.
+#[derive(Debug, thiserror::Error)]
+pub enum SecretError {
+    #[error("{SECRET_VARIABLE} and --tls-secret-file are both set; unset one of them")]
+    BothSet,
+    #[error("{SECRET_VARIABLE} is the name of a file; set it to the secret itself, or use --tls-secret-file")]
+    FileAsSecret,
+    /// The path is left out, because it may be the secret itself.
+    #[error("cannot read {FILE_SOURCE}: {0}")]
+    Unreadable(#[from] io::Error),
+    #[error("{place} {fault}")]
+    Invalid { place: &'static str, fault: SecretFault },
+}
+
+/// What is wrong with a text of secrets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SecretFault {
+    #[error("is empty; create a secret with `etcdutl tls keygen FILE`")]
+    Empty,
+    #[error("has a reference to a variable that was not expanded; define that variable, or write the secret")]
+    Unexpanded,
+    #[error("has quotation marks around a secret; remove them")]
+    Quoted,
+    #[error("is not text; create a secret with `etcdutl tls keygen FILE`")]
+    NotText,
+    #[error(
+        "has a secret of fewer than {CHARACTERS_MIN} characters, which could be guessed (commas and white \
+         space separate secrets); create one with `etcdutl tls keygen FILE`"
+    )]
+    Short,
+    #[error("has more than {SECRETS_MAX} secrets; remove those that no member has in first place")]
+    TooMany,
+}
+
+/// One or more secrets. The first signs, and all are trusted. `Debug` does not show them.
+pub struct Secrets(Vec<String>);
+
+impl fmt::Debug for Secrets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secrets(..)")
+    }
+}
+
+impl Secrets {
+    /// Reads `file` or [`SECRET_VARIABLE`]. Returns `None` if neither is set.
+    pub fn load(file: Option<&Path>) -> Result<Option<Self>, SecretError> {
+        let (place, text) = match (env::var_os(SECRET_VARIABLE), file) {
+            (None, None) => return Ok(None),
+            (Some(_), Some(_)) => return Err(SecretError::BothSet),
+            (Some(value), None) if Path::new(&value).is_file() => return Err(SecretError::FileAsSecret),
+            (Some(value), None) => (SECRET_VARIABLE, value.to_string_lossy().into_owned()),
+            (None, Some(file)) => (FILE_SOURCE, read_text(file)?),
+        };
+        Secrets::parse(&text).map(Some).map_err(|fault| SecretError::Invalid { place, fault })
+    }
+
+    /// Parses secrets that are separated by commas or white space.
+    pub fn parse(text: &str) -> Result<Self, SecretFault> {
+        // Files that were joined may have a byte-order mark before each secret.
+        let is_separator = |letter: char| letter.is_whitespace() || matches!(letter, ',' | '\u{feff}');
+        let secrets: Vec<_> = text.split(is_separator).filter(|secret| !secret.is_empty()).collect();
+        secrets.iter().copied().try_for_each(check)?;
+
+        match secrets.len() {
+            0 => Err(SecretFault::Empty),
+            1..=SECRETS_MAX => Ok(Secrets(secrets.into_iter().map(str::to_owned).collect())),
+            _ => Err(SecretFault::TooMany),
+        }
+    }
+
+    pub(crate) fn first(&self) -> &str {
+        &self.0[0]
+    }
+
+    pub(crate) fn all(&self) -> &[String] {
+        &self.0
+    }
+}
+
+/// Returns a new secret: 256 random bits in hexadecimal, which needs no quoting anywhere.
+pub fn generate_secret() -> Result<String, IssueError> {
+    let mut bytes = [0; 32];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| IssueError::Cryptography)?;
+    Ok(hex(&bytes))
+}
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    Vec::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))).concat()
+}
+
+fn read_text(file: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    File::open(file)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other("it is too long for a file of secrets"));
+    }
+    Ok(types::text::decode_lossy(&bytes))
+}
+
+fn check(secret: &str) -> Result<(), SecretFault> {
+    const QUOTES: [char; 2] = ['"', '\''];
+    if secret.contains(|letter: char| letter.is_control() || letter == char::REPLACEMENT_CHARACTER) {
+        Err(SecretFault::NotText)
+    } else if is_unexpanded(secret) {
+        Err(SecretFault::Unexpanded)
+    } else if secret.starts_with(QUOTES) || secret.ends_with(QUOTES) {
+        Err(SecretFault::Quoted)
+    } else if secret.chars().count() < CHARACTERS_MIN {
+        Err(SecretFault::Short)
+    } else {
+        Ok(())
+    }
+}
+
+/// Whether `secret` has a placeholder of a shell, of Kubernetes or of a template.
+fn is_unexpanded(secret: &str) -> bool {
+    let is_name = |name: &str| name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
+    let is_variable = secret.strip_prefix('$').is_some_and(is_name);
+    is_variable || ["${", "$(", "{{"].iter().any(|opening| secret.contains(opening))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A: &str = "0123456789abcdef0123456789abcdef";
+    const B: &str = "q+Zr/8$kW3nT0vYx1LmB7cJd5HsE9uGa=";
+
+    #[test]
+    fn tls_secrets_are_separated_by_commas_or_white_space() {
+        for text in [format!("{A},{B}"), format!(" {A}, {B},"), format!("\u{feff}{A}\r\n\u{feff}{B}\r\n")] {
+            assert_eq!(Secrets::parse(&text).unwrap().all(), [A, B]);
+        }
+    }
+
+    #[test]
+    fn tls_secret_that_could_be_guessed_or_misread_is_refused() {
+        let name = "THE_SHARED_TLS_SECRET_OF_THE_WHOLE_CLUSTER";
+        for (text, fault) in [
+            (" ,\n".to_owned(), SecretFault::Empty),
+            (A[1..].to_owned(), SecretFault::Short),
+            ("é".repeat(31), SecretFault::Short),
+            (format!("{A},old"), SecretFault::Short),
+            (format!("${name}"), SecretFault::Unexpanded),
+            (format!("{A}${{PASSWORD}}"), SecretFault::Unexpanded),
+            (format!("{A},$({name})"), SecretFault::Unexpanded),
+            ("{{ .Values.secret }}".to_owned(), SecretFault::Unexpanded),
+            (format!("\"{A},{B}\""), SecretFault::Quoted),
+            ("\0".repeat(64), SecretFault::NotText),
+            ([A; 9].join(","), SecretFault::TooMany),
+        ] {
+            assert_eq!(Secrets::parse(&text).unwrap_err(), fault, "{text}");
+        }
+    }
+
+    #[test]
+    fn generated_tls_secrets_are_valid_and_differ() {
+        let secret = generate_secret().unwrap();
+        assert!(!format!("{:?}", Secrets::parse(&secret).unwrap()).contains(&secret));
+        assert_ne!(secret, generate_secret().unwrap());
+    }
+}
