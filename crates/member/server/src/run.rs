@@ -68,6 +68,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The TLS client for connections to other members. `None` if no flag configures it.
 fn peer_client(tls: &Tls) -> Result<Option<tls::Client>, ListenError> {
     let settings = &tls.settings;
+    if let Some(derived) = &tls.derived {
+        return Ok(Some(tls::Client::with_derived(settings, derived, tls::NO_ALPN)?));
+    }
     let is_given = settings.identity.is_some() || settings.trust != Trust::System;
     let client = is_given.then(|| tls::Client::new(settings, tls::NO_ALPN));
     Ok(client.transpose()?)

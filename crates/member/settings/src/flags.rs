@@ -294,6 +294,10 @@ flags! {
     peer_cert_allowed_hostname: Vec<String> = "", Served, "Allowed host names of peer certificates.";
     peer_skip_client_san_verification: bool = "false", Served, "Do not check a peer's address against its \
         certificate.";
+    tls_secret_file: String = "", Served, "File with the secrets from which ports without certificate flags \
+        get their TLS certificates. KEELSON_TLS_SECRET can have the secrets instead. (Keelson)";
+    tls_extra_names: Vec<String> = "", Served, "Further host names and addresses for the certificates from \
+        the TLS secret, such as a gateway's. (Keelson)";
     self_signed_cert_validity: u64 = "1", Served, "Validity of self-signed certificates in years.";
     cipher_suites: Vec<String> = "", Served, "Cipher suites allowed with TLS 1.2.";
     tls_min_version: String = "TLS1.2", Served, "Minimum TLS version: TLS1.2 or TLS1.3.";

@@ -13,6 +13,7 @@ mod threads;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::Uri;
@@ -30,7 +31,9 @@ pub use initial_cluster::{
 pub use memory::MemoryLimit;
 pub use name_set::NameSet;
 pub use threads::Threads;
-pub use tls::{Allowed, Identity, Protocols, Settings as TlsSettings, Suite, SuiteError, Trust, Version};
+pub use tls::{
+    Allowed, Identity, PeerMismatch, Protocols, Settings as TlsSettings, Suite, SuiteError, Trust, Version,
+};
 pub use types::VERSION;
 
 /// The lower limit for the timeouts of connections between members. Members send three heartbeats in this
@@ -244,10 +247,13 @@ pub struct Config {
 }
 
 /// TLS for clients, or for connections between members.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct Tls {
-    /// The TLS settings from the flags. Without a certificate there is no TLS, unless `auto` is set.
+    /// The TLS settings from the flags. Without a certificate there is no TLS, unless `auto` or `derived` is
+    /// set.
     pub settings: TlsSettings,
+    /// The certificate and the authorities from the TLS secret. If it is set, `settings` names no files.
+    pub derived: Option<Arc<tls::Derived>>,
     /// Whether to generate a certificate if none is configured.
     pub auto: bool,
     /// Whether `--client-cert-auth` or `--peer-client-cert-auth` is set. Then certificates are required, and

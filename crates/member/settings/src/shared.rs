@@ -45,6 +45,12 @@ impl Config {
             ("tls-max-version", version(protocols.max)),
             ("tls-min-version", version(protocols.min)),
         ];
-        flags.map(|(flag, value)| (flag.to_owned(), value)).into()
+        let mut flags = BTreeMap::from(flags.map(|(flag, value)| (flag.to_owned(), value)));
+
+        // With the TLS secret, the flag has no effect, while an etcd member of the same cluster needs it.
+        if self.peer_tls.derived.is_some() {
+            flags.remove("peer-client-cert-auth");
+        }
+        flags
     }
 }

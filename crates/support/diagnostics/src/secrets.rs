@@ -1,6 +1,8 @@
 //! Removes passwords from settings before they are shown: in the log, at `/debug/vars`, by
 //! `etcd check-config`.
 
+use std::path::Path;
+
 use types::print::without_user;
 
 /// The text shown in place of a password.
@@ -14,6 +16,8 @@ pub fn masked(name: &str, value: &str) -> String {
     let user = value.split_once(':').filter(|_| name.ends_with("discovery-user"));
     match user {
         _ if has_secret_key(value) => MASK.into(),
+        // A TLS secret can be any text, so only the name of an existing file is known not to be one.
+        _ if name.contains("tls-secret") && !value.is_empty() && !Path::new(value).exists() => MASK.into(),
         _ if !name.ends_with("token") && is_encoded(value) => MASK.into(),
         Some((user, _)) => format!("{user}:{MASK}"),
         None if name.ends_with("-password") && !value.is_empty() => MASK.into(),
@@ -29,7 +33,7 @@ pub fn masked(name: &str, value: &str) -> String {
 /// either plain or encoded (for example in base64). Error messages can safely show the result.
 pub fn file_name_without_key<'a>(flag: &str, value: &'a str) -> &'a str {
     let names_file = flag.ends_with("file") || flag.ends_with("key");
-    let is_key = || has_secret_key(value) || is_encoded(value) && !std::path::Path::new(value).exists();
+    let is_key = || has_secret_key(value) || is_encoded(value) && !Path::new(value).exists();
     if names_file && is_key() { KEY_AS_FILE } else { value }
 }
 
@@ -85,6 +89,8 @@ mod tests {
             ("--discovery-password=one", "--discovery-password=***"),
             ("--discovery-password", "--discovery-password"),
             ("two", "***"),
+            ("--tls-secret-file=the/secret+itself", "--tls-secret-file=***"),
+            ("--tls-secret-file=/dev/null", "--tls-secret-file=/dev/null"),
             ("-discovery-user=u:three", "-discovery-user=u:***"),
             ("--experimental-discovery-user", "--experimental-discovery-user"),
             ("u:fo=ur", "u:***"),

@@ -292,6 +292,7 @@ fn spawn(plan: &DemoPlan, planned: &PlannedMember) -> Result<Child, String> {
         process.env_remove(name);
     }
     process.env_remove("NOTIFY_SOCKET");
+    process.env_remove(tls::SECRET_VARIABLE);
     process.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).process_group(0);
     process.spawn().map_err(|error| format!("{}: {error}", planned.name))
 }

@@ -18,6 +18,7 @@ mod permissions;
 mod proxies;
 mod root_password;
 mod systemd;
+mod tls_secret;
 
 use std::io::{ErrorKind, Write, stderr, stdout};
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -169,12 +170,13 @@ fn check_config(settings: &Settings, output_format: OutputFormat) -> Result<(), 
     settings.notes.iter().for_each(Note::log);
     let plan = LogSetup::new(&config::log_options(&settings.flags))
         .map_err(|problem| config::explain_problem(settings, &problem))?;
-    let config = config::build(settings, default_host).map_err(|invalid| invalid.explain(settings))?;
+    let mut config = config::build(settings, default_host).map_err(|invalid| invalid.explain(settings))?;
     config::advise(settings, &config);
     plan.advise();
     let _ = stdout().write_all(check::show(settings, &config, output_format).as_bytes());
     check_start(settings, &config)?;
     root_password::from_environment(&config, has_data(&config)).map_err(|error| error.to_string())?;
+    tls_secret::apply(&settings.flags, &mut config)?;
     server::check(&config).map_err(|error| config::explain_start_error(settings, &error))?;
     plan.check()?;
     if config.archive.is_some() {
@@ -265,6 +267,11 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
     };
     config.is_root_password_invalid = config.root_password.is_none() && root_password::is_configured();
     config.leaves_root_to_script = root_password::is_for_script();
+
+    if let Err(error) = tls_secret::apply(&settings.flags, &mut config) {
+        error!(level = "fatal", error, "failed to start etcd");
+        return ExitCode::FAILURE;
+    }
 
     config::advise(settings, &config);
 

@@ -11,7 +11,7 @@ use diagnostics::secrets::command_line;
 use logging::Log;
 use logging::fields::json;
 use proxy::grpc_proxy::{self, Register};
-use proxy::{Discovery, ProxyError, client, gateway, tls};
+use proxy::{Discovery, ProxyError, client, gateway};
 use settings::flags::{file, parse_time, positive};
 use tls::{Identity, Protocols, Suite, Trust, Version};
 use tracing::{info, warn};

@@ -8,6 +8,8 @@ use clap_complete::Shell;
 use data_dir::convert::Version;
 use types::go;
 
+use crate::tls_secret::TlsCommand;
+
 /// Offline tool for etcd data directories and backups. Commands marked (Keelson) are additions to etcd's
 /// etcdutl.
 #[derive(Debug, Parser)]
@@ -42,6 +44,12 @@ pub enum Command {
     Archive {
         #[command(subcommand)]
         command: ArchiveCommand,
+    },
+    /// Creates a TLS secret, or derives certificates from it (Keelson)
+    #[command(arg_required_else_help = true)]
+    Tls {
+        #[command(subcommand)]
+        command: TlsCommand,
     },
     /// Prints the hash of the key-value history in a database file
     Hashkv {

@@ -14,6 +14,7 @@ mod log;
 mod output;
 mod owner;
 mod recover;
+mod tls_secret;
 
 use std::io;
 use std::io::Write;
@@ -40,7 +41,7 @@ use types::VERSION;
 use types::go;
 
 /// Commands that etcd's etcdutl lacks.
-const ADDED: [&str; 6] = ["archive", "backup", "convert", "man", "recover", "set-aside"];
+const ADDED: [&str; 7] = ["archive", "backup", "convert", "man", "recover", "set-aside", "tls"];
 
 /// Interval between attempts when another process has locked the directory.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -207,6 +208,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
         }
         Command::Snapshot { command: Snapshot::Restore(flags) } => restore_backup(flags),
         Command::Backup(flags) => backup::run(flags),
+        Command::Tls { command } => tls_secret::run(command, format),
         Command::Hashkv { file, rev } => {
             let error = Failure::new(1, format!("accepts 1 arg(s), received {}", file.len()));
             let file = one_file(file, error)?;

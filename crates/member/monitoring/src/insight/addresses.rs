@@ -89,7 +89,10 @@ async fn connect(config: &Config, (port, url): &Address) -> Response {
     };
     // Ignore an error in the TLS settings. The same error breaks connections between members, and is logged
     // there.
-    let client = (url.scheme() == Scheme::Https).then(|| tls::Client::new(&settings, tls::HTTP).ok());
+    let client = (url.scheme() == Scheme::Https).then(|| match &tls.derived {
+        Some(derived) if *port == Port::Peer => tls::Client::with_derived(&settings, derived, tls::HTTP).ok(),
+        _ => tls::Client::new(&settings, tls::HTTP).ok(),
+    });
     let server = http_probe::Server {
         host: url.host().to_owned(),
         port: number,

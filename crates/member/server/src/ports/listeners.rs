@@ -10,7 +10,7 @@ use tracing::info;
 
 use super::error::ListenError;
 use super::open_files;
-use super::secure::{security, tls_acceptor, warn_about_unused_tls_flags};
+use super::secure::{log_tls_secret, security, tls_acceptor, warn_about_unused_tls_flags};
 
 /// The bound sockets of all ports. Clones share the sockets, which close when the last clone is dropped.
 #[derive(Clone)]
@@ -50,6 +50,7 @@ impl Listeners {
         let clients = || config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
         clients().for_each(|url| warn_about_unused_tls_flags(url, tls, false));
         log_tls("starting with client TLS", tls);
+        log_tls_secret(config);
         let client_acceptor = tls_acceptor(tls, clients(), tls::HTTP, false, ListenError::ClientTls)?;
         let client_acceptor = client_acceptor.as_ref();
         let metrics = config.listen_metrics_urls.iter();

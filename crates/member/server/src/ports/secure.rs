@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use connections::{Security, TlsAcceptor};
+use logging::fields::json;
 use settings::{Config, Tls, Trust, Url};
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::error::ListenError;
 
@@ -27,9 +28,44 @@ pub(super) fn tls_acceptor<'a>(
     let Some(url) = urls.find(|url| url.scheme().is_tls()) else {
         return Ok(None);
     };
-    let identity = tls.settings.identity.as_ref().ok_or_else(|| missing_identity(url.clone()))?;
-    let server = tls::Server::new(&tls.settings, identity, alpn)?;
+    let server = match (&tls.derived, &tls.settings.identity) {
+        (Some(derived), _) => tls::Server::with_derived(&tls.settings, derived, alpn)?,
+        (None, Some(identity)) => tls::Server::new(&tls.settings, identity, alpn)?,
+        (None, None) => return Err(missing_identity(url.clone())),
+    };
     Ok(Some(TlsAcceptor { server, checks_address }))
+}
+
+/// Logs which ports use the TLS secret, and the CA for clients, which a platform without a shell can't get
+/// otherwise.
+pub(super) fn log_tls_secret(config: &Config) {
+    let clients =
+        [&config.listen_client_urls[..], &config.listen_client_http_urls, &config.listen_metrics_urls]
+            .concat();
+    let ports = [
+        (tls::Port::Peer, &config.peer_tls, &config.listen_peer_urls),
+        (tls::Port::Client, &config.client_tls, &clients),
+    ];
+    for (port, tls, urls) in ports {
+        let Some(derived) = &tls.derived else { continue };
+        let (secure, plain): (Vec<_>, Vec<_>) = urls.iter().partition(|url| url.scheme().is_tls());
+        if secure.is_empty() {
+            info!(port = port.name(), "this port has no https URL, and does not use the TLS secret");
+            continue;
+        }
+
+        info!(
+            port = port.name(),
+            "tls-urls" = json(&secure),
+            "plain-urls" = json(&plain),
+            names = json(&derived.hosts()),
+            authorities = json(&derived.authority_names()),
+            "this port uses a certificate from the TLS secret"
+        );
+        if port == tls::Port::Client {
+            info!(ca = derived.authorities_pem(), "clients verify this member with this CA");
+        }
+    }
 }
 
 /// Creates the certificates of `--auto-tls` and `--peer-auto-tls`, or loads existing ones.

@@ -33,6 +33,7 @@ pub(super) fn client_tls(flags: &Flags) -> Result<Tls, Invalid> {
             allowed: allowed(names, hostnames, "client", flags.auto_tls || !flags.cert_file.is_empty())?,
             protocols: protocols(flags)?,
         },
+        derived: None,
         auto: flags.auto_tls,
         client_cert_auth: flags.client_cert_auth,
         checks_address: false,
@@ -56,6 +57,7 @@ pub(super) fn peer_tls(flags: &Flags) -> Result<Tls, Invalid> {
             )?,
             protocols: protocols(flags)?,
         },
+        derived: None,
         auto: flags.peer_auto_tls,
         client_cert_auth: flags.peer_client_cert_auth,
         checks_address: !flags.peer_skip_client_san_verification,
@@ -98,10 +100,18 @@ pub fn tls_version(name: &str, default: Version) -> Result<Version, Invalid> {
 }
 
 fn protocols(flags: &Flags) -> Result<Protocols, Invalid> {
+    // With a TLS secret in the environment, only the URLs show that TLS is used.
+    let listened = [
+        &flags.listen_peer_urls,
+        &flags.listen_client_urls,
+        &flags.listen_client_http_urls,
+        &flags.listen_metrics_urls,
+    ];
     let has_tls = flags.auto_tls
         || flags.peer_auto_tls
         || !flags.cert_file.is_empty()
-        || !flags.peer_cert_file.is_empty();
+        || !flags.peer_cert_file.is_empty()
+        || listened.into_iter().flatten().any(|url| url.scheme().is_tls());
     let suites = match Suite::parse_list(&flags.cipher_suites) {
         Err(SuiteError::AllUnsafe) if !has_tls => Vec::new(),
         suites => suites.map_err(Invalid::TlsSuite)?,

@@ -66,6 +66,9 @@ fn flag_table_has_etcds_flags_and_ours() {
         "public-prefix-metrics",
         "slow-disk-handover",
         "strict-flags",
+        "tls-extra-names",
+        "tls-secret-file",
+        "unsafe-no-inode-check",
         "wait-for-all-bootstrap-members",
     ]);
     theirs.sort();
