@@ -84,7 +84,22 @@ async fn find_archiver(
         let member = client.at(endpoint)?.with_timeout(timeout);
         member.archive_status(ArchiveStatusRequest {}).await
     };
-    let responses = join_all(endpoints.iter().map(|(_, _, endpoint)| query(endpoint))).await;
+    let query_all = || join_all(endpoints.iter().map(|(_, _, endpoint)| query(endpoint)));
+    let compare = |responses: &[Result<ArchiveStatusResponse, client::Error>]| {
+        let answered = endpoints
+            .iter()
+            .zip(responses)
+            .filter_map(|((id, name, _), response)| Some((*id, name.as_str(), response.as_ref().ok()?)));
+        describe_separate_places(&Vec::from_iter(answered))
+    };
+
+    // A takeover between two responses looks like separate places, so ask again before saying that.
+    let mut responses = query_all().await;
+    if compare(&responses).is_some() {
+        responses = query_all().await;
+        notes.extend(compare(&responses));
+    }
+
     let (mut reports, mut failures) = (Vec::new(), Vec::new());
     for ((id, name, endpoint), response) in endpoints.into_iter().zip(responses) {
         match response {
@@ -106,6 +121,34 @@ async fn find_archiver(
     add_failures(&mut status, failures);
     status.notes.extend(notes);
     Ok((endpoint, status, members))
+}
+
+/// Returns a note if the statuses, each with its member's ID and name, are not those of one archive. That is
+/// no problem by itself, because each place may restore the latest moment.
+fn describe_separate_places(reports: &[(u64, &str, &ArchiveStatusResponse)]) -> Option<String> {
+    let (uploader_id, uploader, main) = reports.iter().find(|(id, _, it)| *id != 0 && it.uploader == *id)?;
+    let misses_objects = |status: &ArchiveStatusResponse| {
+        status.problems.iter().any(|it| it.contains("has vanished") || it.contains("ends earlier"))
+    };
+
+    for (id, name, status) in reports.iter().filter(|(id, ..)| id != uploader_id) {
+        if status.url.trim_end_matches('/') != main.url.trim_end_matches('/') {
+            return Some(format!(
+                "{uploader} and {name} have different URLs: {} and {}",
+                main.url, status.url
+            ));
+        }
+
+        // A member that can't list the archive reports an outdated uploader.
+        let uploads_too = status.uploader == *id && status.problems.is_empty();
+        if main.problems.is_empty() && (uploads_too || misses_objects(status)) {
+            return Some(format!(
+                "{uploader} and {name} do not see the same objects at this URL. Give all members one shared \
+                 volume or bucket, because an archive on a member's own disk is lost with that member"
+            ));
+        }
+    }
+    None
 }
 
 /// Records the members whose status request failed. A failure of the uploading member counts as a problem.
@@ -211,6 +254,25 @@ mod tests {
         add_others(&mut status, &[("a", &first), ("b", &second)]);
         assert_eq!(status.problems, ["of all", "b: wrong key"]);
         assert_eq!(status.notes, ["b encrypts with age1b"]);
+    }
+
+    #[test]
+    fn archive_status_notes_members_that_see_different_places() {
+        let report = |url: &str, uploader, problem: Option<&str>| ArchiveStatusResponse {
+            url: url.to_owned(),
+            uploader,
+            problems: Vec::from_iter(problem.map(str::to_owned)),
+            ..Default::default()
+        };
+        let first = report("file:///a", 1, None);
+        let note = |second| describe_separate_places(&[(1, "a", &first), (2, "b", &second)]);
+
+        assert_eq!(note(report("file:///a/", 1, None)), None);
+        assert_eq!(note(report("file:///a", 2, Some("cannot list"))), None);
+        assert!(note(report("file:///b", 1, None)).unwrap().contains("different URLs"));
+        for second in [report("file:///a", 2, None), report("file:///a", 0, Some("001 has vanished"))] {
+            assert!(note(second).unwrap().starts_with("a and b do not see the same objects"));
+        }
     }
 
     #[test]
