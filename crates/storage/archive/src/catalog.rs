@@ -6,6 +6,7 @@ use std::fmt;
 
 use crate::Listed;
 use crate::descent::{ParentName, ReplacedName};
+use crate::loss::UNSEEN_SECTIONS_MAX;
 
 /// The suffix in the name of the last part of a base (a full copy of the state). That part is written last
 /// and removed first, so it exists only while the base is whole.
@@ -71,8 +72,8 @@ pub(crate) struct Catalog {
     pub replaced: Vec<ReplacedName>,
     /// The replacements that an operator has confirmed, each with its time by the object store's clock.
     pub confirmed: Vec<(ReplacedName, i64)>,
-    /// The last section whose loss an operator has accepted, or 0.
-    pub resumed_after: u64,
+    /// The last section of each loss that an operator has accepted.
+    pub resumed: Vec<u64>,
     /// The number of the newest unmerged section, and its time by the object store's clock.
     pub newest_section: (u64, i64),
     /// When the oldest object was written, by the object store's clock.
@@ -202,8 +203,8 @@ impl Catalog {
             ["replaces", name] => self.replaced.extend(ReplacedName::parse(name)),
             ["confirmed", name] => self.confirmed.extend(ReplacedName::parse(name).map(|it| (it, secs))),
             ["resumed", number] => {
-                let sequence = number.parse().ok().filter(|it| *it < u64::MAX / 4);
-                self.resumed_after = self.resumed_after.max(sequence.unwrap_or(0));
+                let sequence = number.parse::<u64>().ok().filter(|it| *it < u64::MAX / 4);
+                self.resumed.extend(sequence);
             }
             ["bases", name, part] => {
                 let (Some(name), Ok(number)) = (BaseName::parse(name), part.trim_end_matches(LAST).parse())
@@ -260,6 +261,11 @@ impl Catalog {
         bases.fold(self.last_sequence(), u64::max)
     }
 
+    /// Returns the last section whose loss an operator has accepted, or 0.
+    pub(crate) fn resumed_after(&self) -> u64 {
+        self.resumed.iter().copied().max().unwrap_or(0)
+    }
+
     pub(crate) fn highest_revision(&self) -> i64 {
         let first = self.parent.map_or(0, |it| it.first_revision);
         self.base_names().map(|it| it.revision).fold(first, i64::max)
@@ -302,7 +308,7 @@ impl Catalog {
     }
 
     /// Returns the names of objects that should exist but are not listed. For a run of missing sections, it
-    /// names only the first.
+    /// names only the first. Numbers that were skipped after an accepted loss do not count.
     pub(crate) fn missing(&self) -> Vec<String> {
         let parts = self.bases.iter().filter_map(|base| Some(base.part(base.missing_part()?)));
         let start = self
@@ -312,7 +318,9 @@ impl Catalog {
         let mut next = start + 1;
         let sections = self.needed().filter(|it| it.last > start).filter_map(|it| {
             let expected = std::mem::replace(&mut next, it.last + 1);
-            (it.first > expected).then(|| Changes::single(expected).to_string())
+            let explains = |lost: &u64| expected <= *lost && lost + UNSEEN_SECTIONS_MAX < it.first;
+            let is_accepted = self.resumed.iter().any(explains);
+            (it.first > expected && !is_accepted).then(|| Changes::single(expected).to_string())
         });
         parts.chain(sections).collect()
     }

@@ -21,23 +21,26 @@ impl Loss {
     }
 }
 
-/// Fails if `history` ends before a section that a member has recorded, unless an operator has accepted that.
+/// Fails if `history` ends before the section that this member has recorded, unless an operator has accepted
+/// that.
+///
+/// The peers' records count only for a member that has none, because on their machines the same URL may lead
+/// to another directory.
 pub(crate) fn check_end(history: HistoryName, catalog: &Catalog, records: &[Recorded]) -> Result<(), Error> {
+    // The error has the highest number of any member, so that one command lets all of them go on.
     let loss = Loss::of(history, records);
-    let last = catalog.last_number();
+    let own = records.iter().find(|it| it.is_own && it.is_here && it.history == history);
+    let expected = own.map_or(loss.sequence, |it| it.sequence);
 
-    // A marker covers the numbers that are skipped after it, because the members' records differ a little.
-    // The next section lies beyond those, so the marker does not excuse a second loss.
-    let is_accepted =
-        catalog.resumed_after > last && loss.sequence <= catalog.resumed_after + UNSEEN_SECTIONS_MAX;
-    if loss.sequence > last && !is_accepted {
+    if expected > catalog.last_number().max(catalog.resumed_after()) {
         return Err(Error::EndsEarly(loss));
     }
     Ok(())
 }
 
 impl Archive {
-    /// Lets members write to this URL again despite `loss`. They go on with a gap and a new base.
+    /// Lets members write to this URL again despite `loss`. They continue from the last section that is
+    /// left, and leave a gap only if their stores lack the changes after it.
     pub fn resume(&self, loss: Loss) -> Result<(), Error> {
         if self.names()?.is_empty()
             && let Some(name) = self.other_file()?

@@ -43,6 +43,8 @@ pub struct ArchivingMember<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recorded {
     pub history: HistoryName,
+    /// Whether this is the record of the archiving member itself, and not that of a peer.
+    pub is_own: bool,
     /// Whether the member continued `history` at the URL that is configured now.
     pub is_here: bool,
     /// A section that the member has recently seen in `history`, or 0 if its release records none.

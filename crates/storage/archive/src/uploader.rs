@@ -459,10 +459,14 @@ impl Uploader {
 
     /// Returns `head`, unless later sections were lost. After a loss, returns a position beyond all section
     /// numbers that may have been used, and the next section will be a gap.
+    ///
+    /// A loss that only an operator's marker shows needs no gap, if there is a section to continue. Nothing
+    /// at this URL refers to the lost numbers, so they are used again, as after a move to another URL.
     fn skip_lost(&self, name: HistoryName, catalog: &Catalog, head: SectionEnd) -> SectionEnd {
         let seen = self.seen_in(name).unwrap_or_default();
-        let last_number = catalog.last_number().max(catalog.resumed_after);
-        if last_number.max(seen.sequence) <= head.sequence {
+        let last_number = catalog.last_number().max(catalog.resumed_after());
+        let last_used = if head.gap > 0 { catalog.last_number() } else { last_number };
+        if last_used.max(seen.sequence) <= head.sequence {
             return head;
         }
 

@@ -63,7 +63,7 @@ impl Archiver {
             for (peer, response) in peers.iter().zip(responses) {
                 let Some(response) = response else { continue };
                 record.retentions.insert(peer.id.to_string(), response.retention_secs);
-                histories.extend(response.entry.seen_from(url));
+                histories.extend(response.entry.seen_from(url).map(|it| Recorded { is_own: false, ..it }));
                 if record.entry == Entry::default() {
                     record.entry = response.entry;
                 }

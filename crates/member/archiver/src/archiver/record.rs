@@ -77,7 +77,7 @@ impl Entry {
         // volume is noticed. An unmounted volume is likely after the reboot that often comes with an upgrade.
         let is_here = self.url_hash == hash_url(url) || self.url_hash == 0 && url.starts_with("file:");
         let sequence = if self.section_of == self.place() { self.section } else { 0 };
-        Some(Recorded { history, is_here, sequence })
+        Some(Recorded { history, is_own: true, is_here, sequence })
     }
 }
 
@@ -214,7 +214,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let history = HistoryName::parse("001-0000000000000001-0000000000000007").unwrap();
         let seen_from = |url| RecordFile::read(dir.path()).get().entry.seen_from(url);
-        let recorded = |is_here| Some(Recorded { history, is_here, sequence: 0 });
+        let recorded = |is_here| Some(Recorded { history, is_own: true, is_here, sequence: 0 });
         assert_eq!(seen_from("s3://b/p"), None);
 
         let of_0_4 =

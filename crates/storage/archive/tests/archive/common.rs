@@ -296,12 +296,14 @@ impl Node {
             catch_up: &|| self.has_quorum,
             is_connected: &|id| id != 0 && self.has_peers && !self.unreachable.contains(&id),
             records: &|| {
-                let seen = |&(history, url, sequence): &Record| Recorded {
+                let seen = |&(history, url, sequence): &Record, is_own| Recorded {
                     history,
+                    is_own,
                     is_here: url == self.url,
                     sequence,
                 };
-                self.record.iter().chain(&self.peer_records).map(seen).collect()
+                let own = self.record.iter().map(|it| seen(it, true));
+                own.chain(self.peer_records.iter().map(|it| seen(it, false))).collect()
             },
             proceed: &|| true,
             clock: &|| Now {

@@ -8,7 +8,8 @@
 //! * an encrypted archive has no plain text.
 //!
 //! In the end the faults stop, the status of the chosen cluster has to pass, and its uploads have to be
-//! merged. `KEELSON_ARCHIVE_SEEDS=FIRST..END` selects other seeds.
+//! merged. Then come faults that lose no object. Once the storage and the settings are right again, archiving
+//! has to go on without a restart or a command. `KEELSON_ARCHIVE_SEEDS=FIRST..END` selects other seeds.
 
 // The key files are real ones.
 #![allow(clippy::disallowed_methods)]
@@ -753,6 +754,47 @@ impl World {
         self.check_statuses();
         if self.seed.is_multiple_of(4) {
             self.check_merging(at);
+        }
+        if self.seed % 2 == 1 || !self.keys.is_empty() {
+            self.check_going_on(at);
+        }
+    }
+
+    fn check_going_on(&mut self, at: usize) {
+        // A history below the volume would be a second archive, between which only an operator can decide.
+        self.bucket.below_mount.objects.lock().clear();
+        let faults = [Storage::Away, Storage::Conflicts, Storage::Hangs, Storage::Absent, Storage::Full];
+        for _ in 0..8 {
+            let member = self.below(self.clusters[at].members.len());
+            match self.below(6) {
+                0 | 1 => self.restart(at, member),
+                2 => self.cut_off(at, member),
+                3 => self.run_without_key(at, member),
+                _ => {
+                    let storage = faults[self.below(faults.len())];
+                    *self.bucket.storage.lock() = storage;
+                    self.note(format!("{storage:?}"));
+                }
+            }
+            self.write(at);
+            self.wait(2);
+        }
+
+        self.note("all is right again".into());
+        *self.bucket.storage.lock() = Storage::Works;
+        if self.clusters[at].members.iter().any(|it| !it.node.has_quorum) {
+            self.cut_off(at, 0);
+        }
+        for round in 0..2 {
+            self.apply(at, Write::Put(0, round));
+            self.wait(70);
+            self.check_statuses();
+        }
+
+        for Process { node, .. } in &self.clusters[at].members {
+            assert_eq!(node.upload(), Ok(()));
+            let status = node.status().unwrap();
+            assert!(status.passes() && status.lag_revisions == 0, "archiving has not gone on: {status:?}");
         }
     }
 

@@ -1,6 +1,6 @@
 //! Tests of the takeover between members, and of the separation of histories.
 
-use archive::{Archive, Bucket, Error, Listed, Target};
+use archive::{Archive, Bucket, Error, HistoryName, Listed, Target};
 use bytes::Bytes;
 use sim_bucket::{Fault, MemoryBucket};
 
@@ -411,4 +411,59 @@ fn history_at_a_new_url_is_not_overwritten_by_a_late_copy_of_the_old_one() {
     assert!(matches!(node.problem(), Some(Error::Rivals(_))));
     archive.inner.choose("2").unwrap();
     assert_eq!(node.problem(), None);
+}
+
+#[test]
+fn numbers_of_a_peer_stop_only_a_member_without_a_record() {
+    for has_record in [true, false] {
+        let mut node = first_member(&new_archive().1, Some(7)).restart();
+        let (name, url, sequence) = node.record.unwrap();
+        let unknown = HistoryName { generation: 2, ..name };
+        node.peer_records = vec![(name, url, sequence + 5000), (unknown, url, 1)];
+        node.record.take_if(|_| !has_record);
+
+        node.put("key", "later");
+        let result = node.tick();
+        if has_record {
+            assert_eq!((result, restore(&node.history(), Target::Latest)), (Ok(()), Ok(node.state())));
+        } else {
+            assert!(matches!(result, Err(Error::EndsEarly(_))), "{result:?}");
+        }
+    }
+}
+
+#[test]
+fn resume_leaves_a_gap_only_where_it_must_and_nothing_counts_as_missing() {
+    for (case, spans) in [("intact", 1), ("compacted", 2), ("copied during a base", 3)] {
+        let (bucket, archive) = new_archive();
+        let mut node = first_member(&archive, Some(7));
+        let mut copy = bucket.objects.lock().clone();
+        if case == "copied during a base" {
+            node.put("key", "in the base");
+            node.secs += 600;
+            node.wait(1);
+            copy.extend(bucket.objects.lock().clone().into_iter().filter(|it| it.0.contains("bases/")));
+        }
+        (0..30).for_each(|_| node.put("key", "after the copy"));
+        node.wait(2);
+        if case == "compacted" {
+            node.compact();
+        }
+
+        let mut node = node.restart();
+        *bucket.objects.lock() = copy;
+        node.put("key", "after the restart");
+        let waiting = node.state();
+        node.put("key", "later");
+        let Err(Error::EndsEarly(loss)) = node.tick() else { panic!("{case}: no loss") };
+        archive.inner.resume(loss).unwrap();
+        node.wait(2);
+
+        let status = node.status().unwrap();
+        assert_eq!((status.problem, status.summary.spans.len()), (None, spans), "{case}");
+        assert_eq!(node.history().verify(&mut |_, _| Ok(())), Ok(vec![]), "{case}");
+        if spans == 1 {
+            assert_eq!(restore(&node.history(), Target::Revision(waiting.revision)), Ok(waiting));
+        }
+    }
 }
