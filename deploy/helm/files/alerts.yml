@@ -130,6 +130,40 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reaches its quota within four hours"
           description: Find out who writes, before it stands still.
+      - alert: etcdPrefixQuotaLow
+        expr: 100 * max without (instance, pod) (keelson_prefix_quota_fullest_ratio{job=~".*etcd.*"}) > 80 <= 100
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A prefix uses {{ printf "%.0f" $value }} % of its quota'
+          description: etcdctl doctor names it. Above 100 %, new keys below it are refused.
+      - alert: etcdPrefixQuotaExceeded
+        expr: max without (instance, pod) (max_over_time(keelson_prefix_quota_fullest_ratio{job=~".*etcd.*"}[5m])) > 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: New keys below a prefix are refused
+          description: etcdctl doctor names it. Delete keys below it, or raise --prefix-quota.
+      - alert: etcdCertificateEndsSoon
+        expr: >-
+          keelson_certificate_end_time_seconds{job=~".*etcd.*"} - time()
+          < clamp_max((keelson_certificate_end_time_seconds{job=~".*etcd.*"}
+          - keelson_certificate_start_time_seconds{job=~".*etcd.*"}) / 4, 30 * 86400)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate in --{{ $labels.flag }} of {{ $labels.instance }} is due for renewal"
+          description: Renew it; the member's log has its name. A member that restarts with an expired one cannot return.
+      - alert: etcdCertificateEnds
+        expr: >-
+          keelson_certificate_end_time_seconds{job=~".*etcd.*"} - time()
+          < clamp_max((keelson_certificate_end_time_seconds{job=~".*etcd.*"}
+          - keelson_certificate_start_time_seconds{job=~".*etcd.*"}) / 10, 7 * 86400)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A certificate in --{{ $labels.flag }} of {{ $labels.instance }} is about to end, or has ended"
+          description: Renew it; the member's log has its name. A member that restarts with an expired one cannot return.
       - alert: etcdArchiveFails
         expr: keelson_archive_failing{job=~".*etcd.*"} == 1 or keelson_archive_lag_seconds{job=~".*etcd.*"} > 60
         for: 5m

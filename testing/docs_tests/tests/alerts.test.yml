@@ -203,6 +203,19 @@ tests:
         eval_time: 300m
         exp_samples:
           - {labels: '{alertname="etcdGrowsFast", severity="warning"}', value: 1}
+  # A prefix nears its quota, and then exceeds it.
+  - interval: 1m
+    input_series:
+      - {series: 'keelson_prefix_quota_fullest_ratio{job="etcd", instance="etcd1"}', values: '0.9x15 1.01x5'}
+    promql_expr_test:
+      - expr: group by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples:
+          - {labels: '{alertname="etcdPrefixQuotaLow", severity="warning"}', value: 1}
+      - expr: group by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 19m
+        exp_samples:
+          - {labels: '{alertname="etcdPrefixQuotaExceeded", severity="critical"}', value: 1}
   # The storage is away, and then the archive has a gap.
   - interval: 1m
     input_series:
@@ -217,6 +230,22 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="etcdArchiveHasGap", severity="warning"}', value: 1}
+  # One certificate has half of its only day left, one has 20 days of a year left, and one has ended.
+  - interval: 1m
+    input_series:
+      - {series: 'keelson_certificate_start_time_seconds{job="etcd", flag="cert-file"}', values: '-43200x5'}
+      - {series: 'keelson_certificate_end_time_seconds{job="etcd", flag="cert-file"}', values: '43200x5'}
+      - {series: 'keelson_certificate_start_time_seconds{job="etcd", flag="peer-cert-file"}', values: '-30000000x5'}
+      - {series: 'keelson_certificate_end_time_seconds{job="etcd", flag="peer-cert-file"}', values: '1728000x5'}
+      - {series: 'keelson_certificate_start_time_seconds{job="etcd", flag="trusted-ca-file"}', values: '-30000000x5'}
+      - {series: 'keelson_certificate_end_time_seconds{job="etcd", flag="trusted-ca-file"}', values: '60x5'}
+    promql_expr_test:
+      - expr: group by (alertname, flag) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="etcdCertificateEndsSoon", flag="peer-cert-file"}', value: 1}
+          - {labels: '{alertname="etcdCertificateEndsSoon", flag="trusted-ca-file"}', value: 1}
+          - {labels: '{alertname="etcdCertificateEnds", flag="trusted-ca-file"}', value: 1}
   # Members may not delete, and a rule of the storage expires objects instead.
   - interval: 1m
     input_series:

@@ -2,21 +2,20 @@
 
 mod archive;
 mod clients;
+mod prefixes;
 mod split;
+mod tls;
 
 use std::collections::BTreeSet;
 
-use crate::facts::{Alarm, Certificate, ClusterFacts, MemberFacts, Port, UrlFailure};
+use crate::facts::{Alarm, ClusterFacts, MemberFacts, Port, UrlFailure};
 use crate::finding::{Finding, Gravity, Problem};
 use crate::flags::normalized;
 use crate::notice::Notice;
 
 use Gravity::{Critical, Note, Warning};
+pub use tls::gravity_of_end;
 
-/// A certificate that expires within this time gets a warning. Short-lived certificates have a lower
-/// threshold: see `validity`.
-const CERTIFICATE_WARNING_SECS: i64 = 30 * DAY_SECS;
-const CERTIFICATE_CRITICAL_SECS: i64 = 7 * DAY_SECS;
 const DAY_SECS: i64 = 24 * 3600;
 
 /// Maximum tolerated clock difference between members. etcd logs a warning at the same threshold.
@@ -65,6 +64,8 @@ pub fn examine(facts: &ClusterFacts) -> Vec<Finding> {
         split::hashes,
         split::leaders,
         split::member_lists,
+        tls::peer_schemes,
+        tls::handshakes,
         responses,
         leader,
         alarms,
@@ -76,7 +77,10 @@ pub fn examine(facts: &ClusterFacts) -> Vec<Finding> {
         audit_log,
         quota,
         quota_for_etcd,
-        certificates,
+        prefixes::quotas,
+        tls::certificates,
+        tls::certificate_files,
+        tls::open_peer_ports,
         disks,
         open_files,
         memory,
@@ -281,30 +285,6 @@ fn quota_for_etcd(facts: &ClusterFacts) -> Vec<Finding> {
         (member.plain_bytes > status.db_size && (1..bytes).contains(&status.quota)).then_some(bytes)
     });
     about_cluster(Note, needed.max().map(|bytes| Problem::EtcdNeedsQuota { bytes }))
-}
-
-fn certificates(facts: &ClusterFacts) -> Vec<Finding> {
-    each_member(facts, |member| {
-        member.certificates.iter().filter_map(|certificate| validity(certificate, facts.now_secs))
-    })
-}
-
-fn validity(certificate: &Certificate, now: i64) -> Option<(Gravity, Problem)> {
-    let (port, subject) = (certificate.port, certificate.subject.clone());
-    if certificate.not_before > now {
-        let in_secs = certificate.not_before - now;
-        return Some((Critical, Problem::CertificateNotYetValid { port, subject, in_secs }));
-    }
-    // Cap the thresholds at a tenth and a quarter of the lifetime. Automatically renewed certificates may be
-    // valid for only hours, and are renewed when a third of their lifetime is left.
-    let lifetime = certificate.not_after - certificate.not_before;
-    let left_secs = certificate.not_after - now;
-    let gravity = match left_secs {
-        left if left < CERTIFICATE_CRITICAL_SECS.min(lifetime / 10) => Critical,
-        left if left < CERTIFICATE_WARNING_SECS.min(lifetime / 4) => Warning,
-        _ => return None,
-    };
-    Some((gravity, Problem::CertificateEnds { port, subject, left_secs }))
 }
 
 fn disks(facts: &ClusterFacts) -> Vec<Finding> {

@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::insight::PrefixQuota;
 use crate::metrics::Metrics;
 use crate::notice::Notice;
+use crate::tls_facts::TlsFacts;
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ClusterFacts {
@@ -61,6 +63,9 @@ pub struct MemberFacts {
     pub future_watch: Option<i64>,
     /// The size of the member's store without compression. 0 if the member does not report it.
     pub plain_bytes: u64,
+    /// Not serialized, because a support bundle has no keys.
+    #[serde(skip)]
+    pub prefix_quotas: Vec<PrefixQuota>,
     /// The member's hash of all keys. All members hash the same revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hash: Option<KeyHash>,
@@ -80,6 +85,8 @@ pub struct MemberFacts {
     pub measurements: Measurements,
     /// Certificates that the member presents in TLS handshakes, or has configured.
     pub certificates: Vec<Certificate>,
+    #[serde(skip_serializing_if = "TlsFacts::is_empty")]
+    pub tls: TlsFacts,
     pub clock: Option<Clock>,
     /// The flags that should be the same for all members, as far as their values are known.
     pub flags: Option<BTreeMap<String, String>>,

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use crate::facts::Port;
+use crate::insight::PrefixQuota;
 use crate::texts::{self, Language, Text};
 
 /// The urgency of a finding.
@@ -131,6 +132,21 @@ pub enum Problem {
         subject: String,
         in_secs: i64,
     },
+    CertificateFileEnds {
+        flag: String,
+        left_secs: i64,
+    },
+    PeerSchemeDiffers {
+        id: u64,
+        /// The peer URLs that would fit the member's listeners.
+        urls: String,
+    },
+    PeerTlsFails {
+        caller: String,
+        /// The caller's own explanation, in English.
+        why: String,
+    },
+    OpenPeerPort,
     ClocksApart {
         secs: f64,
     },
@@ -156,6 +172,8 @@ pub enum Problem {
         in_use: u64,
         quota: u64,
     },
+    PrefixNearlyFull(PrefixQuota),
+    PrefixFull(PrefixQuota),
     EtcdNeedsQuota {
         bytes: u64,
     },
@@ -246,7 +264,10 @@ fn id(problem: &Problem) -> &'static str {
         Problem::Lags { .. } => "lags",
         Problem::SpaceExceeded => "alarm-nospace",
         Problem::DataDiffers => "alarm-corrupt",
-        Problem::CertificateEnds { .. } => "certificate-ends",
+        Problem::CertificateEnds { .. } | Problem::CertificateFileEnds { .. } => "certificate-ends",
+        Problem::PeerSchemeDiffers { .. } => "peer-scheme-differs",
+        Problem::PeerTlsFails { .. } => "peer-tls-fails",
+        Problem::OpenPeerPort => "open-peer-port",
         Problem::CertificateNotYetValid { .. } => "certificate-not-yet-valid",
         Problem::ClocksApart { .. } => "clocks-apart",
         Problem::SlowDisk { .. } => "slow-disk",
@@ -255,6 +276,8 @@ fn id(problem: &Problem) -> &'static str {
         Problem::SeveralVersions { .. } => "several-versions",
         Problem::EvenMembers { .. } => "even-members",
         Problem::QuotaNearlyFull { .. } => "quota-nearly-full",
+        Problem::PrefixNearlyFull(_) => "prefix-nearly-full",
+        Problem::PrefixFull(_) => "prefix-full",
         Problem::EtcdNeedsQuota { .. } => "quota-for-etcd",
         Problem::NoCompaction { .. } => "no-compaction",
         Problem::LearnerLeft { .. } => "learner-left",

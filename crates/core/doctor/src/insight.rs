@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Archive, Directory, Finding, Gravity, Language, MemberFacts, SetAside, Text};
+use crate::{Archive, Directory, Finding, Gravity, Language, MemberFacts, SetAside, Text, TlsFacts};
 
 /// A member's report about its own state. Members also fetch each other's reports.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -38,6 +38,9 @@ pub struct MemberReport {
     pub db_size_plain: u64,
     /// 0 if there is no quota.
     pub quota: u64,
+    /// The prefixes that use most of their `--prefix-quota`, the fullest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub prefix_quotas: Vec<PrefixQuota>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -68,6 +71,8 @@ pub struct MemberReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit_dropped: Option<u64>,
     pub leases: u64,
+    #[serde(skip_serializing_if = "TlsFacts::is_empty")]
+    pub tls: TlsFacts,
     /// Set if the member has met a peer of another lineage (descended from a different bootstrap or restore):
     /// the text of that notice.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -82,13 +87,35 @@ pub struct MemberReport {
     pub archive: Option<Archive>,
 }
 
+/// The live data below a prefix, and its quota.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PrefixQuota {
+    /// Empty for callers who may not see the names of keys.
+    pub prefix: String,
+    pub bytes: u64,
+    pub quota_bytes: u64,
+}
+
+impl PrefixQuota {
+    pub fn share(&self) -> f64 {
+        self.bytes as f64 / self.quota_bytes.max(1) as f64
+    }
+
+    pub fn is_exceeded(&self) -> bool {
+        self.bytes > self.quota_bytes
+    }
+}
+
 impl MemberFacts {
     /// Adds the facts that only Keelson members report.
     pub fn add_report(&mut self, report: &MemberReport) {
         self.flags = report.flags.clone().or(self.flags.take());
         self.archive = report.archive.clone().or(self.archive.take());
         self.set_aside.clone_from(&report.set_aside);
+        self.tls.clone_from(&report.tls);
         self.plain_bytes = report.db_size_plain;
+        self.prefix_quotas.clone_from(&report.prefix_quotas);
         self.future_watch = report.future_watch;
         self.is_root_password_unused = report.is_root_password_unused;
     }

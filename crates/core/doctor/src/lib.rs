@@ -25,8 +25,9 @@ pub mod insight;
 pub mod metrics;
 mod notice;
 mod texts;
+mod tls_facts;
 
-pub use checks::{examine, relies_on_connections};
+pub use checks::{examine, gravity_of_end, relies_on_connections};
 pub use facts::{
     Alarm, Archive, Certificate, Clock, ClusterFacts, Directory, KeyHash, Measurements, MemberFacts, Port,
     SetAside, StatusFacts, UrlFailure, connected_peers,
@@ -36,3 +37,4 @@ pub use flags::{comparable_flags, setting};
 pub use insight::FindingReport;
 pub use notice::{CHOOSE_HISTORY, Notice};
 pub use texts::{Language, Text, certificate_flag};
+pub use tls_facts::{CertificateFile, TlsFacts};

@@ -372,7 +372,7 @@ async fn finds_cluster(context: &Context, config: &Config, planned: &Bootstrap) 
         let possible = context.config.initial_cluster.iter();
         let silent = possible.filter(|it| !config.initial_cluster.contains_key(it.0) && !responds(*it));
         let cure = if config.wait_for_all_bootstrap_members && !config.initial_cluster.iter().all(responds) {
-            MISSING_BOOTSTRAP_MEMBER
+            received.tls_cure().unwrap_or(MISSING_BOOTSTRAP_MEMBER)
         } else if reports().any(is_restored) {
             OTHER_ORIGIN
         } else if has_silent_pod(silent).await {
@@ -477,6 +477,7 @@ async fn join_cluster(context: &Context) -> Result<Contact, BootstrapError> {
                 warn!(
                     "remote-peer-url" = url,
                     %error,
+                    cure = error.tls_cure(),
                     "failed to list the members of the cluster to join"
                 );
             }

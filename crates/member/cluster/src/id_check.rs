@@ -251,7 +251,7 @@ fn log_delay(member: &UnconfirmedMember, own: LineageIdentity, received: &Report
         None => tracing::warn!(
             "local-member-id" = %member.id,
             error = received.describe_failures(),
-            cure = if has_other_origin { OTHER_ORIGIN } else { cure },
+            cure = if has_other_origin { OTHER_ORIGIN } else { received.tls_cure().unwrap_or(cure) },
             "waiting for another member to confirm this member's ID"
         ),
     }

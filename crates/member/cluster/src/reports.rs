@@ -100,6 +100,12 @@ pub enum ReportError {
     Other(String),
 }
 
+impl ReportError {
+    pub(crate) fn tls_cure(&self) -> Option<&'static str> {
+        settings::PeerMismatch::from_description(&self.to_string()).map(settings::PeerMismatch::cure)
+    }
+}
+
 impl From<String> for ReportError {
     fn from(text: String) -> Self {
         Self::Other(text)
@@ -111,6 +117,11 @@ impl Reports {
     pub(crate) fn without_data(&self) -> BTreeSet<String> {
         let waiting = self.failures.iter().filter(|(_, error)| *error == ReportError::NoData);
         waiting.map(|(url, _)| url.clone()).collect()
+    }
+
+    /// The cure if a member gave no report because of TLS.
+    pub(crate) fn tls_cure(&self) -> Option<&'static str> {
+        self.failures.iter().find_map(|(_, error)| error.tls_cure())
     }
 
     /// Lists each URL that gave no report together with its error, for the log.

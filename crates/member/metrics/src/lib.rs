@@ -12,6 +12,7 @@
 //!
 //! The text format is Prometheus' 0.0.4. OpenMetrics is not supported, because it would rename counters.
 
+mod certificates;
 pub mod grpc;
 mod kinds;
 mod latency;

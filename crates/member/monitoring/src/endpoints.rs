@@ -224,6 +224,9 @@ impl Inner {
         self.metrics.scrapes_in_flight.add(1);
         let body = self.metrics.encode_with(|text| {
             insight::metrics::write(&usages, text);
+            if let Some(quotas) = self.member.prefix_quotas() {
+                insight::prefix_quotas::write_metrics(&quotas, grant.hidden.is_none(), text);
+            }
             if let Some(archive) = self.member.archive() {
                 archiver::write_metrics(&archive, text);
             }

@@ -11,6 +11,7 @@
 
 mod addresses;
 mod callers;
+mod certificates;
 mod charts;
 mod disks;
 mod events;
@@ -18,6 +19,8 @@ mod findings;
 
 mod members;
 pub(crate) mod metrics;
+mod peer_tls;
+pub(crate) mod prefix_quotas;
 mod report;
 mod samples;
 
@@ -40,10 +43,12 @@ use events::Events;
 use members::MemberReports;
 use samples::{SAMPLE_INTERVAL_MS, Sample, Samples};
 
+pub use certificates::{CertificateUsers, watch_certificates};
 pub(crate) use charts::Point;
 pub(crate) use events::{Event, current_events};
 pub(crate) use findings::find;
 pub(crate) use members::member_reports;
+pub use peer_tls::watch_peer_tls;
 pub(crate) use report::{InsightReport, member_report, with_details};
 
 /// The load statistics and cluster events that this member has collected for operators.
@@ -59,6 +64,8 @@ pub struct Insight {
     events: Mutex<Events>,
     member_reports: MemberReports,
     addresses: Addresses,
+    /// The last results of [`watch_certificates`] and [`watch_peer_tls`].
+    pub(crate) tls: Mutex<doctor::TlsFacts>,
     /// The load counters of each client connection.
     pub client_loads: ClientLoads,
 }
@@ -82,6 +89,7 @@ impl Insight {
             events: Mutex::default(),
             member_reports: MemberReports::default(),
             addresses: Addresses::default(),
+            tls: Mutex::default(),
             client_loads: ClientLoads::default(),
         }
     }

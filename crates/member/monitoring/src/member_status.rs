@@ -7,6 +7,7 @@ use call_middleware::access::passwords::LoginError;
 use call_middleware::audit::AuditRecord;
 use connections::Port;
 use connections::response::HttpResponse;
+use doctor::insight::PrefixQuota;
 use http::request::Parts;
 use metrics::Text;
 use prefix_usage::PrefixUsage;
@@ -48,6 +49,10 @@ pub trait MemberStatus: Send + Sync {
     /// The size and load of each key prefix.
     fn prefix_usages(&self) -> Vec<PrefixUsage> {
         Vec::new()
+    }
+    /// The prefixes that use most of their quotas. `None` without `--prefix-quota`.
+    fn prefix_quotas(&self) -> Option<Vec<PrefixQuota>> {
+        None
     }
     /// Writes the metrics of optional features, such as the audit log.
     fn write_metrics(&self, _out: &mut Text) {}

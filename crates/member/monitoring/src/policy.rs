@@ -202,6 +202,14 @@ pub fn warn_about_peer_port_beside_users(config: &Config) {
     }
 }
 
+/// Whether other machines can use the peer port to get around passwords, client certificates or the TLS
+/// secret.
+pub(crate) fn bypasses_protection(config: &Config, has_users: bool) -> bool {
+    let has_protection =
+        has_users || requires_client_certificates(config) || config.peer_tls.derived.is_some();
+    has_protection && open_peer_url(config).is_some()
+}
+
 fn open_peer_url(config: &Config) -> Option<&Url> {
     let is_protected = |url: &Url| url.scheme().is_tls() && config.peer_tls.settings.requires_certificate;
     config

@@ -10,6 +10,7 @@ use cluster::waiting::{CATCHING_UP, Waiting};
 use connections::Port;
 use connections::response::{HttpResponse, method_not_allowed, not_found};
 use consensus::{FollowerProgress, Role};
+use doctor::insight::PrefixQuota;
 use http::Method;
 use http::request::Parts;
 use metrics::Text;
@@ -85,12 +86,19 @@ impl MemberStatus for RunningMember {
         self.archiver.as_deref().map(Archiver::facts)
     }
 
+    fn prefix_quotas(&self) -> Option<Vec<PrefixQuota>> {
+        insight::prefix_quotas::report(&self.replica)
+    }
+
     fn prefix_usages(&self) -> Vec<PrefixUsage> {
         self.replica.prefix_counts.lasting(self.replica.now_ms())
     }
 
     fn write_metrics(&self, out: &mut Text) {
         audit::write_metrics(&self.console.audit, out);
+        for file in &self.console.insight.tls.lock().certificate_files {
+            out.add_certificate(&file.flag, file.not_before, file.not_after);
+        }
     }
 
     fn begin_console_request(&self, route: ConsoleRoute, request: &mut Parts) -> Option<AuditRecord> {

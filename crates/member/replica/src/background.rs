@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 use types::{ErrorKind, LeaseId};
 
+use crate::peer_tls;
 use crate::pending::ProposalResult;
 use crate::replica::Replica;
 use crate::request_ids::random_seed;
@@ -125,12 +126,15 @@ fn attributes(replica: &Replica) -> Attributes {
 async fn warn_without_leader(replica: Arc<Replica>) {
     loop {
         replica.status.wait_leaderless(LEADERLESS_WARNING_DELAY).await;
-        warn!(
-            cure = "start the other members, and open the peer ports between them. If a majority cannot \
-                    start any more, stop all and run `etcdutl recover DIRECTORY... --data-dir=NEW` with what \
-                    is left",
-            "this member has no leader"
-        );
+        let cure = match peer_tls::mismatch(&replica).await {
+            Some(mismatch) => mismatch.cure(),
+            None => {
+                "start the other members, and open the peer ports between them. If a majority cannot \
+                 start any more, stop all and run `etcdutl recover DIRECTORY... --data-dir=NEW` with what \
+                 is left"
+            }
+        };
+        warn!(cure, "this member has no leader");
         replica.status.wait_leader().await;
     }
 }

@@ -31,6 +31,7 @@ mod network_metrics;
 mod outgoing_transfers;
 pub mod pacer;
 mod peer_receiver;
+pub mod peer_tls;
 pub mod peers;
 pub mod pending;
 pub mod prefix_counts;

@@ -156,6 +156,24 @@ function showArchive() {
   byId("archive").replaceChildren(...facts.map(([name, value]) => element("div", {}, element("dt", {}, name), element("dd", {}, ...value))));
 }
 
+const QUOTA_ROWS_MAX = 10;
+
+function showQuotas() {
+  // A caller who may not see details gets no names.
+  const quotas = (state.member.prefix_quotas ?? []).filter((quota) => quota.prefix).slice(0, QUOTA_ROWS_MAX);
+  byId("quotas-section").hidden = !quotas.length;
+  const rows = quotas.map((quota) => {
+    const share = quota.bytes / quota.quota_bytes;
+    const ofQuota = element("small", {}, texts.ofQuota(number(share * 100), bytes(quota.quota_bytes)));
+    return element(
+      "tr", {}, element("td", { className: "name" }, code(quota.prefix), meter(share)),
+      element("td", { className: "number" }, bytes(quota.bytes), ofQuota),
+      numeric(share > 1 ? element("span", { className: "badge bad" }, texts.keysRefused) : muted(texts.keysAccepted)),
+    );
+  });
+  table("quotas", [["prefix"], ["size", "number"], ["newKeys", "number"]], rows);
+}
+
 function showPrefixes() {
   const values = {
     prefix: (usage) => usage.prefix, keys: (usage) => usage.keys, size: (usage) => usage.bytes,
@@ -245,6 +263,7 @@ export function showOverview(current, points, reason) {
   byId("limited").hidden = hasReport;
   byId("limited").textContent = state.details === "needs_root" ? texts.limitedToRoot : texts.limitedToKeelson;
   showArchive();
+  showQuotas();
   if (!hasReport) return;
   for (const title of document.querySelectorAll("[data-of-member]")) {
     title.textContent = texts[title.dataset.ofMember](state.member.name || state.member.id);

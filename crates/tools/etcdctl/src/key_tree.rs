@@ -32,6 +32,26 @@ pub struct Usage {
     pub prefix: Vec<u8>,
     pub keys: u64,
     pub bytes: u64,
+    /// Set if this very prefix has a `--prefix-quota`.
+    pub quota: Option<QuotaUse>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct QuotaUse {
+    /// The bytes that count toward the quota: with metadata, and without keys that have another quota.
+    pub bytes: u64,
+    pub quota_bytes: u64,
+}
+
+impl QuotaUse {
+    pub fn percent(self) -> u64 {
+        self.bytes.saturating_mul(100) / self.quota_bytes
+    }
+
+    pub fn text(self) -> String {
+        let state = if self.bytes > self.quota_bytes { ", full" } else { "" };
+        format!("{}% of {}{state}", self.percent(), types::print::size(self.quota_bytes))
+    }
 }
 
 impl Usage {
@@ -64,7 +84,7 @@ impl KeyTree {
         let mut usages = Vec::new();
         self.root.usages(&self.prefix, &mut usages);
         usages.sort_by_key(|usage| std::cmp::Reverse(usage.bytes));
-        usages.push(Usage { prefix: self.prefix, keys: self.root.keys, bytes: self.root.bytes });
+        usages.push(Usage { prefix: self.prefix, keys: self.root.keys, bytes: self.root.bytes, quota: None });
         usages
     }
 
@@ -92,7 +112,7 @@ impl Node {
         for (part, child) in &self.children {
             let prefix = [name, part].concat();
             if child.children.is_empty() {
-                usages.push(Usage { prefix, keys: child.keys, bytes: child.bytes })
+                usages.push(Usage { prefix, keys: child.keys, bytes: child.bytes, quota: None })
             } else {
                 child.usages(&prefix, usages)
             }

@@ -18,7 +18,6 @@ use thiserror::Error;
 
 pub use client;
 pub use endpoints::Discovery;
-pub use tls;
 
 /// Why a proxy does not start.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -1,8 +1,9 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::facts::{Clock, Directory, Measurements, SetAside, StatusFacts, UrlFailure};
+use crate::facts::{Certificate, Clock, Directory, Measurements, SetAside, StatusFacts, UrlFailure};
 use crate::texts::Language;
+use crate::tls_facts::CertificateFile;
 
 const NOW: i64 = 1_800_000_000;
 
@@ -105,6 +106,39 @@ fn certificate_is_reported_by_share_of_its_lifetime() {
     assert_eq!(with(1, 300), second("certificate-not-yet-valid", Critical));
     // One that is renewed every month is fine with a third of it left.
     assert_eq!(with(-20, 10), []);
+}
+
+#[test]
+fn certificate_file_is_reported_unless_a_handshake_has_shown_it() {
+    for (flag, count) in [("cert-file", 1), ("trusted-ca-file", 2)] {
+        let findings = found(|facts, at| {
+            let shown = certificate(-300 * DAY_SECS, 20 * DAY_SECS);
+            let Certificate { not_before, not_after, .. } = shown;
+            let file = CertificateFile { flag: flag.into(), not_before, not_after };
+            facts.members[at].tls.certificate_files = vec![file];
+            facts.members[at].certificates = vec![shown];
+        });
+        assert_eq!(findings, vec![second("certificate-ends", Warning); count].concat());
+    }
+}
+
+#[test]
+fn peer_tls_failure_is_reported_once_about_the_called_member() {
+    for (urls, id) in [(None, "peer-tls-fails"), (Some("https://a:1".to_owned()), "peer-scheme-differs")] {
+        let findings = found(|facts, at| {
+            for caller in [0, 2] {
+                facts.members[caller].tls.failed_handshakes.insert("2".into(), "why".into());
+            }
+            facts.members[at].tls.urls_for_own_scheme = urls;
+        });
+        assert_eq!(findings, second(id, Critical));
+    }
+}
+
+#[test]
+fn open_peer_port_is_only_a_note() {
+    let findings = found(|facts, at| facts.members[at].tls.is_peer_port_open = true);
+    assert_eq!(findings, second("open-peer-port", Note));
 }
 
 #[test]
@@ -483,6 +517,19 @@ fn watcher_is_in_the_future_only_beyond_the_revision_of_all_members() {
     };
     assert_eq!(with(1_000_001), []);
     assert_eq!(with(1_000_002), second("future-watch", Warning));
+}
+
+#[test]
+fn doctor_reports_a_prefix_near_its_quota_once_for_all_members() {
+    let with = |bytes| {
+        let quota = crate::insight::PrefixQuota { prefix: "/a/".into(), bytes, quota_bytes: 100 };
+        let member = MemberFacts { prefix_quotas: vec![quota], ..MemberFacts::default() };
+        let facts = ClusterFacts { members: vec![member; 3], ..ClusterFacts::default() };
+        Vec::from_iter(super::prefixes::quotas(&facts).iter().map(|finding| finding.id))
+    };
+    assert!(with(79).is_empty());
+    assert_eq!(with(100), ["prefix-nearly-full"]);
+    assert_eq!(with(101), ["prefix-full"]);
 }
 
 #[test]

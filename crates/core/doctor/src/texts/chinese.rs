@@ -189,6 +189,33 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             format!("{subject} 尚未更新。過期後連線會失敗。"),
             format!("更換 {} 的檔案。伺服器不需重新啟動就會重新讀取。", certificate_flag(*port)),
         ),
+        Problem::CertificateFileEnds { flag, left_secs } => Text::new(
+            match left_secs {
+                ..=0 => format!("{member} 的 {flag} 中有憑證已過期"),
+                left => format!("{member} 的 {flag} 中有憑證將在 {}後過期", span(*left, UNITS)),
+            },
+            "過期後，依賴它的新連線會失敗。成員的日誌記有它的名稱。",
+            "更新該憑證；若是不再使用的 CA，請將它移除。伺服器不需重新啟動。",
+        ),
+        Problem::PeerSchemeDiffers { id, urls } => Text::new(
+            format!("{member} 監聽的協定與成員清單中的 URL 不符"),
+            "其他成員都無法連到它。若以同樣方式重新啟動其餘成員，叢集就會停止。",
+            format!(
+                "在 --listen-peer-urls 同時列出 http 與 https URL。所有成員都完成後，執行：\
+                 etcdctl member update {id:x} --peer-urls={urls}"
+            ),
+        ),
+        Problem::PeerTlsFails { caller, why } => Text::new(
+            format!("{caller} 與 {member} 之間的 TLS 連線失敗"),
+            format!("{caller} 回報：{why}。"),
+            "先修正 TLS 設定，再重新啟動其他成員。不需要替換任何資料。",
+        ),
+        Problem::OpenPeerPort => Text::new(
+            format!("{member} 的成員間連接埠接受沒有憑證的連線"),
+            "能連到該連接埠的人不需密碼就能讀取及修改所有資料。",
+            "除非防火牆只允許成員連線，請在所有成員設定 KEELSON_TLS_SECRET 並同時監聽 http 與 https，\
+             再以 `etcdctl member update` 變更每個 URL，最後移除 http。",
+        ),
         Problem::CertificateNotYetValid { port, subject, in_secs } => Text::new(
             format!("{member} 的{}憑證要在 {}後才生效", port_name(*port), span(*in_secs, UNITS)),
             format!("簽發 {subject} 的機器時鐘過快，或本機時鐘過慢。"),
@@ -242,6 +269,23 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             } else {
                 "查看佔用空間的鍵（etcdctl du），刪除或壓縮，或提高 --quota-backend-bytes。"
             },
+        ),
+        Problem::PrefixNearlyFull(quota) | Problem::PrefixFull(quota) => Text::new(
+            format!(
+                "{}已使用 {}，配額為 {}",
+                match quota.prefix.as_str() {
+                    "" => "某個前綴（名稱僅 root 可見）".to_owned(),
+                    prefix => format!("前綴 {prefix:?} "),
+                },
+                size(quota.bytes),
+                size(quota.quota_bytes)
+            ),
+            if quota.is_exceeded() {
+                "此前綴下的新鍵會被拒絕。更新、刪除與其他前綴不受影響。"
+            } else {
+                "超過配額後，此前綴下的新鍵會被拒絕。"
+            },
+            "找出寫入者（etcdctl top）並刪除鍵，或提高 --prefix-quota。",
         ),
         Problem::EtcdNeedsQuota { bytes } => Text::new(
             "資料可能只因經過壓縮才未超出配額",

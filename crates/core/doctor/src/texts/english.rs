@@ -219,6 +219,33 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
                 certificate_flag(*port)
             ),
         ),
+        Problem::CertificateFileEnds { flag, left_secs } => Text::new(
+            match left_secs {
+                ..=0 => format!("A certificate in {flag} of {member} has ended"),
+                left => format!("A certificate in {flag} of {member} ends in {}", span(*left, UNITS)),
+            },
+            "New connections that rely on it fail once it has ended. The member's log has its name.",
+            "Renew it, or remove it if it is an unused CA. The server needs no restart.",
+        ),
+        Problem::PeerSchemeDiffers { id, urls } => Text::new(
+            format!("{member} does not listen with the scheme of its listed peer URL"),
+            "No member can call it. The cluster stops if the others are restarted in the same way.",
+            format!(
+                "Put both an http and an https URL into --listen-peer-urls. Once all members have both, \
+                 run: etcdctl member update {id:x} --peer-urls={urls}"
+            ),
+        ),
+        Problem::PeerTlsFails { caller, why } => Text::new(
+            format!("TLS fails between {caller} and {member}"),
+            format!("{caller} reports: {why}."),
+            "Correct the TLS settings before you restart another member. No data needs to be replaced.",
+        ),
+        Problem::OpenPeerPort => Text::new(
+            format!("The peer port of {member} accepts callers without a certificate"),
+            "Whoever reaches that port can read and change all data, without a password.",
+            "Unless a firewall admits only members, set KEELSON_TLS_SECRET and listen on both http and \
+             https on all members. Then change each URL with `etcdctl member update`, and drop http.",
+        ),
         Problem::CertificateNotYetValid { port, subject, in_secs } => Text::new(
             format!(
                 "The certificate of {member} on its {} port is valid only in {}",
@@ -296,6 +323,23 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
                 "See what fills it (etcdctl du), delete or compact, or raise \
             --quota-backend-bytes."
             },
+        ),
+        Problem::PrefixNearlyFull(quota) | Problem::PrefixFull(quota) => Text::new(
+            format!(
+                "{} uses {} of its quota of {}",
+                match quota.prefix.as_str() {
+                    "" => "A prefix, whose name only root may see,".to_owned(),
+                    prefix => format!("The prefix {prefix:?}"),
+                },
+                size(quota.bytes),
+                size(quota.quota_bytes)
+            ),
+            if quota.is_exceeded() {
+                "New keys below it are refused. Updates, deletions and other prefixes still work."
+            } else {
+                "Above the quota, new keys below it are refused."
+            },
+            "Find its writer (etcdctl top) and delete keys, or raise --prefix-quota.",
         ),
         Problem::EtcdNeedsQuota { bytes } => Text::new(
             "The data may fit the quota only because it is compressed",

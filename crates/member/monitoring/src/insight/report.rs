@@ -9,7 +9,7 @@ use serde::Serialize;
 use settings::{KEELSON_VERSION, VERSION};
 
 use super::samples::RequestRate;
-use super::{Insight, disks};
+use super::{Insight, disks, peer_tls, prefix_quotas};
 
 /// The state and load of this member, as `/keelson/insight` returns them.
 #[derive(Serialize)]
@@ -93,8 +93,10 @@ impl PrefixReport {
 pub(crate) fn with_details(mut report: MemberReport, shows_details: bool) -> MemberReport {
     if !shows_details {
         report.flags = None;
+        prefix_quotas::remove_names(&mut report.prefix_quotas);
         report.archive = report.archive.map(doctor::Archive::without_details);
         report.console_url = None;
+        report.tls = report.tls.without_details();
         disks::without_paths(&mut report.directories);
         disks::with_names_only(&mut report.set_aside);
     }
@@ -124,6 +126,7 @@ pub(crate) fn member_report(insight: &Insight) -> MemberReport {
         db_size_in_use: insight.replica.store.size_in_use(),
         db_size_plain: insight.replica.store.plain_bytes(),
         quota: insight.replica.config.quota_backend_bytes.unwrap_or(0),
+        prefix_quotas: prefix_quotas::report(&insight.replica).unwrap_or_default(),
         memory_bytes: diagnostics::process::resident_bytes(),
         memory_limit_bytes: insight.replica.memory_limit().0,
         uptime_secs: insight.replica.now_ms() / 1000,
@@ -141,6 +144,7 @@ pub(crate) fn member_report(insight: &Insight) -> MemberReport {
         is_root_password_unused: call_middleware::first_user::is_password_unused(&insight.replica),
         audit_dropped: insight.audit.dropped_lines(),
         leases: insight.replica.leases().view().len() as u64,
+        tls: peer_tls::facts(insight),
         two_histories,
         archive: insight.archiver.as_ref().map(|archiver| archiver.facts()),
         damage: cluster::lost_files::notice(&insight.replica)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use connections::{BoundSocket, Security, SpareFiles, TlsAcceptor};
 use logging::fields::json;
+use monitoring::CertificateUsers;
 use settings::{Config, Tls, Url};
 use tracing::info;
 
@@ -70,6 +71,16 @@ impl Listeners {
             peer_connections_max,
             spare_files: SpareFiles::default(),
         })
+    }
+
+    pub(crate) fn certificate_users(&self, peer_client: Option<tls::Client>) -> CertificateUsers {
+        let server = |listener: &Listener| Some(listener.bound.security.tls.as_ref()?.server.clone());
+        let peer_port = self.peer.iter().find_map(server);
+        CertificateUsers {
+            client_port: self.client.iter().chain(&self.client_http).chain(&self.metrics).find_map(server),
+            peer_client: peer_client.filter(|_| peer_port.is_some()),
+            peer_port,
+        }
     }
 
     /// Makes the client ports refuse TCP connections until they are served. The ports stay bound.

@@ -287,7 +287,7 @@ async fn serve(
     let peer_ports = shell.ports(&shell.peer_runtimes);
     peer_ports.serve_peers(&mut listeners, &Router::peers(endpoints(Port::Peer), peer_routes));
     shell.early.pass_to(endpoints(Port::Metrics));
-    spawn_periodic_tasks(shell, parts);
+    spawn_periodic_tasks(process, shell, parts);
     monitoring::console_address::log(&parts.replica.config);
 
     let status = &parts.replica.status;
@@ -502,11 +502,14 @@ fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
 
 /// Spawns the periodic tasks on one runtime, so that its thread wakes only once for timers that expire
 /// together.
-fn spawn_periodic_tasks(shell: &Shell, parts: &MemberParts) {
+fn spawn_periodic_tasks(process: &Process<'_>, shell: &Shell, parts: &MemberParts) {
     let runtime = shell.runtimes.handle(0);
     let _runtime = runtime.enter();
     cluster::periodic::spawn_tasks(&parts.replica, &shell.context);
     spawn(monitoring::collect_insight(parts.insight.clone()));
+    spawn(monitoring::watch_peer_tls(parts.insight.clone()));
+    let certificate_users = process.listeners.certificate_users(process.tls.clone());
+    spawn(monitoring::watch_certificates(parts.insight.clone(), certificate_users));
     spawn(crate::memory::follow_limit(parts.replica.clone()));
     if let Some(archiver) = &parts.archiver {
         spawn(archiver::limit_hold(archiver.clone()));

@@ -94,6 +94,10 @@ impl Out {
                     self.quoted("Prefix", &usage.prefix);
                     self.line("Keys", usage.keys);
                     self.line("Bytes", usage.bytes);
+                    if let Some(quota) = usage.quota {
+                        self.line("QuotaUsedBytes", quota.bytes);
+                        self.line("QuotaBytes", quota.quota_bytes);
+                    }
                     self.end();
                 }
             }

@@ -188,7 +188,8 @@ impl Out {
     fn usage(&mut self, usage: &Usage) {
         let (size, name) = (print::size(usage.bytes), usage.name(self.style.hex));
         let unit = if usage.keys == 1 { "key " } else { "keys" };
-        line!(self, "{size:>8} {:>10} {unit}  {name}", usage.keys);
+        let quota = usage.quota.map(|quota| format!("  (quota: {})", quota.text())).unwrap_or_default();
+        line!(self, "{size:>8} {:>10} {unit}  {name}{quota}", usage.keys);
     }
 
     /// Prints only healthy endpoints; the others are reported on standard error.

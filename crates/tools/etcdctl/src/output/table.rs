@@ -115,11 +115,18 @@ pub fn hashes(all: &[(String, pb::HashKvResponse)]) -> Table {
 }
 
 fn usages(all: &[Usage]) -> Table {
-    Table {
+    let mut table = Table {
         header: vec!["PREFIX", "KEYS", "SIZE"],
         rows: all
             .iter()
             .map(|usage| vec![usage.name(false), usage.keys.to_string(), size(usage.bytes)])
             .collect(),
+    };
+    if all.iter().any(|usage| usage.quota.is_some()) {
+        table.header.push("QUOTA");
+        for (row, usage) in table.rows.iter_mut().zip(all) {
+            row.push(usage.quota.map(|quota| quota.text()).unwrap_or_default());
+        }
     }
+    table
 }

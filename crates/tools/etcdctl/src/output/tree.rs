@@ -50,11 +50,16 @@ pub fn of(output: &Output, hex: bool) -> Value {
         })),
         Output::Tree(tree) => node(&tree.prefix, &tree.root),
         Output::Usage(all) => list(all.iter().map(|usage| {
-            map([
+            let mut entries = vec![
                 ("prefix", Value::Bytes(usage.prefix.clone().into())),
                 uint("keys", usage.keys),
                 uint("bytes", usage.bytes),
-            ])
+            ];
+            if let Some(quota) = usage.quota {
+                entries.push(uint("quota_used_bytes", quota.bytes));
+                entries.push(uint("quota_bytes", quota.quota_bytes));
+            }
+            map(entries)
         })),
         Output::Diagnosis(found) => {
             let members = list(found.members.iter().cloned().map(Value::Text));

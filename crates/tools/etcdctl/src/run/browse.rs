@@ -1,5 +1,7 @@
 //! The commands `ls`, `tree` and `du`, which etcd's etcdctl lacks.
 
+mod quotas;
+
 use proto::etcdserverpb::RangeResponse;
 use proto::mvccpb::KeyValue;
 use undo::Selection;
@@ -12,6 +14,7 @@ use crate::failure::Failure;
 use crate::key_tree::{KeyTree, printable};
 use crate::output::{Output, size};
 use crate::ranges;
+use quotas::Quotas;
 
 pub async fn ls(context: &Context, ls: &Ls) -> Result<(), Failure> {
     let selection = Selection::prefix(&prefix(&ls.words)?);
@@ -69,12 +72,22 @@ pub async fn du(context: &Context, du: &Du) -> Result<(), Failure> {
     let prefix = prefix(&du.words)?;
     let client = context.connect().await?;
     let mut root = KeyTree::new(&prefix, du.depth.max(1) as usize);
+    let mut quotas = Quotas::request(context, &client, &prefix).await;
+
     let mut pages = Pages::new(&client, ranges::under(&prefix), 0, false);
     while let Some(page) = pages.next().await? {
         for pair in page.kvs {
             let bytes = (pair.key.len() + pair.value.len()) as u64;
             root.add_from_first_name(&pair.key, du.separator.as_bytes(), bytes);
+            quotas.add(&pair);
         }
     }
-    context.show(&Output::Usage(root.usages()))
+
+    let mut usages = root.usages();
+    for usage in &mut usages {
+        usage.quota = quotas.take(&usage.prefix);
+    }
+    context.show(&Output::Usage(usages))?;
+    quotas.note_nearly_full(context.style.hex);
+    Ok(())
 }

@@ -1,0 +1,82 @@
+//! Reports the mistakes that [`replica::peer_tls`] finds, in the log and for `doctor`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use doctor::TlsFacts;
+use futures_util::future::BoxFuture;
+use replica::Replica;
+use replica::peer_tls::{FailedHandshake, failed_handshakes, urls_for_own_scheme};
+use tls::PeerMismatch;
+use tracing::warn;
+use types::MemberId;
+
+use super::Insight;
+use crate::policy::bypasses_protection;
+
+/// The first check comes soon, because the operator may be about to restart the next member.
+const FIRST_DELAY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A mismatch counts for this long unless the member connects, because a timeout can hide it from one check.
+const MISMATCH_AGE_MAX: Duration = Duration::from_secs(30);
+
+/// Checks at regular intervals, logs each mistake once while it lasts, and never returns.
+pub fn watch_peer_tls(insight: Arc<Insight>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let replica = &insight.replica;
+        let mut had_wrong_scheme = false;
+        let mut mismatches = BTreeMap::new();
+        tokio::time::sleep(FIRST_DELAY).await;
+        loop {
+            let corrected = urls_for_own_scheme(replica);
+            if let Some(urls) = &corrected
+                && !had_wrong_scheme
+            {
+                warn_of_scheme(replica, urls);
+            }
+            had_wrong_scheme = corrected.is_some();
+
+            update_mismatches(replica, &mut mismatches).await;
+            let cures = mismatches.iter().map(|(id, (mismatch, _))| (id.to_string(), mismatch.cure().into()));
+            insight.tls.lock().failed_handshakes = cures.collect();
+
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    })
+}
+
+/// `known` has the mismatch with each member, and when it was last seen.
+async fn update_mismatches(replica: &Replica, known: &mut BTreeMap<MemberId, (PeerMismatch, Instant)>) {
+    for FailedHandshake { member, mismatch, error } in failed_handshakes(replica).await {
+        let previous = known.insert(member.id, (mismatch, Instant::now()));
+        if previous.is_none_or(|(previous, _)| previous != mismatch) {
+            let cure = mismatch.cure();
+            warn!("remote-peer-id" = %member.id, error, cure, "TLS fails between this member and another");
+        }
+    }
+    known.retain(|id, (_, seen)| {
+        seen.elapsed() < MISMATCH_AGE_MAX && replica.peers.active_since(*id).is_none()
+    });
+}
+
+fn warn_of_scheme(replica: &Replica, urls: &str) {
+    let id = replica.id;
+    warn!(
+        cure = format!(
+            "restart no other member like this one, or the cluster stops. Put both an http and an https URL \
+             into --listen-peer-urls. Once all members have both, run `etcdctl member update {id} \
+             --peer-urls={urls}`, and only then drop the other scheme"
+        ),
+        "this member does not listen with the scheme of its listed peer URL, so no member can call it"
+    );
+}
+
+pub(super) fn facts(insight: &Insight) -> TlsFacts {
+    let replica = &insight.replica;
+    TlsFacts {
+        urls_for_own_scheme: urls_for_own_scheme(replica),
+        is_peer_port_open: bypasses_protection(&replica.config, replica.status.auth_enabled()),
+        ..insight.tls.lock().clone()
+    }
+}
