@@ -41,6 +41,7 @@ mod replacement;
 mod scale_down;
 mod security;
 mod shared_connection;
+mod sharing;
 mod soak;
 mod tls;
 mod traces;
@@ -95,6 +96,7 @@ fn main() -> ExitCode {
         ("scripts", script::trials::with_etcd("")),
         ("security", security::trials()),
         ("shared_connection", shared_connection::trials()),
+        ("sharing", sharing::trials()),
         ("soak", soak::trials()),
         ("tls", tls::trials()),
         ("traces", traces::trials()),

@@ -86,6 +86,14 @@ fn flags_have_the_keys_of_etcds_config_file() {
 }
 
 #[test]
+fn malformed_prefix_quota_and_compact_when_full_stop_the_start() {
+    assert!(usage(&["--prefix-quota=/a/"]).contains("PREFIX=SIZE"));
+    for flag in ["--compact-when-full=-5m", "--compact-when-full=5ms"] {
+        assert!(usage(&[flag]).contains("at least 1s"), "{flag}");
+    }
+}
+
+#[test]
 fn wait_for_all_bootstrap_members_keeps_its_former_flag_and_variable() {
     let by_flag = settings(&["--wait-for-all-founders", "--strict-flags"], &[]);
     let by_variable = settings(&["--strict-flags"], &[("ETCD_WAIT_FOR_ALL_FOUNDERS", "true")]);
