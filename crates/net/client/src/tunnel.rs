@@ -47,7 +47,7 @@ impl HttpProxy {
             return None;
         }
         let to = dialer::join_host_port(host, port);
-        let matcher = Matcher::builder().https(self.url.as_str()).no(self.exceptions_at(port)).build();
+        let matcher = Matcher::builder().https(self.url.as_str()).no(self.exceptions_at(port)).build_lossy();
         let uri: Uri = format!("https://{to}").parse().ok()?;
         let proxy = matcher.intercept(&uri)?;
         Some(Tunnel { proxy, to })
