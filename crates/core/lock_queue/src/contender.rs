@@ -154,6 +154,11 @@ impl Contender {
         }
     }
 
+    /// Whether the next step is the transaction that may create the key. No other step does.
+    pub fn is_entering(&self) -> bool {
+        matches!(self.state, State::Entering)
+    }
+
     /// Processes the response to the transaction of the last step.
     pub fn responded(&mut self, response: TxnResponse) {
         let header = response.header.unwrap_or_default();

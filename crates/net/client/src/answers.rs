@@ -1,7 +1,5 @@
 //! Calls whose response is a stream of messages.
 
-use std::time::Instant;
-
 use http::uri::PathAndQuery;
 use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeStreamResponse, SnapshotRequest, SnapshotResponse};
@@ -117,11 +115,15 @@ where
     }
 
     async fn first(&mut self) -> Result<Option<A>, Error> {
-        let deadline = self.client.timeout.map(|timeout| Instant::now() + timeout);
+        let deadline = self.client.deadline();
         let mut attempt = 0;
         loop {
             let generation = self.client.token_generation();
-            let failure = match self.begin().await {
+            let begun = tokio::select! {
+                begun = self.begin() => begun,
+                error = self.client.unreachable_after_timeout() => return Err(error),
+            };
+            let failure = match begun {
                 Ok((first, stream)) => {
                     self.state = State::Open(Box::new(stream));
                     return Ok(first);

@@ -14,14 +14,14 @@
 //! Attempts are made in rounds, with a wait after each round. A round has as many attempts as a majority of
 //! the endpoints. All limits are those of etcd's own client.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use grpc_encoding::EncodedCodec;
 use http::uri::PathAndQuery;
 use prost::Message;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::client::Grpc;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, IntoStreamingRequest, Request, Response, Status, Streaming};
@@ -29,7 +29,7 @@ use tonic_prost::ProstCodec;
 use tracing::warn;
 use types::ErrorKind;
 
-use crate::channel::Channel;
+use crate::channel::{Channel, Route};
 use crate::error::{Failure, Lost};
 use crate::{Client, Error};
 
@@ -89,14 +89,46 @@ impl Client {
         request: Bytes,
         retry: Retry,
     ) -> Result<Response<Bytes>, Error> {
-        let deadline = self.timeout.map(|timeout| Instant::now() + timeout);
-        let work = self.call_with_retries(path, request, retry, deadline);
-        let Some(deadline) = deadline else {
+        let Some(deadline) = self.deadline() else {
+            return self.call_with_retries(path, request, retry, None, None).await;
+        };
+        let route = Route::default();
+        let work = self.call_with_retries(path, request, retry, Some(deadline), Some(&route));
+        match timeout_at(deadline, work).await {
+            Ok(result) => result,
+            Err(_) if route.is_sent() => Err(Error::Deadline(None)),
+            Err(_) => Err(Error::Deadline(self.core.channel.why_unconnected())),
+        }
+    }
+
+    /// The deadline of a call that begins now.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        Instant::now().checked_add(self.timeout?)
+    }
+
+    /// Waits for the result of a background task, within the client's timeout.
+    pub(crate) async fn within_timeout<T>(
+        &self,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let Some(limit) = self.timeout else {
             return work.await;
         };
-        timeout_at(deadline.into(), work)
-            .await
-            .unwrap_or_else(|_| Err(Error::Deadline(self.core.channel.last_failure())))
+        timeout(limit, work).await.unwrap_or_else(|_| Err(Error::Deadline(self.core.channel.last_failure())))
+    }
+
+    /// Returns an error once the client's timeout has passed and no member is connected. This limits the
+    /// opening of a stream, whose first message may take any time.
+    pub(crate) async fn unreachable_after_timeout(&self) -> Error {
+        let Some(limit) = self.timeout else {
+            return std::future::pending().await;
+        };
+        loop {
+            sleep(limit).await;
+            if let Some(why) = self.core.channel.why_unconnected() {
+                return Error::Deadline(Some(why));
+            }
+        }
     }
 
     async fn call_with_retries(
@@ -105,14 +137,18 @@ impl Client {
         request: Bytes,
         retry: Retry,
         deadline: Option<Instant>,
+        route: Option<&Route>,
     ) -> Result<Response<Bytes>, Error> {
         let mut attempt = 0;
         loop {
             let token_generation = self.token_generation();
-            let failure = match self.attempt(path, request.clone(), deadline).await {
+            let failure = match self.attempt(path, request.clone(), deadline, route).await {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
+            if let Some(route) = route {
+                route.clear();
+            }
             attempt += 1;
             self.recover(path, failure, retry, attempt, token_generation, deadline).await?;
         }
@@ -153,8 +189,12 @@ impl Client {
         path: &'static str,
         message: Bytes,
         deadline: Option<Instant>,
+        route: Option<&Route>,
     ) -> Result<Response<Bytes>, Failure> {
         let mut request = self.request(message);
+        if let Some(route) = route {
+            request.extensions_mut().insert(route.clone());
+        }
         if let Some(deadline) = deadline {
             request.set_timeout(deadline.saturating_duration_since(Instant::now()));
         }
@@ -166,6 +206,7 @@ impl Client {
         let kind = |status: &Status| ErrorKind::from_text(status.message());
         let retry_if = |may| if may { Next::Retry } else { Next::GiveUp };
         match failure {
+            Failure::Lost(lost) if lost.is_closed => Next::GiveUp,
             Failure::Lost(lost) if lost.is_not_etcd && self.core.channel.len() == 1 => Next::GiveUp,
             Failure::Lost(Lost { is_unprocessed, .. }) => retry_if(*is_unprocessed || retry == Retry::Always),
             Failure::Status(status) if self.may_renew(kind(status)) => Next::RenewToken,
@@ -213,7 +254,8 @@ impl Client {
             let request = Bytes::from(request.encode_to_vec());
             let mut attempt = 0;
             loop {
-                let response = self.attempt("/etcdserverpb.Auth/Authenticate", request.clone(), None).await;
+                let response =
+                    self.attempt("/etcdserverpb.Auth/Authenticate", request.clone(), None, None).await;
                 let error = match response {
                     Ok(response) => return decode(response.into_inner()),
                     Err(failure) => Error::from(failure),
@@ -257,6 +299,7 @@ impl Client {
         reopen: Reopen,
         path: &'static str,
         messages: S,
+        route: Option<Route>,
     ) -> Result<Streaming<A>, Error>
     where
         Q: Message + 'static,
@@ -267,7 +310,10 @@ impl Client {
         if reopen.renew_token {
             self.renew_token(self.token_generation()).await?;
         }
-        let request = self.request(messages).into_streaming_request();
+        let mut request = self.request(messages).into_streaming_request();
+        if let Some(route) = route {
+            request.extensions_mut().insert(route);
+        }
         let codec = ProstCodec::<Q, A>::default();
         let path = PathAndQuery::from_static(path);
         Ok(self.grpc().streaming(request, path, codec).await?.into_inner())
@@ -291,10 +337,12 @@ pub(crate) async fn next_message<A>(stream: &mut Option<Streaming<A>>) -> Result
     let Some(stream) = stream else {
         return std::future::pending().await;
     };
-    match stream.message().await? {
-        Some(response) => Ok(response),
-        None => Err(Status::unavailable("the stream has ended").into()),
-    }
+    stream.message().await?.ok_or_else(stream_ended)
+}
+
+/// The error for the end of a stream that should have gone on.
+pub(crate) fn stream_ended() -> Error {
+    Status::unavailable("the stream has ended").into()
 }
 
 /// Varies a duration randomly by up to a tenth.

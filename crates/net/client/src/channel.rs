@@ -3,10 +3,13 @@
 //! Each endpoint has a [`Subchannel`], which connects to it, and reconnects when the connection breaks. Calls
 //! use the connected subchannels round-robin, and wait while none is connected. A call that has certainly not
 //! been sent moves to the next subchannel, without an error for the caller.
+//!
+//! The round begins at a random member. Otherwise all instances of a program would have their watches and
+//! leases at the same one.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -38,14 +41,43 @@ struct Shared {
     next_index: AtomicUsize,
 }
 
+/// An extension of a request, in which the channel records the connection that carries the request.
+#[derive(Clone, Default)]
+pub(crate) struct Route(Arc<parking_lot::Mutex<Option<Carrier>>>);
+
+type Carrier = (Weak<Subchannel>, Weak<SendRequest>);
+
+impl Route {
+    pub(crate) fn is_sent(&self) -> bool {
+        self.0.lock().is_some()
+    }
+
+    pub(crate) fn clear(&self) {
+        *self.0.lock() = None;
+    }
+
+    /// Stops sending new calls on the request's connection. Its member is used again once it has responded
+    /// on a new connection.
+    pub(crate) fn retire(&self) {
+        if let Some((subchannel, sender)) = &*self.0.lock()
+            && let (Some(subchannel), Some(sender)) = (subchannel.upgrade(), sender.upgrade())
+        {
+            subchannel.retire(&sender);
+        }
+    }
+}
+
 impl Channel {
     /// Starts to connect to all endpoints.
     pub(crate) fn new(endpoints: Vec<Endpoint>, dialer: Arc<Dialer>) -> Self {
-        let subchannels = subchannels(endpoints, &[], &dialer);
+        Channel::of(subchannels(endpoints, &[], &dialer), dialer)
+    }
+
+    fn of(subchannels: Arc<[Arc<Subchannel>]>, dialer: Arc<Dialer>) -> Self {
         Channel(Arc::new(Shared {
             dialer,
             subchannels: watch::Sender::new(subchannels),
-            next_index: AtomicUsize::new(0),
+            next_index: AtomicUsize::new(fastrand::usize(..)),
         }))
     }
 
@@ -57,11 +89,7 @@ impl Channel {
     /// Returns a channel that uses only `endpoints`, and reuses existing connections to them.
     pub(crate) fn only(&self, endpoints: Vec<Endpoint>) -> Self {
         let subchannels = subchannels(endpoints, &self.0.subchannels.borrow(), &self.0.dialer);
-        Channel(Arc::new(Shared {
-            dialer: self.0.dialer.clone(),
-            subchannels: watch::Sender::new(subchannels),
-            next_index: AtomicUsize::new(0),
-        }))
+        Channel::of(subchannels, self.0.dialer.clone())
     }
 
     /// Returns a channel to the same endpoints whose connections are marked as coming from an operator. A
@@ -88,12 +116,24 @@ impl Channel {
         if subchannels.iter().any(|subchannel| subchannel.sender().is_some()) {
             return None;
         }
-        subchannels.iter().find_map(|subchannel| match &*subchannel.state.borrow() {
-            State::Down(Some(cause)) => {
-                Some(Unreachable { endpoint: subchannel.endpoint.to_string(), cause: cause.clone() })
-            }
-            _ => None,
+        subchannels.iter().find_map(|subchannel| {
+            let cause = match &*subchannel.state.borrow() {
+                State::Down(cause) => cause.clone()?,
+                State::Closed => Cause::Io(SHUTTING_DOWN.into()),
+                State::Up(_) => return None,
+            };
+            Some(Unreachable { endpoint: subchannel.endpoint.to_string(), cause })
         })
+    }
+
+    /// Like [`Channel::last_failure`], but attempts to connect that are still running count as timed out.
+    pub(crate) fn why_unconnected(&self) -> Option<Unreachable> {
+        let subchannels = self.0.subchannels.borrow().clone();
+        if subchannels.iter().any(|subchannel| subchannel.sender().is_some()) {
+            return None;
+        }
+        let endpoint = subchannels.first()?.endpoint.to_string();
+        Some(self.last_failure().unwrap_or(Unreachable { endpoint, cause: Cause::Timeout }))
     }
 
     /// Waits until a member is connected. Fails once the latest attempt to connect has failed for every
@@ -109,6 +149,7 @@ impl Channel {
                     // The connection has closed. The subchannel's task will soon change the state to `Down`.
                     State::Up(_) => {}
                     State::Down(cause) => down += usize::from(cause.is_some()),
+                    State::Closed => down += 1,
                 }
             }
             if let (true, Some(failure)) = (down == states.len(), self.last_failure()) {
@@ -127,10 +168,11 @@ impl Channel {
         order.take(subchannels.len()).find_map(|subchannel| Some((subchannel.clone(), subchannel.sender()?)))
     }
 
-    /// Waits until a member is connected, and returns the next connected one in round-robin order.
-    async fn ready(&self) -> (Arc<Subchannel>, Arc<SendRequest>) {
+    /// Waits until a member is connected, and returns the next connected one in round-robin order. Fails if
+    /// none will ever be.
+    async fn ready(&self) -> Result<(Arc<Subchannel>, Arc<SendRequest>), Lost> {
         if let Some(ready) = self.next_connected() {
-            return ready;
+            return Ok(ready);
         }
         loop {
             let mut news = self.0.subchannels.subscribe();
@@ -139,7 +181,10 @@ impl Channel {
                 subchannels.iter().map(|subchannel| subchannel.state.subscribe()).collect();
             // Check again after subscribing, so that a connection made in between is not missed.
             if let Some(ready) = self.next_connected() {
-                return ready;
+                return Ok(ready);
+            }
+            if states.iter().all(|state| matches!(*state.borrow(), State::Closed)) {
+                return Err(Lost { is_closed: true, ..Lost::default() });
             }
             let changes = states.iter_mut().map(|state| Box::pin(state.changed()));
             tokio::select! {
@@ -150,8 +195,12 @@ impl Channel {
     }
 
     async fn send(self, mut request: Request<Body>) -> Result<Response<ResponseBody>, Lost> {
+        let route = request.extensions_mut().remove::<Route>();
         loop {
-            let (subchannel, sender) = self.ready().await;
+            let (subchannel, sender) = self.ready().await?;
+            if let Some(route) = &route {
+                *route.0.lock() = Some((Arc::downgrade(&subchannel), Arc::downgrade(&sender)));
+            }
             subchannel.set_target(&mut request);
             match SendRequest::clone(&sender).try_send_request(request).await {
                 Ok(response) if !is_grpc(&response) => return Err(subchannel.not_grpc(response.status())),
@@ -163,6 +212,9 @@ impl Channel {
                     Some(unsent) => {
                         subchannel.retire(&sender);
                         request = unsent;
+                        if let Some(route) = &route {
+                            route.clear();
+                        }
                     }
                     None => {
                         let error = error.into_error();
@@ -220,7 +272,20 @@ enum State {
     /// Not connected, with the cause if an attempt has failed.
     Down(Option<Cause>),
     Up(Arc<SendRequest>),
+    /// The task that connects has ended with its runtime.
+    Closed,
 }
+
+/// Closes a subchannel when its task is dropped, so that calls from another runtime don't wait forever.
+struct CloseOnDrop(watch::Sender<State>);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        self.0.send_replace(State::Closed);
+    }
+}
+
+const SHUTTING_DOWN: &str = "the runtime is shutting down";
 
 /// The wait before reconnecting after the first failure. Each further failure multiplies the wait by 1.6, up
 /// to `PAUSE_MAX`.
@@ -237,8 +302,8 @@ impl Subchannel {
             state: watch::Sender::new(State::Down(None)),
             task: parking_lot::Mutex::new(None),
         });
-        let task =
-            tasks::spawn(keep_connected(subchannel.endpoint.clone(), subchannel.state.clone(), dialer));
+        let state = CloseOnDrop(subchannel.state.clone());
+        let task = tasks::spawn(keep_connected(subchannel.endpoint.clone(), state, dialer));
         *subchannel.task.lock() = Some(task);
         subchannel
     }
@@ -276,7 +341,7 @@ impl Subchannel {
 
     /// Builds the error for a call that failed on this subchannel and may have been carried out.
     fn lost(&self, cause: String) -> Lost {
-        Lost { endpoint: self.endpoint.to_string(), cause, is_unprocessed: false, is_not_etcd: false }
+        Lost { endpoint: self.endpoint.to_string(), cause, ..Lost::default() }
     }
 
     /// Builds the error for a call whose response is plain HTTP instead of gRPC.
@@ -330,7 +395,8 @@ fn is_unprocessed(error: &hyper::Error) -> bool {
 }
 
 /// Connects to `endpoint`, and reconnects whenever the connection is lost.
-async fn keep_connected(endpoint: Endpoint, state: watch::Sender<State>, dialer: Arc<Dialer>) {
+async fn keep_connected(endpoint: Endpoint, state: CloseOnDrop, dialer: Arc<Dialer>) {
+    let state = &state.0;
     let mut failures = 0;
     loop {
         let overdue = |cause| drop(state.send_replace(State::Down(Some(cause))));
@@ -338,7 +404,7 @@ async fn keep_connected(endpoint: Endpoint, state: watch::Sender<State>, dialer:
             Ok(connection) => {
                 let begin = Instant::now();
                 debug!(%endpoint, "connected");
-                offer(&endpoint, connection, &state).await;
+                offer(&endpoint, connection, state).await;
                 failures = if begin.elapsed() < STABLE_AFTER { failures + 1 } else { 0 };
             }
             Err(cause) => {
@@ -359,7 +425,7 @@ async fn offer(endpoint: &Endpoint, connection: Connection, state: &watch::Sende
     let mut states = state.subscribe();
     tokio::select! {
         ended = connection.ended => {
-            let cause = ended.unwrap_or_else(|_| "the runtime is shutting down".into());
+            let cause = ended.unwrap_or_else(|_| SHUTTING_DOWN.into());
             info!(%endpoint, %cause, "connection lost");
             state.send_replace(State::Down(Some(Cause::Io(cause))));
         }

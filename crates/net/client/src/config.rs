@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+/// The default and the minimum of [`Config::keep_alive_interval`]. Servers treat clients that ping more often
+/// than every five seconds as attackers, and close the connection.
+pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The default of [`Config::keep_alive_timeout`].
 pub(crate) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -27,15 +30,17 @@ pub struct Config {
     pub user: Option<User>,
     /// How long to wait for the login, and for a connection before its endpoint is reported as unreachable.
     /// Zero means no limit. After the report, the attempt to connect continues in the background until it has
-    /// lasted 20 seconds.
+    /// lasted 20 seconds. Once a member is connected, the login may take `call_timeout` if that is longer.
     pub dial_timeout: Duration,
-    /// The timeout of a call, including its retries. There is none by default, and streams have none. If no
-    /// time is left for another attempt, the call fails with the last attempt's error.
+    /// The timeout of a call, including its retries. There is none by default. If no time is left for another
+    /// attempt, the call fails with the last attempt's error. For a watch or another stream, it limits only
+    /// the wait for the first connection.
     pub call_timeout: Option<Duration>,
-    /// How long a connection may be silent before the client sends a ping. By default, no pings are sent. The
-    /// minimum is ten seconds, because servers treat frequent pings as an attack.
+    /// How long a connection may be silent before the client sends a ping. The default and the minimum are
+    /// ten seconds. With `None`, no pings are sent, and a watch stays with a member that hangs.
     pub keep_alive_interval: Option<Duration>,
     /// How long the response to a ping may take before the connection counts as lost. Zero means the default.
+    /// On Linux, a client that sends pings also gives TCP this long to deliver any data.
     pub keep_alive_timeout: Duration,
     /// Whether to send pings also while no call is in progress. By default, etcd's servers treat such pings
     /// as an attack.
@@ -73,7 +78,7 @@ impl Default for Config {
             user: None,
             dial_timeout: Duration::from_secs(5),
             call_timeout: None,
-            keep_alive_interval: None,
+            keep_alive_interval: Some(KEEP_ALIVE_INTERVAL),
             keep_alive_timeout: KEEP_ALIVE_TIMEOUT,
             keep_alive_while_idle: false,
             // The default of etcd's client. By default, servers refuse requests above 1.5 MiB.

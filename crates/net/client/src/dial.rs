@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tonic::body::Body;
 
 use crate::HttpProxy;
-use crate::config::KEEP_ALIVE_TIMEOUT;
+use crate::config::{KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT};
 use crate::endpoint::{Address, Endpoint};
 use crate::error::{Cause, PROXY_FAILURE, SILENT_SERVER};
 
@@ -58,10 +58,6 @@ pub(crate) struct Connection {
 /// for a fast network.
 const STREAM_WINDOW: u32 = 2 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
-
-/// The shortest interval between two pings. Servers treat clients that ping more often than every five
-/// seconds as attackers, and close the connection.
-const KEEP_ALIVE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 /// The minimum time that an attempt to connect may run, even after its timeout has been reported. Otherwise,
 /// with a short timeout, no attempt would ever succeed over a slow link. gRPC has the same minimum.
@@ -137,11 +133,8 @@ impl Dialer {
             .max_concurrent_streams(self.is_operator.then_some(OPERATOR_MARK))
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
-            .keep_alive_interval(self.keep_alive_interval.map(|time| time.max(KEEP_ALIVE_INTERVAL_MIN)))
-            .keep_alive_timeout(match self.keep_alive_timeout {
-                Duration::ZERO => KEEP_ALIVE_TIMEOUT,
-                time => time,
-            })
+            .keep_alive_interval(self.keep_alive_interval.map(|time| time.max(KEEP_ALIVE_INTERVAL)))
+            .keep_alive_timeout(self.ping_timeout())
             .keep_alive_while_idle(self.keep_alive_while_idle);
         let (sender, mut connection) = builder
             .handshake(TokioIo::new(socket))
@@ -171,6 +164,13 @@ impl Dialer {
             let _ = ends.send(cause);
         });
         Ok(Connection { sender, ended })
+    }
+
+    fn ping_timeout(&self) -> Duration {
+        match self.keep_alive_timeout {
+            Duration::ZERO => KEEP_ALIVE_TIMEOUT,
+            time => time,
+        }
     }
 
     fn tls_cause(&self, error: &io::Error) -> Cause {
@@ -276,6 +276,13 @@ impl Dialer {
             .map_err(|error| Cause::UnknownName { name: error.name, reason: error.problem.to_string() })?;
         let socket = dialer::connect_any(None, &addresses).await.map_err(|error| io_cause(&error))?;
         socket.set_nodelay(true).map_err(|error| io_cause(&error))?;
+
+        // As in grpc-go, a request to a machine that has vanished fails without waiting for the next ping.
+        // Where the system refuses the option, the ping still ends the connection.
+        #[cfg(target_os = "linux")]
+        if self.keep_alive_interval.is_some() {
+            let _ = socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(self.ping_timeout()));
+        }
         Ok(Box::new(socket))
     }
 }

@@ -6,12 +6,13 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use lock_queue::{Queue, is_created_at, proclaim, resign};
+use lock_queue::{Queue, is_created_at, proclaim};
 use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::{Compare, RangeResponse, ResponseHeader, WatchCreateRequest};
 use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
 
+use crate::queue_keys::QueueKey;
 use crate::queue_position::IfLocked;
 use crate::session::{Session, ignore_compacted};
 use crate::{Client, Error, Watcher};
@@ -20,33 +21,28 @@ use crate::{Client, Error, Watcher};
 /// not resign.
 #[derive(Debug)]
 pub struct Office {
-    client: Client,
+    queue_key: QueueKey,
     lease: i64,
-    key: Bytes,
     revision: i64,
     header: ResponseHeader,
 }
 
 impl Session {
     /// Waits to become the leader, and proclaims `value`. If the session is already the leader, only
-    /// proclaims `value`.
+    /// proclaims `value`. If the call fails or its future is dropped, a session that was not the leader
+    /// leaves the queue.
     pub async fn campaign(&self, name: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<Office, Error> {
-        let (position, grant) = self.enter_queue(name.as_ref(), value.into(), IfLocked::Wait).await?;
-        position.keep();
-        Ok(Office {
-            client: self.client.clone(),
-            lease: self.lease(),
-            key: grant.key,
-            revision: grant.created,
-            header: grant.entered,
-        })
+        let (_claim, grant) = self.enter_queue(name.as_ref(), value.into(), IfLocked::Wait).await?;
+        let queue_key = self.queue_key(name.as_ref());
+        queue_key.keep_elected(grant.created);
+        Ok(Office { queue_key, lease: self.lease(), revision: grant.created, header: grant.entered })
     }
 }
 
 impl Office {
     /// The key that represents the leadership.
     pub fn key(&self) -> &Bytes {
-        &self.key
+        &self.queue_key.key
     }
 
     /// The create revision of the key, which distinguishes this leadership from later ones.
@@ -61,13 +57,13 @@ impl Office {
 
     /// A compare that holds only while the session is the leader.
     pub fn is_owner(&self) -> Compare {
-        is_created_at(self.key.clone(), self.revision)
+        is_created_at(self.key().clone(), self.revision)
     }
 
     /// Proclaims another value, without a new election.
     pub async fn proclaim(&mut self, value: impl Into<Bytes>) -> Result<(), Error> {
-        let proclaim = proclaim(self.key.clone(), self.revision, self.lease, value.into());
-        let response = self.client.txn(proclaim).await?;
+        let proclaim = proclaim(self.key().clone(), self.revision, self.lease, value.into());
+        let response = self.queue_key.client.txn(proclaim).await?;
         if !response.succeeded {
             return Err(Error::NotElected);
         }
@@ -75,10 +71,11 @@ impl Office {
         Ok(())
     }
 
-    /// Gives up the leadership.
-    pub async fn resign(self) -> Result<(), Error> {
-        let resign = resign(self.key, self.revision);
-        self.client.repeatable_txn(resign).await.map(drop)
+    /// Gives up the leadership, and waits until the cluster has confirmed that. If this fails or is canceled,
+    /// the session keeps trying for as long as it lives.
+    pub fn resign(self) -> impl Future<Output = Result<(), Error>> + Send {
+        // An `async fn` would not resign if it were dropped before its first poll.
+        self.queue_key.resign(self.revision).release()
     }
 }
 
@@ -203,7 +200,8 @@ impl Followed {
 
     async fn watch_leader(&mut self, key: Bytes, seen: i64) -> Result<(), Error> {
         let create = WatchCreateRequest { key, start_revision: seen + 1, ..WatchCreateRequest::default() };
-        self.unread.clear();
+        // If the caller is dropped during the await, its next call has to look up the leader again.
+        self.reset();
         self.watched = Some(Watched::Leader(self.client.watch(create).await?));
         Ok(())
     }

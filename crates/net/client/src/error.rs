@@ -29,7 +29,8 @@ pub enum Error {
         /// Why the connection broke.
         cause: String,
     },
-    /// The timeout expired. If no member was connected at that time, the field says why.
+    /// The timeout expired. If the call was waiting for a connection at that time, the field says why; see
+    /// [`Error::is_unsent`].
     #[error("context deadline exceeded{}", .0.as_ref().map(|last| format!(" ({last})")).unwrap_or_default())]
     Deadline(Option<Unreachable>),
     /// The events that a watcher should have received next are compacted, so they are lost.
@@ -167,7 +168,7 @@ impl Cause {
 }
 
 /// The transport's error for a failed connection. It reaches the retry logic wrapped in tonic's errors.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Error)]
 #[error("connection to {endpoint} is lost: {cause}")]
 pub struct Lost {
     pub endpoint: String,
@@ -176,6 +177,8 @@ pub struct Lost {
     pub is_unprocessed: bool,
     /// Whether the response came from a web server that is not etcd.
     pub is_not_etcd: bool,
+    /// Whether the client's runtime has shut down, so that there will be no other connection.
+    pub is_closed: bool,
 }
 
 /// Why one attempt of a call failed.
@@ -214,7 +217,8 @@ fn lost(status: &Status) -> Option<Lost> {
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::Lost(Lost { endpoint, cause, is_not_etcd: true, is_unprocessed }) => {
+            Failure::Lost(Lost { is_closed: true, .. }) => Error::Closed,
+            Failure::Lost(Lost { endpoint, cause, is_not_etcd: true, is_unprocessed, .. }) => {
                 match (is_unprocessed, Cause::NotGrpc(cause)) {
                     (true, cause) => Error::Unreachable(Unreachable { endpoint, cause }),
                     (false, cause) => Error::Lost { endpoint, cause: cause.to_string() },
@@ -257,9 +261,14 @@ impl Error {
         }
     }
 
-    /// The kind of the server's error, if it is one of etcd's.
+    /// The kind of the server's error, if it is one of etcd's. A compaction or a missing lease has the same
+    /// kind whether it fails a call or ends a stream.
     pub fn kind(&self) -> Option<ErrorKind> {
-        self.server_message().and_then(ErrorKind::from_text)
+        match self {
+            Error::Compacted { .. } => Some(ErrorKind::Compacted),
+            Error::LeaseGone { .. } => Some(ErrorKind::LeaseNotFound),
+            _ => self.server_message().and_then(ErrorKind::from_text),
+        }
     }
 
     /// Whether a request or a response was above gRPC's size limit, in the client or in the server.
@@ -276,8 +285,25 @@ impl Error {
     pub fn is_transient(&self) -> bool {
         match self {
             Error::Server { code, .. } => matches!(code, Code::Unavailable | Code::Internal),
-            Error::Unreachable(_) | Error::Lost { .. } => true,
-            _ => false,
+            Error::Lost { .. } => true,
+            _ => self.is_unsent(),
+        }
+    }
+
+    /// Whether the call failed because no member could be reached. A put, a deletion or a transaction has
+    /// then had no effect, and can be sent again. Of a call that the client repeats by itself, such as a read
+    /// or the revocation of a lease, an earlier attempt may have arrived.
+    pub fn is_unsent(&self) -> bool {
+        matches!(self, Error::Unreachable(_) | Error::Deadline(Some(_)))
+    }
+
+    /// Whether the call was rejected, as opposed to being interrupted by a fault or a timeout.
+    pub(crate) fn is_refusal(&self) -> bool {
+        match self {
+            Error::Deadline(_) => false,
+            // etcd reports some timeouts with the code `Unknown`.
+            Error::Server { code: Code::DeadlineExceeded | Code::Cancelled | Code::Unknown, .. } => false,
+            _ => !self.is_transient(),
         }
     }
 }

@@ -4,25 +4,26 @@
 //! The client counts the TTL from the moment it sent the renewal. The server starts counting later, so a
 //! lease that the client considers alive is alive on the server too.
 //!
+//! If a member does not respond to a renewal, the leases move to a new stream long before they expire. Pings
+//! would notice a vanished member too late for that, and one that is cut off from its leader not at all.
+//!
 //! If no renewal is confirmed for a whole TTL, for whatever reason, the lease counts as expired. Its
 //! [`KeepAlive`] then returns an error, because the holder of a lock must know when it may have lost the
 //! lock.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{FuturesUnordered, SelectAll};
 use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
 use tracing::info;
 
-use crate::call::{Reopen, next_message};
+use crate::call::Reopen;
+use crate::renewal_stream::{LateResponses, RenewalStream};
 use crate::{Client, Error, next_or_close};
 
 /// The maximum number of unread confirmations for one `KeepAlive`. Further ones are dropped, since later
@@ -31,8 +32,6 @@ const UNREAD_MAX: usize = 16;
 /// The capacity of the queue that passes new leases to the task that renews them. Callers wait while the
 /// queue is full.
 const COMMANDS_MAX: usize = 64;
-/// The capacity of the queue of renewals that wait to be sent on the stream.
-const REQUESTS_MAX: usize = 64;
 /// The wait before a failed stream is reopened.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The longest time between two renewals, for leases with a very long time to live.
@@ -41,8 +40,6 @@ const RENEWAL_MAX: Duration = Duration::from_secs(24 * 3600);
 const FIRST_CONFIRMATION_EXTRA: Duration = Duration::from_secs(1);
 /// The timeout for a lease's first confirmation if there is no dial timeout, as in etcd's Go client.
 const FIRST_CONFIRMATION_DEFAULT: Duration = Duration::from_secs(5);
-
-const PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// The response to a renewal, and the time at which the lease expires.
 type Confirmation = Result<(LeaseKeepAliveResponse, Instant), Error>;
@@ -97,14 +94,7 @@ impl Client {
     /// Renews a lease once.
     pub async fn keep_alive_once(&self, lease: i64) -> Result<LeaseKeepAliveResponse, Error> {
         let mut kept = self.keep_alive(lease).await?;
-        let next = kept.next();
-        let confirmation = match self.timeout {
-            None => next.await,
-            Some(timeout) => tokio::time::timeout(timeout, next)
-                .await
-                .map_err(|_| Error::Deadline(self.core.channel.last_failure()))?,
-        };
-        confirmation.unwrap_or(Err(Error::Closed))
+        self.within_timeout(async { kept.next().await.unwrap_or(Err(Error::Closed)) }).await
     }
 
     fn keeper(&self) -> mpsc::Sender<Command> {
@@ -121,12 +111,38 @@ pub(crate) type Command = (i64, mpsc::Sender<Confirmation>);
 /// The state of a lease that is kept alive.
 struct Lease {
     readers: Vec<mpsc::Sender<Confirmation>>,
+    /// The lease's TTL, or the timeout for its first confirmation until that has arrived.
+    ttl: Duration,
     /// When the lease expires, unless it is renewed.
     expires_at: Instant,
     /// The time under which this lease is listed in `Keeper::agenda`: its next renewal, or its expiry.
     agenda_time: Instant,
     /// When the last renewal was sent, if it is not confirmed yet.
     renewal_sent: Option<Instant>,
+}
+
+impl Lease {
+    /// Extends the lease by a renewal that was sent at `sent`, and tells its readers.
+    fn confirm(&mut self, response: LeaseKeepAliveResponse, sent: Instant) {
+        let ttl = Duration::from_secs(response.ttl.unsigned_abs());
+        // Servers grant no TTL that is long enough to overflow `Instant`. On overflow, keep the old expiry.
+        if let Some(expires_at) = sent.checked_add(ttl) {
+            self.ttl = ttl;
+            self.expires_at = expires_at;
+        }
+        for reader in self.readers.iter().filter(|reader| reader.capacity() > 1) {
+            // Sending fails only if the reader is gone, which `Keeper::dropped` handles.
+            let _ = reader.try_send(Ok((response, self.expires_at)));
+        }
+    }
+}
+
+/// Why a stream is no longer used.
+enum StreamEnd {
+    /// No leases are left.
+    Idle,
+    Silent,
+    Failed(Error),
 }
 
 struct Keeper {
@@ -143,6 +159,8 @@ struct Keeper {
     /// stream for all leases, so only renewing one lease at a time reveals which lease was refused.
     one_at_a_time: bool,
     reopen: Reopen,
+    /// The streams that were abandoned as silent.
+    late: SelectAll<LateResponses>,
 }
 
 impl Keeper {
@@ -156,29 +174,30 @@ impl Keeper {
             dropped: FuturesUnordered::new(),
             one_at_a_time: false,
             reopen: Reopen::default(),
+            late: SelectAll::new(),
         }
     }
 
     async fn run(mut self) {
-        while let Err(error) = self.stream().await {
-            self.recover(&error);
+        loop {
+            match self.stream().await {
+                StreamEnd::Idle => return,
+                StreamEnd::Silent => info!(leases = self.leases.len(), "keep-alive stream is silent"),
+                StreamEnd::Failed(error) => self.recover(&error),
+            }
         }
     }
 
-    /// Opens a stream and renews leases on it. Returns an error when the stream has ended, and `Ok` when no
-    /// leases are left.
-    async fn stream(&mut self) -> Result<(), Error> {
+    /// Opens a stream and renews leases on it.
+    async fn stream(&mut self) -> StreamEnd {
         self.reschedule_unconfirmed();
-        let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
-        let client = self.client.clone();
         let reopen = std::mem::take(&mut self.reopen);
-        let mut opening = pin!(client.open(reopen, PATH, ReceiverStream::new(outgoing)));
-        let mut stream: Option<Streaming<LeaseKeepAliveResponse>> = None;
+        let (requests, mut stream) = RenewalStream::open(self.client.clone(), reopen);
         loop {
             if self.leases.is_empty() {
                 match next_or_close(&mut self.commands).await {
                     Some(command) => self.accept(command),
-                    None => return Ok(()),
+                    None => return StreamEnd::Idle,
                 }
             }
             let next = self.agenda.first().map(|(time, _)| *time);
@@ -186,15 +205,24 @@ impl Keeper {
                 Some(command) = self.commands.recv() => self.accept(command),
                 Some(lease) = self.dropped.next() => self.remove_dropped(lease),
                 () = wait_until(next) => self.process_agenda(),
-                opened = &mut opening, if stream.is_none() => stream = Some(opened?),
                 Ok(permit) = requests.reserve(), if self.can_renew() => {
-                    if let Some(request) = self.next_renewal() {
+                    if let Some((request, ttl)) = self.next_renewal() {
                         permit.send(request);
+                        stream.sent(ttl);
                     }
                 }
-                response = next_message(&mut stream) => self.receive(response?),
+                () = wait_until(stream.overdue_at()) => break,
+                response = stream.next() => match response {
+                    Ok(response) => self.receive(response),
+                    Err(error) => return StreamEnd::Failed(error),
+                },
+                Some((response, sent)) = self.late.next() => self.receive_late(response, sent),
             }
         }
+
+        let unconfirmed = self.leases.iter().filter_map(|(id, lease)| Some((*id, lease.renewal_sent?)));
+        self.late.push(stream.abandon(unconfirmed.collect()));
+        StreamEnd::Silent
     }
 
     /// Queues again the renewals that were sent on the previous stream but not confirmed.
@@ -212,9 +240,11 @@ impl Keeper {
             id
         }));
         let now = Instant::now();
-        let expires_at = now + first_confirmation_max(self.client.core.config.dial_timeout);
+        let ttl = first_confirmation_max(self.client.core.config.dial_timeout);
+        let expires_at = now + ttl;
         let lease = self.leases.entry(id).or_insert_with(|| Lease {
             readers: vec![],
+            ttl,
             expires_at,
             agenda_time: expires_at,
             renewal_sent: None,
@@ -270,10 +300,13 @@ impl Keeper {
         !(self.due.is_empty() || self.one_at_a_time && is_unconfirmed())
     }
 
-    fn next_renewal(&mut self) -> Option<LeaseKeepAliveRequest> {
+    /// Returns the next request, and its lease's TTL. A lease has one renewal on the stream at a time,
+    /// because a response does not say which one it confirms.
+    fn next_renewal(&mut self) -> Option<(LeaseKeepAliveRequest, Duration)> {
         let id = self.due.pop_front()?;
-        self.leases.get_mut(&id)?.renewal_sent = Some(Instant::now());
-        Some(LeaseKeepAliveRequest { id })
+        let lease = self.leases.get_mut(&id).filter(|lease| lease.renewal_sent.is_none())?;
+        lease.renewal_sent = Some(Instant::now());
+        Some((LeaseKeepAliveRequest { id }, lease.ttl))
     }
 
     fn receive(&mut self, response: LeaseKeepAliveResponse) {
@@ -287,17 +320,29 @@ impl Keeper {
         let Some(sent) = lease.renewal_sent.take() else {
             return;
         };
-        let ttl = Duration::from_secs(response.ttl.unsigned_abs());
-        // Servers grant no TTL that is long enough to overflow `Instant`. On overflow, keep the old expiry.
-        lease.expires_at = sent.checked_add(ttl).unwrap_or(lease.expires_at);
-        for reader in lease.readers.iter().filter(|reader| reader.capacity() > 1) {
-            // Sending fails only if the reader is gone, which `self.dropped` handles.
-            let _ = reader.try_send(Ok((response, lease.expires_at)));
-        }
-        self.schedule(id, sent + (ttl / 3).min(RENEWAL_MAX));
+        lease.confirm(response, sent);
+        let interval = (lease.ttl / 3).min(RENEWAL_MAX);
+        self.schedule(id, sent + interval);
         if self.due.is_empty() {
             self.one_at_a_time = false;
         }
+    }
+
+    /// Processes a response on an abandoned stream. It counts unless a later renewal is confirmed already.
+    fn receive_late(&mut self, response: LeaseKeepAliveResponse, sent: Instant) {
+        let id = response.id;
+        let is_newest = |lease: &&mut Lease| sent + lease.ttl >= lease.expires_at;
+        let Some(lease) = self.leases.get_mut(&id).filter(is_newest) else {
+            return;
+        };
+        if response.ttl <= 0 {
+            return self.end(id, &Error::LeaseGone { lease: id });
+        }
+        lease.confirm(response, sent);
+
+        // The first confirmation may show that the lease expires sooner than was assumed.
+        let time = lease.agenda_time.min(lease.expires_at);
+        self.schedule(id, time);
     }
 
     fn end(&mut self, id: i64, error: &Error) {

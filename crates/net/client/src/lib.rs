@@ -28,7 +28,7 @@
 //!
 //! A client connects in the background, and its calls wait until a member is connected. They wait without a
 //! limit unless [`Config::call_timeout`] or [`Client::with_timeout`] sets one. The client's tasks run on the
-//! tokio runtime on which it was created.
+//! tokio runtime on which it was created, and calls fail with [`Error::Closed`] once that has shut down.
 
 #![warn(missing_docs)]
 
@@ -47,7 +47,9 @@ pub mod leasing;
 mod lock;
 mod login;
 mod namespace;
+mod queue_keys;
 mod queue_position;
+mod renewal_stream;
 mod session;
 pub mod srv;
 mod stm;
@@ -57,12 +59,15 @@ mod watch;
 
 use std::collections::HashMap;
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::metadata::{Ascii, MetadataValue};
 use tower_service::Service;
@@ -87,6 +92,7 @@ use crate::endpoint::Endpoint;
 use crate::error::INVALID_ENDPOINT;
 use crate::login::Login;
 use crate::namespace::Namespace;
+use crate::queue_keys::KeysByLease;
 
 /// A client of one cluster. Cheap to clone; all clones share their connections.
 #[derive(Clone)]
@@ -106,6 +112,8 @@ struct Core {
     watch_hubs: Workers<watch::Command>,
     lease_keepers: Workers<lease::Command>,
     watchers: AtomicU64,
+    queue_keys: KeysByLease,
+    runtime: Handle,
 }
 
 impl Client {
@@ -132,6 +140,8 @@ impl Client {
                 watch_hubs: Workers::default(),
                 lease_keepers: Workers::default(),
                 watchers: AtomicU64::new(0),
+                queue_keys: KeysByLease::default(),
+                runtime: Handle::current(),
             }),
         };
         client.sign_in().await?;
@@ -153,9 +163,18 @@ impl Client {
             };
             client.renew_token(self.token_generation()).await
         };
-        dial::within(self.core.config.dial_timeout, work)
-            .await
-            .unwrap_or_else(|| Err(Error::Deadline(self.core.channel.last_failure())))
+        let mut work = pin!(work);
+        let dial_timeout = self.core.config.dial_timeout;
+        if let Some(result) = dial::within(dial_timeout, &mut work).await {
+            return result;
+        }
+        if let Some(why) = self.core.channel.last_failure() {
+            return Err(Error::Deadline(Some(why)));
+        }
+
+        // Checking a password is slow on purpose, so the login may take as long as any other call.
+        let rest = self.timeout.unwrap_or_default().saturating_sub(dial_timeout);
+        timeout(rest, work).await.unwrap_or_else(|_| Err(Error::Deadline(self.core.channel.last_failure())))
     }
 
     /// Returns a clone that uses only `endpoint`, for calls to a specific member such as [`Client::status`].
@@ -173,6 +192,8 @@ impl Client {
             watch_hubs: Workers::default(),
             lease_keepers: Workers::default(),
             watchers: AtomicU64::new(0),
+            queue_keys: self.core.queue_keys.clone(),
+            runtime: self.core.runtime.clone(),
         };
         Client { core: Arc::new(core), ..self.clone() }
     }

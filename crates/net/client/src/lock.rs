@@ -9,18 +9,22 @@ use lock_queue::{Grant, is_created_at};
 use proto::etcdserverpb::{Compare, ResponseHeader};
 
 use crate::Error;
-use crate::queue_position::{IfLocked, QueuePosition};
+use crate::queue_keys::Claim;
+use crate::queue_position::IfLocked;
 use crate::session::Session;
 
 /// A lock that a session holds until the lock is released or dropped, or the session ends.
+///
+/// The holder is the session, as in etcd's own client. A session that holds a lock gets further guards for it
+/// at once, and releases it with the last one. Tasks that must exclude each other need a session each.
 #[derive(Debug)]
 pub struct Lock {
-    position: QueuePosition,
+    claim: Claim,
     grant: Grant,
 }
 
 impl Session {
-    /// Waits for the lock `name`. If the future is dropped, the session leaves the queue.
+    /// Waits for the lock `name`. If the call fails or its future is dropped, the session leaves the queue.
     pub async fn lock(&self, name: impl AsRef<[u8]>) -> Result<Lock, Error> {
         self.acquire(name.as_ref(), IfLocked::Wait).await
     }
@@ -31,8 +35,8 @@ impl Session {
     }
 
     async fn acquire(&self, name: &[u8], if_locked: IfLocked) -> Result<Lock, Error> {
-        let (position, grant) = self.enter_queue(name, Bytes::new(), if_locked).await?;
-        Ok(Lock { position, grant })
+        let (claim, grant) = self.enter_queue(name, Bytes::new(), if_locked).await?;
+        Ok(Lock { claim, grant })
     }
 }
 
@@ -53,8 +57,9 @@ impl Lock {
         is_created_at(self.grant.key.clone(), self.grant.created)
     }
 
-    /// Releases the lock.
-    pub async fn unlock(mut self) -> Result<(), Error> {
-        self.position.leave().await
+    /// Releases the lock like dropping it, and waits until the cluster has confirmed that. If this fails or
+    /// is canceled, the session keeps trying for as long as it lives.
+    pub async fn unlock(self) -> Result<(), Error> {
+        self.claim.release().await
     }
 }

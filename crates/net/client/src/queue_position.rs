@@ -1,28 +1,25 @@
-//! A session's position in the queue for a lock or an election. Crate `lock_queue` decides on each step, and
-//! this module carries out the steps with the client.
+//! Waits in the queue for a lock or an election. Crate `lock_queue` decides on each step, and this module
+//! carries out the steps with the client.
+//!
+//! A call may be dropped at any await. So every key that it may have created is reported to
+//! [`crate::queue_keys`], which deletes those that nobody needs.
+
+use std::convert::Infallible;
 
 use bytes::Bytes;
-use lock_queue::{Contender, Grant, LockStep, Queue, resign};
+use lock_queue::{Contender, Grant, LockStep, Queue};
+use proto::etcdserverpb::watch_create_request::FilterType;
+use proto::etcdserverpb::{TxnRequest, TxnResponse, WatchCreateRequest};
 use tokio::sync::oneshot;
-use tracing::warn;
+use tokio::time::sleep;
+use tracing::debug;
 use types::ErrorKind;
 
-use crate::session::Session;
-use crate::{Client, Error};
-
-/// A position in a queue. Dropping it leaves the queue.
-#[derive(Debug)]
-pub(crate) struct QueuePosition {
-    client: Client,
-    state: State,
-}
-
-#[derive(Debug)]
-enum State {
-    Contending(Box<Contender>),
-    Held { key: Bytes, created: i64 },
-    Left,
-}
+use crate::Error;
+use crate::call::jittered;
+use crate::keys::get;
+use crate::queue_keys::{ATTEMPT_TIMEOUT, Claim, QueueKey, RETRY_WAIT};
+use crate::session::{Session, ranges};
 
 /// Whether to wait or to fail if other sessions are ahead in the queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,109 +29,137 @@ pub(crate) enum IfLocked {
 }
 
 impl Session {
-    /// Waits until the session is first in the queue `name`. The wait runs in a separate task, so that the
-    /// session can still leave the queue if the caller's future is dropped.
+    /// Waits until the session is first in the queue `name`.
     pub(crate) async fn enter_queue(
         &self,
         name: &[u8],
         value: Bytes,
         if_locked: IfLocked,
-    ) -> Result<(QueuePosition, Grant), Error> {
+    ) -> Result<(Claim, Grant), Error> {
+        let key = self.queue_key(name);
         let contender = Contender::new(Queue::of(name), self.lease(), value);
-        let mut position =
-            QueuePosition { client: self.client.clone(), state: State::Contending(Box::new(contender)) };
-        let (mut response, outcome) = oneshot::channel();
-        tasks::spawn(async move {
-            let granted = position.contend(&mut response, if_locked).await;
-            if let Err(Error::Locked) = granted {
-                // Delete the session's key before returning, so that the next attempt does not find it. If
-                // the deletion fails, the key is deleted when the lease expires.
-                let _ = position.leave().await;
-            }
-            // If the caller has stopped waiting, the send fails and drops the position, which leaves the
-            // queue.
-            drop(response.send(granted.map(|grant| (position, grant))));
-        });
-        self.during(async { outcome.await.unwrap_or(Err(Error::Closed)) }).await
-    }
-}
-
-impl QueuePosition {
-    /// Carries out the contender's steps until the session is first in the queue or the caller has stopped
-    /// waiting. A transaction is never interrupted, because it could then create the key after `leave` has
-    /// looked for that key.
-    async fn contend<T>(
-        &mut self,
-        response: &mut oneshot::Sender<T>,
-        if_locked: IfLocked,
-    ) -> Result<Grant, Error> {
-        while let (State::Contending(contender), false) = (&mut self.state, response.is_closed()) {
-            match contender.step() {
-                LockStep::Txn(txn) => match self.client.repeatable_txn(*txn).await {
-                    Ok(response) => contender.responded(response),
-                    Err(error) if error.kind() == Some(ErrorKind::Compacted) => contender.compacted(),
-                    Err(error) => return Err(error),
-                },
-                LockStep::Wait { .. } if if_locked == IfLocked::Fail => return Err(Error::Locked),
-                LockStep::Wait { keys: [older, own], from } => {
-                    tokio::select! {
-                        deleted = self.client.wait_for_deletion(older, from - 1) => deleted?,
-                        deleted = self.client.wait_for_deletion(own, from - 1) => deleted?,
-                        () = response.closed() => continue,
-                    }
-                    contender.woken();
+        let work = async {
+            let claim = key.claim().await?;
+            match contend(&key, contender, if_locked).await {
+                Ok(grant) => Ok((claim, grant)),
+                Err(Error::Locked) => {
+                    // Leave before returning, because the program may exit next. A deletion that fails is
+                    // repeated in the background.
+                    let _ = claim.release().await;
+                    Err(Error::Locked)
                 }
-                LockStep::Granted(grant) => {
-                    let (key, created) = (grant.key.clone(), grant.created);
-                    self.state = State::Held { key, created };
-                    return Ok(grant);
-                }
-                LockStep::Lost | LockStep::GaveUp => return Err(Error::SessionExpired),
+                Err(error) => Err(error),
             }
-        }
-        Err(Error::Closed)
-    }
-
-    /// Leaves the queue. If the session was first, this releases the lock or the leadership.
-    pub(crate) async fn leave(&mut self) -> Result<(), Error> {
-        match &mut self.state {
-            State::Contending(contender) => {
-                contender.give_up();
-                while let LockStep::Txn(txn) = contender.step() {
-                    contender.responded(self.client.repeatable_txn(*txn).await?);
-                }
-            }
-            State::Held { key, created } => {
-                self.client.repeatable_txn(resign(key.clone(), *created)).await?;
-            }
-            State::Left => {}
-        }
-        self.state = State::Left;
-        Ok(())
-    }
-
-    /// Consumes the position without leaving the queue. The key stays until it is deleted or the session
-    /// ends.
-    pub(crate) fn keep(mut self) {
-        self.state = State::Left;
-    }
-}
-
-impl Drop for QueuePosition {
-    fn drop(&mut self) {
-        let state = std::mem::replace(&mut self.state, State::Left);
-        let (false, Ok(runtime)) = (matches!(state, State::Left), tokio::runtime::Handle::try_current())
-        else {
-            return;
         };
-        let client = self.client.clone();
-        tasks::spawn_on(&runtime, async move {
-            let mut position = QueuePosition { client, state };
-            // If leaving fails, the key is deleted when the lease expires.
-            if let Err(error) = position.leave().await {
-                warn!(%error, "cannot leave the lock queue");
-                position.keep();
+        self.during(Box::pin(work)).await
+    }
+}
+
+/// Carries out the contender's steps until the session is first in the queue.
+async fn contend(key: &QueueKey, mut contender: Contender, if_locked: IfLocked) -> Result<Grant, Error> {
+    let client = &key.client;
+    loop {
+        match contender.step() {
+            LockStep::Txn(txn) if contender.is_entering() => {
+                // A task receives the response even if this call is dropped.
+                let (respond, response) = oneshot::channel();
+                let key = key.clone();
+                tasks::spawn(async move { drop(respond.send(create(&key, *txn).await)) });
+                contender.responded(response.await.unwrap_or(Err(Error::Closed))?);
             }
-        });
+            LockStep::Txn(txn) => match client.repeatable_txn(*txn).await {
+                Ok(response) => contender.responded(response),
+                Err(error) if error.kind() == Some(ErrorKind::Compacted) => contender.compacted(),
+                Err(error) => return Err(error),
+            },
+            LockStep::Wait { .. } if if_locked == IfLocked::Fail => return Err(Error::Locked),
+            LockStep::Wait { keys: [older, own], from } => {
+                tokio::select! {
+                    deleted = client.wait_for_deletion(older, from - 1) => deleted?,
+                    deleted = client.wait_for_deletion(own, from - 1) => deleted?,
+                }
+                contender.woken();
+            }
+            LockStep::Granted(grant) => {
+                key.adopt(grant.created);
+                return Ok(grant);
+            }
+            LockStep::Lost | LockStep::GaveUp => return Err(Error::SessionExpired),
+        }
+    }
+}
+
+/// Carries out the transaction that creates the key unless it exists, and adopts the key.
+async fn create(key: &QueueKey, txn: TxnRequest) -> Result<TxnResponse, Error> {
+    // The first attempt is made alone, because a retry would hide that its outcome is unknown.
+    let response = match key.client.txn(txn.clone()).await {
+        Ok(response) => response,
+        Err(error) if error.is_refusal() || error.is_unsent() => return Err(error),
+        Err(error) => {
+            tasks::spawn(adopt_late_creations(key.clone()));
+            if matches!(error, Error::Deadline(_)) {
+                return Err(error);
+            }
+            key.client.repeatable_txn(txn).await?
+        }
+    };
+
+    if response.succeeded {
+        key.adopt(response.header.unwrap_or_default().revision);
+        return Ok(response);
+    }
+
+    // A key that was already first is left alone: another process with this lease may hold the lock.
+    let found: Vec<_> = ranges(response.clone()).flat_map(|range| range.kvs).collect();
+    if let [own, first] = &found[..]
+        && own.key != first.key
+    {
+        key.adopt(own.create_revision);
+    }
+    Ok(response)
+}
+
+/// Adopts the key whenever it appears, until the session ends. A write without a response may be committed
+/// at any later time, even after the lock was acquired and released again.
+async fn adopt_late_creations(key: QueueKey) {
+    let was_watched = key.set_watched(true);
+    if was_watched {
+        return;
+    }
+
+    let watching = async {
+        loop {
+            let Err(error) = watch_creations(&key).await;
+            debug!(%error, "cannot watch the key of a lock");
+            sleep(jittered(RETRY_WAIT)).await;
+        }
+    };
+    let mut session_end = key.session_end.clone();
+    tokio::select! {
+        () = watching => {}
+        _ = session_end.wait_for(Option::is_some) => {}
+    }
+    key.set_watched(false);
+}
+
+async fn watch_creations(key: &QueueKey) -> Result<Infallible, Error> {
+    let client = key.client.with_timeout(ATTEMPT_TIMEOUT).requiring_leader();
+    let found = client.range(get(key.key.clone())).await?;
+    if let Some(kv) = found.kvs.first() {
+        key.adopt(kv.create_revision);
+    }
+
+    let request = WatchCreateRequest {
+        key: key.key.clone(),
+        start_revision: found.header.unwrap_or_default().revision + 1,
+        filters: vec![FilterType::Nodelete.into()],
+        ..WatchCreateRequest::default()
+    };
+    let mut watcher = client.watch(request).await?;
+    loop {
+        let mut response = watcher.next().await.unwrap_or(Err(Error::Closed))?;
+        if let Some(kv) = response.events.pop().and_then(|event| event.kv) {
+            key.adopt(kv.create_revision);
+        }
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lock_queue::Queue;
 use parking_lot::Mutex;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::watch_create_request::FilterType;
@@ -11,8 +12,11 @@ use proto::etcdserverpb::{
 };
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
+use types::ErrorKind;
 
+use crate::call::jittered;
+use crate::queue_keys::{LeaseKeys, QueueKey, RETRY_WAIT};
 use crate::{Client, Error, KeepAlive};
 
 /// A lease that is kept alive, and to which the client's locks and leaderships are attached. They are
@@ -36,12 +40,13 @@ use crate::{Client, Error, KeepAlive};
 /// ```
 #[derive(Debug)]
 pub struct Session {
-    pub(crate) client: Client,
+    client: Client,
     lease: i64,
     end: watch::Receiver<Option<Error>>,
     /// When the lease expires, unless it is renewed again.
     until: Arc<Mutex<Option<Instant>>>,
     keeper: JoinHandle<()>,
+    queue_keys: Arc<LeaseKeys>,
 }
 
 impl Session {
@@ -52,7 +57,8 @@ impl Session {
         Self::of_lease(client, lease).await
     }
 
-    /// Starts a session with an existing lease.
+    /// Starts a session with an existing lease. Sessions with one lease count as one holder of a lock. If
+    /// they belong to different clients, either one releases the lock for both.
     pub async fn of_lease(client: &Client, lease: i64) -> Result<Self, Error> {
         let kept = client.keep_alive(lease).await?;
         let (ends, end) = watch::channel(None);
@@ -63,6 +69,7 @@ impl Session {
             end,
             until: Arc::clone(&until),
             keeper: tasks::spawn(keep(kept, ends, until)),
+            queue_keys: client.core.queue_keys.of(lease),
         })
     }
 
@@ -92,11 +99,22 @@ impl Session {
         self.client.lease_revoke(revoke).await.map(drop)
     }
 
+    /// The session's key in the queue of the lock or the election `name`.
+    pub(crate) fn queue_key(&self, name: &[u8]) -> QueueKey {
+        QueueKey {
+            client: self.client.clone(),
+            key: Queue::of(name).key(self.lease),
+            keys: self.queue_keys.clone(),
+            session_end: self.end.clone(),
+        }
+    }
+
     /// Runs `work`, or returns [`Error::SessionExpired`] if the session ends first.
     pub(crate) async fn during<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         tokio::select! {
-            done = work => done,
+            biased;
             _ = self.ended() => Err(Error::SessionExpired),
+            done = work => done,
         }
     }
 }
@@ -120,22 +138,31 @@ impl Client {
     /// Waits for the deletion of `key`, which existed at revision `seen`. Also returns if the events after
     /// `seen` have been compacted.
     pub(crate) async fn wait_for_deletion(&self, key: Bytes, seen: i64) -> Result<(), Error> {
+        // A member that is cut off from the others would never report the deletion. The session lives on at
+        // another member, so its key would block the whole queue.
+        let client = Client { timeout: None, ..self.requiring_leader() };
+        loop {
+            match client.watch_deletion(key.clone(), seen).await {
+                Err(error) if error.kind() == Some(ErrorKind::NoLeader) && !self.requires_leader => {
+                    sleep(jittered(RETRY_WAIT)).await;
+                }
+                result => return result.or_else(ignore_compacted),
+            }
+        }
+    }
+
+    async fn watch_deletion(&self, key: Bytes, seen: i64) -> Result<(), Error> {
         let create = WatchCreateRequest {
             key,
             start_revision: seen + 1,
             filters: vec![FilterType::Noput.into()],
             ..WatchCreateRequest::default()
         };
-        let mut watcher = match self.watch(create).await {
-            Ok(watcher) => watcher,
-            Err(error) => return ignore_compacted(error),
-        };
+        let mut watcher = self.watch(create).await?;
         loop {
-            match watcher.next().await {
-                Some(Ok(response)) if response.events.is_empty() => {}
-                Some(Ok(_)) => return Ok(()),
-                Some(Err(error)) => return ignore_compacted(error),
-                None => return Err(Error::Closed),
+            let response = watcher.next().await.unwrap_or(Err(Error::Closed))?;
+            if !response.events.is_empty() {
+                return Ok(());
             }
         }
     }

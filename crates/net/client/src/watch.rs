@@ -14,12 +14,13 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::mem;
-use std::pin::pin;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
@@ -60,7 +61,7 @@ const PATH: &str = "/etcdserverpb.Watch/Watch";
 
 type Event = Result<WatchResponse, Error>;
 
-/// A stream of the events on a key or range, starting at some revision. Dropping the watcher cancels it.
+/// A [`Stream`] of the events on a key or range, from some revision on. Dropping the watcher cancels it.
 #[derive(Debug)]
 pub struct Watcher {
     created: WatchResponse,
@@ -81,12 +82,7 @@ impl Watcher {
     /// progress notification: the watcher has received everything up to its revision. Returns `None` after an
     /// error.
     pub async fn next(&mut self) -> Option<Event> {
-        if self.is_over {
-            return None;
-        }
-        let next = self.events.recv().await.unwrap_or(Err(Error::Closed));
-        self.is_over = next.is_err();
-        Some(next)
+        StreamExt::next(self).await
     }
 
     /// Requests a progress notification. It arrives among the events, after all events up to its revision.
@@ -100,8 +96,22 @@ impl Watcher {
     pub fn cancel(self) {}
 }
 
+impl Stream for Watcher {
+    type Item = Result<WatchResponse, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.is_over {
+            return Poll::Ready(None);
+        }
+        let next = ready!(self.events.poll_recv(context)).unwrap_or(Err(Error::Closed));
+        self.is_over = next.is_err();
+        Poll::Ready(Some(next))
+    }
+}
+
 impl Client {
     /// Watches keys. Returns once the cluster has created the watcher, so that no later event is missed.
+    /// Until then, it fails if no member is connected after the client's timeout.
     pub async fn watch(&self, mut request: WatchCreateRequest) -> Result<Watcher, Error> {
         // The last slot is reserved for the final error.
         let (events, receiver) = mpsc::channel(UNREAD_MAX + 1);
@@ -119,7 +129,10 @@ impl Client {
                 Err(mpsc::error::SendError(unsent)) => command = unsent,
             }
         };
-        let created = created.await.unwrap_or(Err(Error::Closed))?;
+        let created = tokio::select! {
+            created = created => created.unwrap_or(Err(Error::Closed))?,
+            error = self.unreachable_after_timeout() => return Err(error),
+        };
         Ok(Watcher { created, events: receiver, id, hub, is_over: false })
     }
 
@@ -243,7 +256,7 @@ impl Hub {
         let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
         let client = self.client.clone();
         let reopen = mem::take(&mut self.reopen);
-        let mut opening = pin!(client.open(reopen, PATH, ReceiverStream::new(outgoing)));
+        let mut opening = pin!(client.open(reopen, PATH, ReceiverStream::new(outgoing), None));
         let mut stream: Option<Streaming<WatchResponse>> = None;
         loop {
             if self.watchers.is_empty() {

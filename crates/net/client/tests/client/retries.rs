@@ -45,6 +45,8 @@ const UNAVAILABLE: Behavior = Behavior::Fails(Code::Unavailable, "etcdserver: re
 struct Member {
     endpoint: String,
     calls: Arc<AtomicUsize>,
+    /// The number of calls of `Status`, which always succeed and are not in `calls`.
+    probes: Arc<AtomicUsize>,
 }
 
 impl Member {
@@ -53,20 +55,27 @@ impl Member {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = listener.local_addr().unwrap().to_string();
         let calls = Arc::new(AtomicUsize::new(0));
-        let (behaviors, count) = (behaviors.to_vec(), calls.clone());
+        let probes = Arc::new(AtomicUsize::new(0));
+        let member = Member { endpoint, calls: calls.clone(), probes: probes.clone() };
+        let behaviors = behaviors.to_vec();
         tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
-                let (behaviors, count) = (behaviors.clone(), count.clone());
-                let service = service_fn(move |_: Request<Incoming>| {
-                    let number = count.fetch_add(1, Ordering::SeqCst);
-                    let behavior = behaviors.get(number).copied().unwrap_or(Behavior::Succeeds);
+                let (behaviors, calls, probes) = (behaviors.clone(), calls.clone(), probes.clone());
+                let service = service_fn(move |request: Request<Incoming>| {
+                    let behavior = if request.uri().path().ends_with("/Status") {
+                        probes.fetch_add(1, Ordering::SeqCst);
+                        Behavior::Succeeds
+                    } else {
+                        let number = calls.fetch_add(1, Ordering::SeqCst);
+                        behaviors.get(number).copied().unwrap_or(Behavior::Succeeds)
+                    };
                     async move { respond(behavior) }
                 });
                 let builder = http2::Builder::new(TokioExecutor::new());
                 tokio::spawn(builder.serve_connection(TokioIo::new(socket), service));
             }
         });
-        Member { endpoint, calls }
+        member
     }
 
     fn calls(&self) -> usize {
@@ -105,7 +114,16 @@ fn respond(behavior: Behavior) -> io::Result<Response<BoxBody<Bytes, Infallible>
     Ok(response)
 }
 
+/// Returns a client whose next call goes to the first member.
 async fn client(members: &[&Member]) -> Client {
+    let client = connect(members).await;
+    while members[members.len() - 1].probes.swap(0, Ordering::SeqCst) == 0 {
+        client.status(Default::default()).await.unwrap();
+    }
+    client
+}
+
+async fn connect(members: &[&Member]) -> Client {
     let config = Config::new(members.iter().map(|member| member.endpoint.clone()));
     let client = Client::connect(config).await.unwrap();
     for member in members {
@@ -233,6 +251,15 @@ async fn retries_stop_at_the_maximum() {
     let refusal = client.await.unwrap().range(get("a")).await.unwrap_err();
     assert_eq!(refusal.server_message(), Some("etcdserver: request timed out"));
     assert_eq!(member.calls(), 3);
+}
+
+#[tokio::test]
+async fn clients_begin_their_round_at_different_members() {
+    let (one, other) = (Member::with(&[]).await, Member::with(&[]).await);
+    for _ in 0..32 {
+        connect(&[&one, &other]).await.range(get("a")).await.unwrap();
+    }
+    assert!(one.calls() > 0 && other.calls() > 0);
 }
 
 #[tokio::test]

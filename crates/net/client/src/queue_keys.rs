@@ -1,0 +1,208 @@
+//! The keys that a lease has in the queues of locks and elections, and their deletion.
+//!
+//! All calls with one lease and one name share a key. Each call that waits, and each guard, has a [`Claim`]
+//! on that key. Invariants:
+//!
+//! * A key is deleted only when it has no claim and is not a leader's. The deletion is then repeated until it
+//!   is confirmed or the session ends.
+//! * No claim is given out during a deletion. The new call could otherwise overtake the deletion at another
+//!   member, and be granted the lock through a key that is about to disappear.
+//! * A deletion compares the key's create revision, so an attempt that arrives late spares the next key.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use lock_queue::resign;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tracing::warn;
+
+use crate::call::jittered;
+use crate::{Client, Error};
+
+/// The timeout of a request in the background. It is longer than a member waits for a commit.
+pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The wait before a request in the background is repeated.
+pub(crate) const RETRY_WAIT: Duration = Duration::from_millis(500);
+
+/// The queue keys of each of a client's leases. Sessions with the same lease share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KeysByLease(Arc<Mutex<HashMap<i64, Weak<LeaseKeys>>>>);
+
+impl KeysByLease {
+    pub(crate) fn of(&self, lease: i64) -> Arc<LeaseKeys> {
+        let mut leases = self.0.lock();
+        if let Some(keys) = leases.get(&lease).and_then(Weak::upgrade) {
+            return keys;
+        }
+        let keys = Arc::new(LeaseKeys { lease, states: Mutex::default(), listed_in: self.clone() });
+        leases.insert(lease, Arc::downgrade(&keys));
+        keys
+    }
+}
+
+/// The queue keys of one lease that are in use.
+#[derive(Debug)]
+pub(crate) struct LeaseKeys {
+    lease: i64,
+    states: Mutex<HashMap<Bytes, KeyState>>,
+    listed_in: KeysByLease,
+}
+
+impl Drop for LeaseKeys {
+    fn drop(&mut self) {
+        let mut leases = self.listed_in.0.lock();
+        // A new session may have replaced the entry already.
+        if leases.get(&self.lease).is_some_and(|keys| keys.strong_count() == 0) {
+            leases.remove(&self.lease);
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct KeyState {
+    claims: usize,
+    /// The key's latest known create revision, until its deletion begins.
+    created: Option<i64>,
+    /// The create revision with which the key has won an election, until the leader resigns.
+    elected: Option<i64>,
+    deletion: Option<Deletion>,
+    /// Whether a task watches for a creation that is committed late.
+    is_watched: bool,
+}
+
+/// The outcome of a deletion in progress. After a refusal, it may still change to success.
+type Deletion = watch::Receiver<Option<Result<(), Error>>>;
+
+/// A session's key in one queue, whether or not it exists.
+#[derive(Clone, Debug)]
+pub(crate) struct QueueKey {
+    pub client: Client,
+    pub key: Bytes,
+    pub keys: Arc<LeaseKeys>,
+    /// Has an error, or is closed, once the session has ended.
+    pub session_end: watch::Receiver<Option<Error>>,
+}
+
+impl QueueKey {
+    /// Claims the key, after an earlier deletion of it is confirmed.
+    pub(crate) async fn claim(&self) -> Result<Claim, Error> {
+        loop {
+            let deletion = self.update(|state| {
+                if state.deletion.is_none() {
+                    state.claims += 1;
+                }
+                state.deletion.clone()
+            });
+            match deletion {
+                Some(deletion) => self.wait_for(deletion).await?,
+                None => return Ok(Claim(self.clone())),
+            }
+        }
+    }
+
+    /// Takes responsibility for the key that was created at this revision. Without a claim, it is deleted.
+    pub(crate) fn adopt(&self, created: i64) {
+        self.update(|state| state.created = state.created.max(Some(created)));
+    }
+
+    /// Keeps the key even without a claim, because dropping an `Office` does not resign.
+    pub(crate) fn keep_elected(&self, created: i64) {
+        self.update(|state| state.elected = state.elected.max(Some(created)));
+    }
+
+    /// Exchanges a leadership for a claim, so that the key is deleted when the claim ends.
+    pub(crate) fn resign(self, created: i64) -> Claim {
+        self.update(|state| {
+            state.claims += 1;
+            state.elected.take_if(|elected| *elected == created);
+        });
+        Claim(self)
+    }
+
+    /// Records whether a task watches the key, and returns whether one did before.
+    pub(crate) fn set_watched(&self, is_watched: bool) -> bool {
+        self.update(|state| std::mem::replace(&mut state.is_watched, is_watched))
+    }
+
+    /// Changes the key's state, and begins its deletion if nobody needs the key afterwards.
+    fn update<T>(&self, change: impl FnOnce(&mut KeyState) -> T) -> T {
+        let mut states = self.keys.states.lock();
+        let state = states.entry(self.key.clone()).or_default();
+        let result = change(state);
+        if state.claims > 0 || state.deletion.is_some() {
+            return result;
+        }
+
+        match state.created {
+            Some(created) if state.elected != Some(created) => {
+                let (outcome, deletion) = watch::channel(None);
+                state.created = None;
+                state.elected = None;
+                state.deletion = Some(deletion);
+                // A guard may be dropped on a thread that has no runtime.
+                tasks::spawn_on(&self.client.core.runtime, self.clone().delete(created, outcome));
+            }
+            None if !state.is_watched => drop(states.remove(&self.key)),
+            _ => {}
+        }
+        result
+    }
+
+    async fn delete(self, created: i64, outcome: watch::Sender<Option<Result<(), Error>>>) {
+        let client = self.client.with_timeout(ATTEMPT_TIMEOUT);
+        let result = loop {
+            let Err(error) = client.repeatable_txn(resign(self.key.clone(), created)).await else {
+                break Ok(());
+            };
+            warn!(%error, "cannot leave the lock queue");
+            if self.has_session_ended() {
+                break Err(Error::SessionExpired);
+            }
+            outcome.send_replace(error.is_refusal().then_some(Err(error)));
+            sleep(jittered(RETRY_WAIT)).await;
+        };
+
+        // Calls that the outcome wakes must find the deletion finished.
+        self.update(|state| state.deletion = None);
+        outcome.send_replace(Some(result));
+    }
+
+    fn has_session_ended(&self) -> bool {
+        self.session_end.has_changed().is_err() || self.session_end.borrow().is_some()
+    }
+
+    async fn wait_for(&self, mut deletion: Deletion) -> Result<(), Error> {
+        let outcome = async {
+            let outcome = deletion.wait_for(Option::is_some).await;
+            outcome.ok().and_then(|outcome| outcome.clone()).unwrap_or(Err(Error::Closed))
+        };
+        self.client.within_timeout(outcome).await
+    }
+}
+
+/// Keeps a key from being deleted.
+#[derive(Debug)]
+pub(crate) struct Claim(QueueKey);
+
+impl Claim {
+    /// Drops the claim, and waits for the key's deletion if it was the last one. The deletion goes on after
+    /// an error.
+    pub(crate) async fn release(self) -> Result<(), Error> {
+        let key = self.0.clone();
+        drop(self);
+        match key.update(|state| state.deletion.clone()) {
+            Some(deletion) => key.wait_for(deletion).await,
+            None => Ok(()),
+        }
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.0.update(|state| state.claims -= 1);
+    }
+}
