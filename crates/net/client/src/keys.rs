@@ -1,9 +1,8 @@
-//! Requests and compares that several modules use.
+//! Requests and ranges that several modules use.
 
 use bytes::Bytes;
-use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp};
+use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp};
 
 pub(crate) use lock_queue::is_created_at;
 
@@ -25,6 +24,17 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
     }
 }
 
+/// Returns the `key` and the `range_end` that select all keys with `prefix`.
+pub(crate) fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
+    // Servers refuse an empty key, and `\0` is the first possible one.
+    let first = if prefix.is_empty() { b"\0" } else { prefix };
+    (copied(first), prefix_end(prefix))
+}
+
+pub(crate) fn copied(bytes: impl AsRef<[u8]>) -> Bytes {
+    Bytes::copy_from_slice(bytes.as_ref())
+}
+
 pub(crate) fn get(key: Bytes) -> RangeRequest {
     RangeRequest { key, ..RangeRequest::default() }
 }
@@ -33,15 +43,8 @@ pub(crate) fn put(key: Bytes, value: Bytes, lease: i64) -> PutRequest {
     PutRequest { key, value, lease, ..PutRequest::default() }
 }
 
-/// Compares the revision of a key's last change with `revision`.
-pub(crate) fn compare_mod_revision(key: Bytes, result: CompareResult, revision: i64) -> Compare {
-    Compare {
-        key,
-        result: result.into(),
-        target: CompareTarget::Mod.into(),
-        target_union: Some(TargetUnion::ModRevision(revision)),
-        ..Compare::default()
-    }
+pub(crate) fn delete(key: Bytes) -> DeleteRangeRequest {
+    DeleteRangeRequest { key, ..DeleteRangeRequest::default() }
 }
 
 pub(crate) fn op(request: Request) -> RequestOp {

@@ -15,11 +15,13 @@
 //! ```
 //!
 //! Requests and responses are etcd's own messages, from crate `proto`, with one method for each call
-//! (`calls`). On top of that, the client makes several members look like one server that never fails:
+//! (`calls`). [`Kv`] has short forms of the common ones, and [`txn`] builds the parts of a transaction. On
+//! top of that, the client makes several members look like one server that never fails:
 //!
 //! * calls are spread over the connected members, and repeated where that is safe (`channel`, `call`);
 //! * a password is exchanged for a token, which is renewed when it expires (`login`);
 //! * a [`Watcher`] resumes at another member, from the next revision (`watch`);
+//! * a [`LocalCopy`] keeps the keys with a prefix in memory (`local_copy`);
 //! * [`Config::namespace`] is a key prefix that the caller does not see (`namespace`);
 //! * members can be found through the DNS records of a domain ([`srv`]);
 //! * reads can be served from a cache that stays linearizable ([`leasing`]);
@@ -42,8 +44,10 @@ mod election;
 mod endpoint;
 mod error;
 mod keys;
+mod kv;
 mod lease;
 pub mod leasing;
+mod local_copy;
 mod lock;
 mod login;
 mod namespace;
@@ -55,6 +59,7 @@ pub mod srv;
 mod stm;
 mod sync;
 mod tunnel;
+pub mod txn;
 mod watch;
 
 use std::collections::HashMap;
@@ -78,7 +83,9 @@ pub use election::{Followed, Office};
 pub use endpoint::written_endpoints;
 pub use error::{Cause, Error, Unreachable};
 pub use keys::prefix_end;
+pub use kv::{Conflict, Kv, Listing};
 pub use lease::KeepAlive;
+pub use local_copy::{KeyChange, LocalCopy};
 pub use lock::Lock;
 pub use session::Session;
 pub use stm::{Isolation, Stm};

@@ -8,15 +8,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use proto::etcdserverpb::compare::CompareResult;
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{Compare, DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse};
+use proto::etcdserverpb::{Compare, RangeRequest, RequestOp, TxnRequest, TxnResponse};
 use proto::mvccpb::KeyValue;
 use types::ErrorKind;
 
-use crate::keys::{compare_mod_revision, get, op, put};
+use crate::keys::{get, op, put};
 use crate::session::ranges;
-use crate::{Client, Error};
+use crate::{Client, Error, txn};
 
 /// The isolation level of a transaction, from the strictest to the weakest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,7 +57,10 @@ enum Write {
 
 impl Client {
     /// Runs `work` as a transaction, and repeats it until its writes can be committed. If `work` returns an
-    /// error, nothing is written.
+    /// error, nothing is written. If the future is dropped, either all writes take effect or none.
+    ///
+    /// Inside `tokio::spawn`, write `async move |stm|` and let the closure own what it uses. The compiler
+    /// can't prove that a closure which borrows is `Send`.
     ///
     /// ```no_run
     /// # async fn example(client: client::Client) -> Result<(), client::Error> {
@@ -222,12 +224,12 @@ impl Stm {
     fn conditions(&self) -> Vec<Compare> {
         let unchanged = self.reads.iter().map(|(key, (found, _))| {
             let revision = found.as_ref().map_or(0, |kv| kv.mod_revision);
-            compare_mod_revision(key.clone(), CompareResult::Equal, revision)
+            txn::mod_revision(key, txn::Equal, revision)
         });
         let first = self.reads.values().map(|(_, revision)| *revision).min();
         let untouched = self.writes.keys().filter_map(|key| {
             let first = first?;
-            Some(compare_mod_revision(key.clone(), CompareResult::Less, first + 1))
+            Some(txn::mod_revision(key, txn::Less, first + 1))
         });
         match self.isolation {
             Isolation::SerializableSnapshot => unchanged.chain(untouched).collect(),
@@ -242,10 +244,7 @@ impl Stm {
                 let put = put(key.clone(), value.clone(), *lease);
                 op(Request::RequestPut(put))
             }
-            Write::Delete => op(Request::RequestDeleteRange(DeleteRangeRequest {
-                key: key.clone(),
-                ..DeleteRangeRequest::default()
-            })),
+            Write::Delete => txn::delete(key),
         };
         self.writes.iter().map(operation).collect()
     }
