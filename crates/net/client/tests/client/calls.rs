@@ -7,6 +7,7 @@ use client::{Cause, Client, Config, Error, User};
 use proto::etcdserverpb::*;
 use testkit::on_each_server;
 use testkit::ports::Ports;
+use testkit::tools::ours;
 
 use crate::common::{get, put, start, watch};
 
@@ -82,4 +83,25 @@ async fn deadline_error_names_the_unreachable_member() {
         panic!("it did not wait for a connection")
     };
     assert_eq!((last.endpoint, last.cause), (endpoint, Cause::Refused));
+}
+
+#[tokio::test]
+async fn deadline_error_says_whether_the_call_was_sent() {
+    let (server, connected) = start(ours()).await;
+    connected.reached().await.unwrap();
+    server.freeze().unwrap();
+    let timeout = Duration::from_millis(300);
+    let sent = connected.with_timeout(timeout).put(put("a", "1")).await.unwrap_err();
+    assert!(!sent.is_unsent(), "{sent:?}");
+
+    for endpoint in [server.endpoint(), format!("127.0.0.1:{}", Ports::next())] {
+        let client = Client::connect(Config::new([endpoint])).await.unwrap().with_timeout(timeout);
+        for error in [
+            client.put(put("a", "1")).await.unwrap_err(),
+            client.kv().watch("a", 0).await.unwrap_err(),
+            client.range_stream(get("a")).next().await.unwrap().unwrap_err(),
+        ] {
+            assert!(error.is_unsent() && error.is_transient(), "{error:?}");
+        }
+    }
 }

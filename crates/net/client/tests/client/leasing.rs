@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use client::leasing::Leasing;
 use client::{Client, Config, Error, Session};
+use futures_util::FutureExt;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::*;
@@ -64,6 +65,29 @@ on_each_server! {
     leasing_cache_ends_with_the_session,
     leasing_clients_read_the_same_after_every_write,
     leasing_reads_are_linearizable,
+    leasing_call_that_is_canceled_blocks_no_writer,
+}
+
+async fn leasing_call_that_is_canceled_blocks_no_writer(program: &Path) {
+    let (server, direct) = start(program).await;
+    let (one, two) = (leasing_client(&server).await, leasing_client(&server).await);
+    own(&one, &direct, "written").await;
+
+    // Both calls take effect, and are dropped before they see their responses.
+    let mut watcher = direct.kv().watch("", 0).await.unwrap();
+    let mut reading = Box::pin(one.range(get("read")));
+    let mut writing = Box::pin(one.put(put("written", "1")));
+    let _ = (&mut reading).now_or_never();
+    watcher.next().await.unwrap().unwrap();
+    let _ = (&mut writing).now_or_never();
+    watcher.next().await.unwrap().unwrap();
+    drop((reading, writing));
+
+    assert_eq!(read(&one, "written").await.unwrap(), "1");
+    for key in ["read", "written"] {
+        two.put(put(key, "2")).await.unwrap();
+        assert_eq!(read(&one, key).await.unwrap(), "2");
+    }
 }
 
 async fn leasing_caches_a_key_until_another_client_writes_it(program: &Path) {

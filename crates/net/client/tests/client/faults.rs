@@ -1,0 +1,100 @@
+//! Three members, and links to them that a test can stall or break.
+
+use std::path::Path;
+use std::pin::pin;
+
+use client::{Client, Config};
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Traffic {
+    Flows,
+    /// Connections stay open, and their bytes are delivered only when the traffic flows again.
+    Stalls,
+    Breaks,
+}
+
+/// A relay to one server. Unlike `testkit::relay::Relay`, it can delay the requests of an open connection.
+pub(crate) struct Link {
+    pub endpoint: String,
+    traffic: watch::Sender<Traffic>,
+}
+
+impl Link {
+    pub(crate) async fn to(server: &Server) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = listener.local_addr().unwrap().to_string();
+        let (traffic, receiver) = watch::channel(Traffic::Flows);
+        let address = server.address();
+        tokio::spawn(async move {
+            while let Ok((near, _)) = listener.accept().await {
+                if let Ok(far) = TcpStream::connect(address).await {
+                    tokio::spawn(forward(near, far, receiver.clone()));
+                }
+            }
+        });
+        Link { endpoint, traffic }
+    }
+
+    pub(crate) fn set(&self, traffic: Traffic) {
+        self.traffic.send_replace(traffic);
+    }
+}
+
+async fn forward(mut near: TcpStream, mut far: TcpStream, mut traffic: watch::Receiver<Traffic>) {
+    near.set_nodelay(true).unwrap();
+    far.set_nodelay(true).unwrap();
+    let mut copy = pin!(copy_bidirectional(&mut near, &mut far));
+    loop {
+        let now = *traffic.borrow_and_update();
+        tokio::select! {
+            biased;
+            Ok(()) = traffic.changed(), if now != Traffic::Breaks => {}
+            _ = &mut copy, if now == Traffic::Flows => return,
+            else => return,
+        }
+    }
+}
+
+pub(crate) struct Cluster {
+    pub members: [Server; 3],
+    pub links: Vec<Link>,
+    /// A client that does not use the links.
+    pub direct: Client,
+}
+
+impl Cluster {
+    pub(crate) async fn start(program: &Path) -> Self {
+        let named = ["a", "b", "c"].map(|name| (name, Ports::free()));
+        let urls = named.map(|(name, ports)| format!("{name}=http://{}", ports.at(ports.peer)));
+        let mut members = named.map(|(name, ports)| {
+            let member =
+                MemberConfig { initial_cluster: urls.join(","), ..MemberConfig::discovered(name, ports) };
+            Server::new(program, &[], ports, member).unwrap()
+        });
+        members.iter_mut().try_for_each(Server::spawn).unwrap();
+
+        let mut links = vec![];
+        for member in &mut members {
+            member.ready().await.unwrap();
+            links.push(Link::to(member).await);
+        }
+        let direct = Client::connect(Config::new(members.iter().map(Server::endpoint))).await.unwrap();
+        Cluster { members, links, direct }
+    }
+
+    /// Connects a new client through the links.
+    pub(crate) async fn connect(&self) -> Client {
+        Client::connect(Config::new(self.links.iter().map(|link| &link.endpoint))).await.unwrap()
+    }
+
+    pub(crate) fn set_links(&self, traffic: Traffic) {
+        for link in &self.links {
+            link.set(traffic);
+        }
+    }
+}
