@@ -1,32 +1,48 @@
 //! Runs a member inside another program. Crate `keelson` has the public interface.
 
+mod flags;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use data_dir::LoggedCluster;
 use disk::{Disk, RealDisk};
 use replica::data_dir_of;
+use settings::flags::{Flags, file};
 use settings::{BCRYPT_COSTS, Config, Url};
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
 use crate::run::{RunError, run_boxed};
 
-/// With port 0, the system chooses a free port.
-const CLIENT_URL: &str = "http://127.0.0.1:0";
-
-/// A cluster of one member, on a free loopback port and without a peer port.
+/// A cluster of one member, on a loopback port and without a peer port.
+#[derive(Clone, Debug, Default)]
 pub struct Embedded {
     pub data_dir: PathBuf,
     /// Whether the directory is removed when the member stops.
     pub is_temporary: bool,
+    /// The client port. With 0, the system chooses a free one.
+    pub port: u16,
+    pub flags: Box<Flags>,
 }
 
 impl Embedded {
+    /// Parses etcd's flags. Without `--data-dir`, the member is temporary, and the caller sets its directory.
+    pub fn from_arguments(arguments: &[String]) -> Result<Self, String> {
+        let flags = Box::new(flags::parse(arguments)?);
+        let data_dir = file(&flags.data_dir);
+        Ok(Embedded {
+            is_temporary: data_dir.is_none(),
+            data_dir: data_dir.unwrap_or_default(),
+            port: 0,
+            flags,
+        })
+    }
+
     /// Runs the member until it fails, one of its threads panics, or the sender of `stop` is dropped. Calls
     /// `ready` with the client URL once clients are served. Returns after all threads have finished.
-    pub fn run(self, ready: Box<dyn FnOnce(String)>, stop: oneshot::Receiver<()>) -> Result<(), RunError> {
-        let ready = |config: &Config| ready(config.advertise_client_urls[0].to_string());
+    pub fn run(self, ready: Box<dyn FnOnce(Url)>, stop: oneshot::Receiver<()>) -> Result<(), RunError> {
+        let ready = |config: &Config| ready(config.advertise_client_urls[0].clone());
         let stop = async {
             tokio::select! {
                 _ = stop => {}
@@ -51,10 +67,10 @@ impl Embedded {
             // A program may embed many members, and needs its cores for itself.
             threads: settings::Threads::new(Some(std::num::NonZeroUsize::MIN)),
             data_dir: self.data_dir,
-            listen_client_urls: vec![Url::parse(CLIENT_URL).expect("the constant is a URL")],
+            listen_client_urls: vec![Url::http("127.0.0.1", self.port)],
             listen_peer_urls: Vec::new(),
             confine_files: false,
-            ..Config::default()
+            ..Config::from_flags(&self.flags)
         };
         if self.is_temporary {
             // Syncs and slow password hashes protect data that outlives the process.

@@ -20,7 +20,7 @@
 //! global `tracing` subscriber, if you have one.
 
 use std::fmt::{self, Display};
-use std::path::{self, Path, PathBuf};
+use std::path::{self, Path};
 use std::sync::mpsc::sync_channel;
 use std::thread::{Builder, JoinHandle};
 
@@ -35,11 +35,10 @@ const STACK_BYTES: usize = 8 << 20;
 ///
 /// The member has its own threads, so it works with any async runtime or none. Starting and stopping block
 /// the calling thread.
-#[derive(Debug)]
 #[must_use = "the member stops when it is dropped"]
 pub struct Member {
     endpoint: String,
-    data_dir: PathBuf,
+    settings: Embedded,
     /// Dropped to stop the member.
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<Result<(), server::RunError>>>,
@@ -56,10 +55,7 @@ impl Member {
     /// # Errors
     /// If the system has no directory, port or thread for the member.
     pub fn start() -> Result<Member, Error> {
-        let temporary = TempDir::with_prefix("keelson-").map_err(|cause| {
-            Error(format!("cannot create a temporary directory: {cause}; set TMPDIR to a writable one"))
-        })?;
-        Member::launch(temporary.path().join("data"), Some(temporary))
+        Member::new(Embedded { is_temporary: true, ..Embedded::default() })
     }
 
     /// Starts a member with the data in `data_dir`, and waits until it serves clients.
@@ -70,13 +66,31 @@ impl Member {
     /// # Errors
     /// If the directory is in use, is damaged, can't be written, or belongs to a cluster with other members.
     pub fn start_in(data_dir: impl AsRef<Path>) -> Result<Member, Error> {
-        // The program may change its working directory while the member runs.
-        let given = data_dir.as_ref();
-        let absolute = path::absolute(given).map_err(|cause| Error::of_member(given, cause))?;
-        Member::launch(absolute, None)
+        Member::new(Embedded { data_dir: data_dir.as_ref().to_owned(), ..Embedded::default() })
     }
 
-    /// The URL for clients, such as `http://127.0.0.1:41327`. Each start chooses a new port.
+    /// Starts a member with some of etcd's flags, such as `["--auth-token-ttl=1", "--max-txn-ops=512"]`. With
+    /// `--data-dir` it is like [`start_in`](Self::start_in), and otherwise like [`start`](Self::start).
+    ///
+    /// # Errors
+    /// Also if a value is invalid, or a flag is not for embedded members. The error lists those that are.
+    pub fn start_with(flags: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Member, Error> {
+        let flags: Vec<_> = flags.into_iter().map(|flag| flag.as_ref().to_owned()).collect();
+        Member::new(Embedded::from_arguments(&flags).map_err(Error)?)
+    }
+
+    /// Stops the member, and starts it again with the same data, flags and port. Its clients lose their
+    /// connections and login tokens.
+    ///
+    /// # Errors
+    /// Like [`stop`](Self::stop) and a start, or if another program took the port in between. The member is
+    /// then stopped, and you may call this again.
+    pub fn restart(&mut self) -> Result<(), Error> {
+        self.stop_and_wait()?;
+        self.launch()
+    }
+
+    /// The URL for clients, such as `http://127.0.0.1:41327`. Each new member chooses a free port.
     pub fn endpoint(&self) -> &str {
         &self.endpoint
     }
@@ -90,41 +104,70 @@ impl Member {
         self.stop_and_wait()
     }
 
-    fn launch(data_dir: PathBuf, temporary: Option<TempDir>) -> Result<Member, Error> {
-        let embedded = Embedded { data_dir: data_dir.clone(), is_temporary: temporary.is_some() };
+    fn new(mut settings: Embedded) -> Result<Member, Error> {
+        let mut temporary = None;
+        if settings.is_temporary {
+            let directory = TempDir::with_prefix("keelson-").map_err(|cause| {
+                Error(format!("cannot create a temporary directory: {cause}; set TMPDIR to a writable one"))
+            })?;
+            settings.data_dir = directory.path().join("data");
+            temporary = Some(directory);
+        }
+
+        // The program may change its working directory while the member runs.
+        let given = &settings.data_dir;
+        settings.data_dir = path::absolute(given).map_err(|cause| Error::of_member(given, cause))?;
+
+        let mut member =
+            Member { endpoint: String::new(), settings, stop: None, thread: None, _temporary: temporary };
+        member.launch()?;
+        Ok(member)
+    }
+
+    fn launch(&mut self) -> Result<(), Error> {
+        let embedded = self.settings.clone();
         let (stop, stopped) = oneshot::channel();
         let (announce, announced) = sync_channel(1);
-        let ready = move |endpoint: String| drop(announce.send(endpoint));
+        let ready = move |url| drop(announce.send(url));
 
         let thread = Builder::new()
             .name("keelson".to_owned())
             .stack_size(STACK_BYTES)
             .spawn(move || embedded.run(Box::new(ready), stopped))
-            .map_err(|cause| Error::of_member(&data_dir, format!("cannot start a thread: {cause}")))?;
-        let mut member = Member {
-            endpoint: String::new(),
-            data_dir,
-            stop: Some(stop),
-            thread: Some(thread),
-            _temporary: temporary,
-        };
+            .map_err(|cause| self.error(format!("cannot start a thread: {cause}")))?;
+        self.stop = Some(stop);
+        self.thread = Some(thread);
 
         // A member that fails to start drops `ready` without calling it.
-        let Ok(endpoint) = announced.recv() else {
-            member.stop_and_wait()?;
-            return Err(Error::of_member(&member.data_dir, "it was removed from its cluster"));
+        let Ok(url) = announced.recv() else {
+            self.stop_and_wait()?;
+            return Err(self.error("it was removed from its cluster"));
         };
-        member.endpoint = endpoint;
-        Ok(member)
+        self.endpoint = url.to_string();
+        self.settings.port = url.port().unwrap_or_default();
+        Ok(())
+    }
+
+    fn error(&self, cause: impl Display) -> Error {
+        Error::of_member(&self.settings.data_dir, cause)
     }
 
     fn stop_and_wait(&mut self) -> Result<(), Error> {
         drop(self.stop.take());
         match self.thread.take().map(JoinHandle::join) {
             None | Some(Ok(Ok(()))) => Ok(()),
-            Some(Ok(Err(cause))) => Err(Error::of_member(&self.data_dir, cause)),
-            Some(Err(_)) => Err(Error::of_member(&self.data_dir, "its main thread has panicked")),
+            Some(Ok(Err(cause))) => Err(self.error(cause)),
+            Some(Err(_)) => Err(self.error("its main thread has panicked")),
         }
+    }
+}
+
+impl fmt::Debug for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Member")
+            .field("endpoint", &self.endpoint)
+            .field("data_dir", &self.settings.data_dir)
+            .finish_non_exhaustive()
     }
 }
 

@@ -1,7 +1,6 @@
 //! A client for Keelson and etcd, and a server for your tests.
 //!
 //! ```
-//! use keelson::messages::{PutRequest, RangeRequest};
 //! use keelson::{Client, Config};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
@@ -10,13 +9,14 @@
 //! let endpoint = "127.0.0.1:2379";
 //! # let endpoint = member.endpoint();
 //! let client = Client::connect(Config::new([endpoint])).await?;
-//! client.put(PutRequest { key: "a".into(), value: "1".into(), ..Default::default() }).await?;
-//!
-//! let found = client.range(RangeRequest { key: "a".into(), ..Default::default() }).await?;
-//! assert_eq!(found.kvs[0].value, "1");
+//! let kv = client.kv();
+//! kv.put("a", "1").await?;
+//! assert_eq!(kv.get("a").await?.unwrap().value, "1");
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! [`Kv`] has the common tasks with keys, including a [`LocalCopy`] of a prefix that stays up to date.
 //!
 //! [`Client`] has a method for each of etcd's calls, which takes and returns etcd's [`messages`]. It balances
 //! calls over the members, repeats them where that is safe, and renews tokens. A [`Watcher`] resumes after a
@@ -39,7 +39,8 @@ pub use client::*;
 #[doc(no_inline)]
 pub use tonic::Code;
 
-/// The requests and responses of etcd's API.
+/// The requests and responses of etcd's API. Import them by name: with `*`, the module `keelson` in here
+/// makes the crate's name ambiguous.
 pub mod messages {
     pub use proto::authpb::{Permission, UserAddOptions, permission};
     pub use proto::etcdserverpb::*;

@@ -3,6 +3,7 @@
 
 mod common;
 mod directories;
+mod manual;
 mod panics;
 #[cfg(target_os = "linux")]
 mod process;
@@ -36,6 +37,9 @@ fn main() -> ExitCode {
         trial!(serving::twenty_members_run_at_once),
         trial!(serving::member_serves_json_and_advertises_its_port),
         trial!(serving::member_ignores_variables_and_removes_its_temporary_directory),
+        trial!(serving::member_restarts_with_its_port_data_and_flags),
+        trial!(serving::member_refuses_flags_that_it_would_ignore),
+        trial!(manual::code_of_the_manual_works),
         trial!(directories::directory_passes_between_the_library_and_the_binary),
         trial!(directories::directory_in_use_is_refused),
         trial!(directories::damaged_directory_is_refused),

@@ -3,6 +3,7 @@
 use std::process::Command;
 use std::{env, fs, thread};
 
+use keelson::ErrorKind;
 use keelson::embed::Member;
 use keelson::messages::MemberListRequest;
 
@@ -51,4 +52,36 @@ pub(crate) async fn member_ignores_variables_and_removes_its_temporary_directory
     assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
     assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0);
+}
+
+pub(crate) async fn member_restarts_with_its_port_data_and_flags() {
+    let mut member = Member::start_with(["--max-request-bytes", "1000"]).unwrap();
+    let client = connect(member.endpoint()).await;
+    put(&client, "a", "1").await.unwrap();
+    let mut watcher = client.kv().watch("a", 0).await.unwrap();
+
+    member.restart().unwrap();
+    assert_eq!(client.endpoints(), [member.endpoint()]);
+    assert_eq!(get(&client, "a").await, "1");
+    let refusal = put(&client, "a", &"v".repeat(2000)).await.unwrap_err();
+    assert_eq!(refusal.kind(), Some(ErrorKind::RequestTooLarge));
+    put(&client, "a", "2").await.unwrap();
+    assert_eq!(watcher.next().await.unwrap().unwrap().events.len(), 1);
+    member.stop().unwrap();
+}
+
+pub(crate) async fn member_refuses_flags_that_it_would_ignore() {
+    for (flag, text) in [
+        ("--cert-file=a.crt", "its flags are --auth"),
+        ("max-txn-ops=1", "does not take"),
+        ("--max-txn-ops=many", "invalid value"),
+        ("--max-txn-ops", "needs an argument"),
+    ] {
+        let error = Member::start_with([flag]).unwrap_err().to_string();
+        assert!(error.contains(text), "{error}");
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    Member::start_with([format!("--data-dir={}", dir.path().display())]).unwrap().stop().unwrap();
+    assert!(dir.path().join("member").exists());
 }
