@@ -1,49 +1,49 @@
-"""A service registry: `registry.py ENDPOINT NAME ADDRESS` announces one instance, and prints all instances
+"""A service registry: `registry.py ENDPOINTS NAME ADDRESS` announces one instance, and prints all instances
 whenever they change."""
 
+import itertools
 import sys
-import threading
 import time
-from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, as_completed
 
 import etcd3  # type: ignore
 import grpc  # type: ignore
 
 PREFIX = "services/"
 TTL_SECONDS = 10
-TIMEOUT_SECONDS = 5
+TIMEOUT_SECONDS = 3
 PAUSE_SECONDS = 1
 
 
 def main() -> None:
     if len(sys.argv) != 4:
-        sys.exit("usage: registry.py ENDPOINT NAME ADDRESS")
-    endpoint, name, address = sys.argv[1:]
-    host, port = endpoint.rsplit(":", 1)
-    pings = [("grpc.keepalive_time_ms", 10_000)]
-    client = etcd3.client(host, port, timeout=TIMEOUT_SECONDS, grpc_options=pings)
+        sys.exit("usage: registry.py ENDPOINTS NAME ADDRESS")
+    endpoints, name, address = sys.argv[1:]
 
-    threading.Thread(target=repeat, args=[lambda: announce(client, name, address)], daemon=True).start()
-    repeat(lambda: follow(client))
-
-
-def repeat(work: Callable[[], None]) -> None:
-    """Starts the work again whenever it ends."""
-    while True:
+    for endpoint in itertools.cycle(endpoints.split(",")):
         try:
-            work()
+            run_at(endpoint, name, address)
         except (etcd3.Etcd3Exception, grpc.RpcError) as error:
             print(f"starting again: {error!r}", file=sys.stderr)
         time.sleep(PAUSE_SECONDS)
 
 
+def run_at(endpoint: str, name: str, address: str) -> None:
+    """Does both jobs at one member until either ends. Closing the client then ends the other."""
+    host, port = endpoint.rsplit(":", 1)
+    with ThreadPoolExecutor() as pool, etcd3.client(host, port, timeout=TIMEOUT_SECONDS) as client:
+        jobs = [pool.submit(announce, client, name, address), pool.submit(follow, client)]
+        next(as_completed(jobs)).result()
+
+
 def announce(client: etcd3.Etcd3Client, name: str, address: str) -> None:
-    """Keeps this instance registered until its lease is lost."""
+    """Keeps this instance registered until its key is gone."""
     lease = client.lease(TTL_SECONDS)
     client.put(PREFIX + name, address, lease=lease)
 
-    # Renewing a lease that has ended is no error. The response has a TTL of 0.
-    while any(response.TTL > 0 for response in lease.refresh()):
+    # Renewing a lease that has ended is no error, but its key is gone then.
+    while client.get_response(PREFIX + name).count > 0:
+        lease.refresh()
         time.sleep(TTL_SECONDS / 3)
 
 

@@ -1,4 +1,4 @@
-// A service registry: `registry ENDPOINT NAME ADDRESS` announces one instance, and prints all instances
+// A service registry: `registry ENDPOINTS NAME ADDRESS` announces one instance, and prints all instances
 // whenever they change.
 package main
 
@@ -25,10 +25,10 @@ const (
 
 func main() {
 	if len(os.Args) != 4 {
-		log.Fatal("usage: registry ENDPOINT NAME ADDRESS")
+		log.Fatal("usage: registry ENDPOINTS NAME ADDRESS")
 	}
 	client, err := clientv3.New(clientv3.Config{
-		Endpoints:            []string{os.Args[1]},
+		Endpoints:            strings.Split(os.Args[1], ","),
 		DialKeepAliveTime:    10 * time.Second,
 		DialKeepAliveTimeout: timeout,
 	})
@@ -50,7 +50,7 @@ func repeat(work func(context.Context) error) {
 	}
 }
 
-// announce keeps this instance registered until its lease is lost.
+// announce keeps this instance registered until its key is gone.
 func announce(ctx context.Context, client *clientv3.Client, name, address string) error {
 	callCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -67,8 +67,19 @@ func announce(ctx context.Context, client *clientv3.Client, name, address string
 		return err
 	}
 	for range renewals {
+		if isGone(ctx, client, prefix+name) {
+			return errors.New("the key was deleted")
+		}
 	}
 	return errors.New("the lease is lost")
+}
+
+// isGone reports whether the key is certainly missing. A read that fails says nothing about it.
+func isGone(ctx context.Context, client *clientv3.Client, key string) bool {
+	callCtx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	found, err := client.Get(callCtx, key)
+	return err == nil && found.Count == 0
 }
 
 // follow reads all instances, and then applies their changes until the watch fails.
