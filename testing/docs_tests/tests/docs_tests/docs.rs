@@ -325,6 +325,8 @@ fn program_code() -> Told {
     for (folder, extension) in [
         ("crates/net/client/examples", "rs"),
         ("crates/tools/keelson", "rs"),
+        ("testing/xtask/clients/fixture", "py"),
+        ("testing/xtask/clients/go/fixture", "go"),
         ("testing/xtask/clients/go/registry", "go"),
         ("testing/xtask/clients/registry", "py"),
     ] {
