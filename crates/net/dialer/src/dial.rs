@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use rustix::net::sockopt;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::sleep;
 
@@ -14,6 +15,12 @@ use crate::addresses;
 
 /// The delay before the next address is tried in parallel with the previous one, as in Go.
 const HEAD_START: Duration = Duration::from_millis(300);
+
+/// Both the idle time and the probe interval of TCP keepalive, as in Go. A connection that only waits, such
+/// as that of a watch, would otherwise never learn that the other machine has lost power.
+const KEEPALIVE: Duration = Duration::from_secs(15);
+/// The number of unanswered probes that end a connection, as in Go.
+const KEEPALIVE_PROBES: u32 = 9;
 
 /// Connects to a host. If the host doesn't respond, only the operating system's timeout ends the attempt.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
@@ -40,15 +47,28 @@ pub fn connect_any(from: Option<IpAddr>, addresses: &[SocketAddr]) -> BoxFuture<
 }
 
 async fn connect_one(from: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStream> {
-    let Some(from) = from else {
-        return TcpStream::connect(to).await;
-    };
     let socket = match to {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
-    socket.bind((from, 0).into())?;
-    socket.connect(to).await
+    if let Some(from) = from {
+        socket.bind((from, 0).into())?;
+    }
+    let stream = socket.connect(to).await?;
+
+    // The connection is usable without the options, which some sandboxes lack.
+    let _ = set_options(&stream);
+    Ok(stream)
+}
+
+/// Sets the options that Go gives every TCP connection.
+fn set_options(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, KEEPALIVE)?;
+    sockopt::set_tcp_keepintvl(stream, KEEPALIVE)?;
+    sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
+    Ok(())
 }
 
 /// Reorders addresses to alternate between IPv4 and IPv6, beginning with the family of the first one. The
@@ -163,5 +183,16 @@ mod tests {
         ] {
             assert_eq!(alternate(addresses(found)), addresses(tried));
         }
+    }
+
+    #[tokio::test]
+    async fn connection_has_tcp_keepalive_and_no_delay() {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let stream = connect_any(None, &[listener.local_addr().unwrap()]).await.unwrap();
+
+        assert!(stream.nodelay().unwrap());
+        assert_eq!(sockopt::socket_keepalive(&stream), Ok(true));
+        assert_eq!(sockopt::tcp_keepidle(&stream), Ok(KEEPALIVE));
+        assert_eq!(sockopt::tcp_keepintvl(&stream), Ok(KEEPALIVE));
     }
 }

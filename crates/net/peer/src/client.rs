@@ -16,7 +16,6 @@ use hyper::body::{Body, Incoming};
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
@@ -26,10 +25,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(4_600);
 /// The maximum number of idle connections that are kept per member. If more requests run concurrently, the
 /// excess connections are closed and reopened continually.
 pub const IDLE_CONNECTIONS_MAX: usize = 64;
-
-/// Both the idle time and the probe interval of TCP keepalive, as in Go. Requests without a timeout rely on
-/// keepalive to detect a dead connection.
-const KEEPALIVE: Duration = Duration::from_secs(15);
 
 pub(crate) type RequestBody = UnsyncBoxBody<Bytes, io::Error>;
 
@@ -253,11 +248,7 @@ impl Connector {
         let socket: Socket = match scheme {
             "http" | "https" => {
                 let port = authority.port_u16().unwrap_or(if scheme == "http" { 80 } else { 443 });
-                let socket = dialer::connect_from(self.from, host, port).await?;
-                socket.set_nodelay(true)?;
-                let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
-                SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
-                Box::new(socket)
+                Box::new(dialer::connect_from(self.from, host, port).await?)
             }
             // As in etcd, the host and port of the URL are the path of the socket.
             "unix" | "unixs" => Box::new(UnixStream::connect(authority.as_str()).await?),
