@@ -6,7 +6,10 @@
 //! a quorum, because it may not have noticed that another member was elected. A request is repeated until the
 //! request timeout while there is no leader or the leader does not respond.
 
+mod forward_limit;
+
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +27,8 @@ use replica::{Proposer, Replica};
 use types::{ErrorKind, LeaseId, MemberId};
 
 use crate::member_client::MemberClient;
+
+pub use forward_limit::ForwardLimit;
 
 /// Pause between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -99,12 +104,13 @@ pub async fn renew_here(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
 ///
 /// # Errors
 /// `TimeoutWaitAppliedIndex` if the leader lags, `NoLeader`, or `Timeout` if the leader has not responded.
-pub fn time_to_live(
-    node: &Replica,
+pub fn time_to_live<'a>(
+    node: &'a Arc<Replica>,
+    limit: &'a ForwardLimit,
     request: LeaseTimeToLiveRequest,
-) -> BoxFuture<'_, Result<LeaseTimeToLiveResponse, ErrorKind>> {
+) -> BoxFuture<'a, Result<LeaseTimeToLiveResponse, ErrorKind>> {
     Box::pin(async move {
-        match retry(node, || try_time_to_live(node, request)).await {
+        match retry(node, || try_time_to_live(node, limit, request)).await {
             Err(ErrorKind::LeaseNotFound) => {
                 Ok(LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() })
             }
@@ -114,7 +120,8 @@ pub fn time_to_live(
 }
 
 async fn try_time_to_live(
-    node: &Replica,
+    node: &Arc<Replica>,
+    limit: &ForwardLimit,
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, AttemptError> {
     if node.status.raft().leads {
@@ -124,8 +131,21 @@ async fn try_time_to_live(
             error => AttemptError::Final(error),
         });
     }
+
+    let forwarded = limit.run(forward_time_to_live(node.clone(), request)).await;
+    forwarded.unwrap_or(Err(AttemptError::Temporary))
+}
+
+async fn forward_time_to_live(
+    node: Arc<Replica>,
+    request: LeaseTimeToLiveRequest,
+) -> Result<LeaseTimeToLiveResponse, AttemptError> {
     let request = LeaseInternalRequest { lease_time_to_live_request: Some(request) };
-    let response: LeaseInternalResponse = post_lease_request(node, "/leases/internal", &request).await?;
+    let response: LeaseInternalResponse = tokio::select! {
+        response = post_lease_request(&node, "/leases/internal", &request) => response?,
+        // The former leader may never respond, and other calls wait for this one's turn to end.
+        () = node.status.leader_change(node.leader()) => return Err(AttemptError::Temporary),
+    };
     response.lease_time_to_live_response.ok_or(AttemptError::Temporary)
 }
 

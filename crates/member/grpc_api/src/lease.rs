@@ -7,7 +7,7 @@ use call_middleware::access::{self, Access, CallHead};
 use call_middleware::admission::fair_pool::{Requester, TurnKind};
 use call_middleware::admission::{Admission, write_coalescing};
 use call_middleware::{audit, status, traces};
-use cluster::leader_requests;
+use cluster::leader_requests::{self, ForwardLimit};
 use cluster::renewals::Renewals;
 use futures_util::StreamExt;
 use grpc::Reply;
@@ -38,6 +38,7 @@ pub(crate) struct Leases {
     pub access: Arc<Access>,
     pub admission: Arc<Admission>,
     pub renewals: Arc<Renewals>,
+    pub forward_limit: ForwardLimit,
     pub permissions: Arc<LeasePermissions>,
 }
 
@@ -127,7 +128,9 @@ impl lease_server::Lease for Leases {
             self.permissions.try_to_catch_up(LeaseId(request.id)).await;
         }
         let identity = self.access.require_user(&head).await.map_err(status)?;
-        let response = leader_requests::time_to_live(&self.replica, request).await.map_err(status)?;
+        let response = leader_requests::time_to_live(&self.replica, &self.forward_limit, request)
+            .await
+            .map_err(status)?;
 
         // Check the keys in the leader's response, because this member may lag and not know all of them.
         self.permissions.may_see(&identity, &response.keys).map_err(status)?;

@@ -16,6 +16,7 @@ use call_middleware::admission::fair_pool::TurnKind;
 use call_middleware::admission::response_memory::{AsJson, Reservation};
 use call_middleware::services::{ConsoleCalls, DirectService, GrpcFuture, GrpcRequestBody, GrpcService};
 use call_middleware::slow_requests::SlowRequests;
+use cluster::leader_requests::ForwardLimit;
 use cluster::refetch::OrderSlot;
 use cluster::renewals::Renewals;
 use connections::RequestMemory;
@@ -120,6 +121,7 @@ impl Services {
             access: access(),
             admission: parts.admission,
             renewals: parts.renewals,
+            forward_limit: ForwardLimit::new(connections::file_limit()),
             permissions: Arc::new(LeasePermissions::new(access())),
         });
         let watches = Arc::new(Watches { replica: replica(), access: access() });
