@@ -37,15 +37,15 @@ use grpc::keelson::v1::times_server::TimesServer;
 use grpc::v3electionpb::election_server::ElectionServer;
 use grpc::v3lockpb::lock_server::LockServer;
 use grpc_encoding::{Encoding, RequestBody, Reserve};
-use http::{HeaderValue, Request, Response};
+use http::{Request, Response};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, TxnRequest};
 use proto::raw;
 use replica::Replica;
 use settings::{Config, GRPC_OVERHEAD_BYTES};
+use tonic::Status;
 use tonic::body::Body;
-use tonic::{Code, Status};
 use types::ErrorKind;
 
 use crate::archive_calls::ArchiveCalls;
@@ -235,7 +235,7 @@ impl Services {
         };
 
         Box::pin(future.map_ok(move |mut response| {
-            reword(&mut response, &method, max);
+            grpc_encoding::reword(&mut response, &method, max);
             response
         }))
     }
@@ -296,25 +296,4 @@ async fn encode_elsewhere(
 
 fn unimplemented(message: String) -> GrpcFuture {
     Box::pin(std::future::ready(Ok(Status::unimplemented(message).into_http())))
-}
-
-/// Start of tonic's error text for a message over the limit. The size follows.
-const TOO_LARGE: &str = "Error, decoded message length too large: found ";
-
-fn reword(response: &mut Response<Body>, method: &str, max: usize) {
-    let Some(status) = Status::from_header_map(response.headers()) else {
-        return;
-    };
-    let reworded = match (status.code(), status.message()) {
-        (Code::Unimplemented, "") => Status::unimplemented(format!("unknown method {method}")),
-        (Code::OutOfRange, text) if text.starts_with(TOO_LARGE) => {
-            let size: String = text[TOO_LARGE.len()..].chars().take_while(char::is_ascii_digit).collect();
-            Status::resource_exhausted(format!("grpc: received message larger than max ({size} vs. {max})"))
-        }
-        _ => return,
-    };
-    let headers = response.headers_mut();
-    headers.remove(Status::GRPC_MESSAGE);
-    headers.insert(Status::GRPC_STATUS, HeaderValue::from(reworded.code() as i32));
-    let _only_fails_for_control_characters = reworded.add_header(headers);
 }

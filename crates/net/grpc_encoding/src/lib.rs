@@ -15,6 +15,7 @@ mod counter;
 mod deadline;
 mod gzip;
 mod messages;
+mod refusals;
 mod request_body;
 mod response_body;
 
@@ -33,6 +34,7 @@ use messages::Messages;
 use response_body::ResponseBody;
 
 pub use deadline::{exceeded as deadline_exceeded, parse_timeout};
+pub use refusals::reword;
 pub use request_body::{RequestBody, Reserve};
 
 /// Marks a connection as coming from an operator's tool, so that a member accepts it even while out of

@@ -328,7 +328,13 @@ impl Proxy {
                 }
             })
         });
-        serving.await.unwrap_or_else(|never| match never {})
+        let Ok(mut response) = serving.await;
+
+        if response.headers().contains_key(tonic::Status::GRPC_STATUS) {
+            let method = format!("{} for service {service}", path.rsplit('/').next().unwrap_or_default());
+            grpc_encoding::reword(&mut response, &method, MESSAGE_BYTES_MAX);
+        }
+        response
     }
 
     async fn forward(&self, path: &str, request: Request<Body>) -> Response<Body> {

@@ -26,7 +26,7 @@ use super::watch::Sources;
 /// The timeouts for the read and for the watch in health checks.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout for fetching a member's metrics.
+/// The timeout for fetching a member's metrics. Each endpoint gets an equal part of it.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Metrics are requested over HTTP/1, because a member without TLS accepts only gRPC calls over HTTP/2.
@@ -147,17 +147,21 @@ impl Pages {
         text.finish()
     }
 
+    /// The metrics of the first endpoint that responds. The order is fixed, so that counters do not jump
+    /// between members.
     async fn cluster_metrics(&self) -> HttpResponse {
-        match timeout(SCRAPE_TIMEOUT, self.scrape()).await.ok().flatten() {
-            Some(text) => typed(StatusCode::OK, METRICS_TYPE, without_prefixes(&text)),
-            None => typed(StatusCode::INTERNAL_SERVER_ERROR, PLAIN, "Internal server error\n"),
+        let endpoints = self.client.endpoints();
+        for endpoint in &endpoints {
+            let share = SCRAPE_TIMEOUT / endpoints.len() as u32;
+            if let Ok(Some(text)) = timeout(share, self.scrape(endpoint)).await {
+                return typed(StatusCode::OK, METRICS_TYPE, without_prefixes(&text));
+            }
         }
+        typed(StatusCode::INTERNAL_SERVER_ERROR, PLAIN, "Internal server error\n")
     }
 
-    /// Reads the metrics of the first endpoint.
-    async fn scrape(&self) -> Option<String> {
-        let endpoint = self.client.endpoints().into_iter().next()?;
-        let mut target = Target::parse(&endpoint)?;
+    async fn scrape(&self, endpoint: &str) -> Option<String> {
+        let mut target = Target::parse(endpoint)?;
         target.is_secure |= !endpoint.contains("://") && self.tls.is_some();
         let client = if target.is_secure { Some(self.tls.clone()?) } else { None };
         let server = http_probe::Server {

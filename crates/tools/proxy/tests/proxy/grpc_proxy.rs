@@ -270,6 +270,29 @@ async fn grpc_proxy_does_not_forward_metrics_by_prefix() {
 }
 
 #[tokio::test]
+async fn grpc_proxy_has_metrics_while_its_first_endpoint_is_down() {
+    let server = Server::start(ours(), &[]).await.unwrap();
+    let mut config = config(&server);
+    config.cluster.endpoints.insert(0, format!("127.0.0.1:{}", Ports::next()));
+    let client = start(config).await;
+
+    let metrics = page(client.endpoints()[0].parse().unwrap(), "/metrics").await;
+    assert!(metrics.contains("\netcd_server_has_leader 1"), "{metrics}");
+}
+
+#[tokio::test]
+async fn grpc_proxy_refuses_a_large_message_as_etcd_does() {
+    let server = Server::start(ours(), &[]).await.unwrap();
+    let url = format!("http://{}", start(config(&server)).await.endpoints()[0]);
+    let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();
+
+    let mut kv = grpc::etcdserverpb::kv_client::KvClient::new(channel);
+    let refusal = kv.put(put("a", &"v".repeat(5_000_000))).await.unwrap_err();
+    assert_eq!(refusal.code(), tonic::Code::ResourceExhausted);
+    assert_eq!(refusal.message(), "grpc: received message larger than max (5000008 vs. 4194304)");
+}
+
+#[tokio::test]
 async fn grpc_proxy_slow_watcher_misses_no_events() {
     const CHANGES: usize = 600;
     let server = Server::start(ours(), &[]).await.unwrap();
