@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 pub const INLINE_BYTES_MAX: u64 = 512 << 10;
 
 /// The maximum number of threads per runtime for blocking work, such as disk access. Further work is queued.
-const BLOCKING_THREADS_MAX: usize = 16;
+pub const BLOCKING_THREADS_MAX: usize = 16;
 
 thread_local! {
     /// Whether the connection that this thread polls has a large response to send.

@@ -83,15 +83,7 @@ impl Drop for UnixSocket {
 
 impl BoundSocket {
     pub fn bind_tcp(address: SocketAddr, reuse_port: bool) -> io::Result<BoundSocket> {
-        if !address.ip().is_unspecified() {
-            return listen(address, reuse_port);
-        }
-        listen_everywhere(address.port(), |address| listen(address, reuse_port))
-    }
-
-    /// Binds to `address` as given. Unlike in [`bind_tcp`](Self::bind_tcp), `0.0.0.0` means IPv4 only.
-    pub fn bind_tcp_as_given(address: SocketAddr) -> io::Result<BoundSocket> {
-        listen(address, false)
+        listen_tcp(address, reuse_port).map(BoundSocket::Tcp)
     }
 
     pub fn bind_unix(path: &str) -> io::Result<BoundSocket> {
@@ -131,6 +123,15 @@ impl BoundSocket {
     }
 }
 
+/// Returns a non-blocking listener whose connections have TCP keepalive and no delay. As in Go, `0.0.0.0` and
+/// `[::]` both mean all addresses of both families.
+pub fn listen_tcp(address: SocketAddr, reuse_port: bool) -> io::Result<std::net::TcpListener> {
+    if !address.ip().is_unspecified() {
+        return listen(address, reuse_port);
+    }
+    listen_everywhere(address.port(), |address| listen(address, reuse_port))
+}
+
 /// Listens on all addresses of both IPv4 and IPv6. If that fails, the machine may lack IPv6, so this falls
 /// back to IPv4.
 fn listen_everywhere<T>(port: u16, listen: impl Fn(SocketAddr) -> io::Result<T>) -> io::Result<T> {
@@ -142,7 +143,7 @@ fn listen_everywhere<T>(port: u16, listen: impl Fn(SocketAddr) -> io::Result<T>)
     }
 }
 
-fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<BoundSocket> {
+fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<std::net::TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.is_ipv6() {
         socket.set_only_v6(!address.ip().is_unspecified())?;
@@ -160,7 +161,7 @@ fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<BoundSocket> {
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
-    Ok(BoundSocket::Tcp(socket.into()))
+    Ok(socket.into())
 }
 
 #[cfg(test)]

@@ -9,11 +9,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 use tracing::warn;
 
-/// The limit for open connections. Further ones wait to be accepted. Each connection needs two file
-/// descriptors, and a process can usually have tens of thousands.
-const CONNECTIONS_MAX: usize = 16 << 10;
-static CONNECTIONS: Limit =
-    Limit::new("connections of a proxy", "new ones wait; close unused ones, or run more proxies");
+static CONNECTIONS: Limit = Limit::new(
+    "connections of a proxy",
+    "new ones wait; close unused ones, or raise the limit of open files (LimitNOFILE)",
+);
 
 /// The pause before retrying a failed `accept`. Such a failure means that the process has run out of file
 /// descriptors.
@@ -25,8 +24,9 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    pub(crate) fn new(listener: TcpListener) -> Self {
-        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    /// Connections beyond `connections_max` wait to be accepted.
+    pub(crate) fn new(listener: TcpListener, connections_max: usize) -> Self {
+        let permits = Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS)));
         Acceptor { listener, permits }
     }
 
@@ -57,10 +57,10 @@ mod tests {
 
     #[tokio::test]
     async fn limit_of_connections_is_logged_and_delays_the_next() {
-        let acceptor = Acceptor::new(TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let acceptor = Acceptor::new(TcpListener::bind("127.0.0.1:0").await.unwrap(), 3);
         let address = acceptor.listener.local_addr().unwrap();
         let _client = TcpStream::connect(address).await.unwrap();
-        let others = acceptor.permits.try_acquire_many(CONNECTIONS_MAX as u32).unwrap();
+        let others = acceptor.permits.try_acquire_many(3).unwrap();
         assert!(acceptor.accept().now_or_never().is_none());
         assert!(Limit::was_logged("connections of a proxy"));
         drop(others);

@@ -1,6 +1,5 @@
 //! Discovers the endpoints of the cluster through SRV records, and validates them.
 
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -96,25 +95,11 @@ fn urls(targets: &[Target]) -> String {
     targets.iter().map(Target::url).collect::<Vec<_>>().join(",")
 }
 
-/// Listens at `host:port`, with the socket that `bind` returns.
-pub(crate) async fn listen<T, F>(address: &str, bind: impl FnOnce(SocketAddr) -> F) -> Result<T, ProxyError>
-where
-    F: Future<Output = io::Result<T>>,
-{
-    let binding = async {
-        let (host, port) = dialer::split_host_port(address).ok_or(io::ErrorKind::InvalidInput)?;
-        let found = dialer::listen_address(&dialer::addresses(host, port).await?);
-        bind(found.ok_or(io::ErrorKind::AddrNotAvailable)?).await
-    };
-    let bound: io::Result<T> = binding.await;
-    bound.map_err(|error| ProxyError::Listen(address.to_owned(), error.to_string()))
-}
-
 /// Fails if one of `targets` is the proxy's own `listen` address, because connections would be forwarded in a
-/// loop.
+/// loop. A name that can't be resolved is accepted, because platforms remove that of a stopped member.
 pub(crate) async fn refuse_loops(listen: &str, targets: &[Target]) -> Result<(), ProxyError> {
     let (host, port) =
-        dialer::split_host_port(listen).ok_or_else(|| ProxyError::Endpoint(listen.to_owned()))?;
+        crate::listen::host_and_port(listen).ok_or_else(|| ProxyError::Endpoint(listen.to_owned()))?;
     let own = addresses(host, port).await?;
     let is_own = |address: &SocketAddr| {
         own.iter().any(|own| {
@@ -123,12 +108,30 @@ pub(crate) async fn refuse_loops(listen: &str, targets: &[Target]) -> Result<(),
         })
     };
     for target in targets {
-        let found = addresses(&target.host, target.port).await?;
+        let found = match addresses(&target.host, target.port).await {
+            Ok(found) => found,
+            Err(error) => {
+                warn!(%error, "endpoint not known yet");
+                continue;
+            }
+        };
         if let Some(address) = found.into_iter().find(is_own) {
             return Err(ProxyError::Loop { target: target.address(), address, listen: listen.to_owned() });
         }
     }
     Ok(())
+}
+
+/// Fails if none of `targets` can be resolved, which points to a mistake rather than to stopped members.
+pub(crate) async fn require_known_host(targets: &[Target]) -> Result<(), ProxyError> {
+    let mut first_error = None;
+    for target in targets {
+        match addresses(&target.host, target.port).await {
+            Ok(_) => return Ok(()),
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
+    }
+    Err(first_error.unwrap_or(ProxyError::NoEndpoints))
 }
 
 async fn addresses(host: &str, port: u16) -> Result<Vec<SocketAddr>, ProxyError> {
@@ -152,6 +155,16 @@ mod tests {
         {
             assert_eq!(refuse_loops(listen, &targets).await.is_err(), is_loop, "{listen}");
         }
+    }
+
+    #[tokio::test]
+    async fn gateway_needs_only_one_known_host() {
+        let targets = ["nobody.invalid.:1", "127.0.0.1:1"].map(|text| Target::parse(text).unwrap());
+        assert_eq!(require_known_host(&targets).await, Ok(()));
+        assert!(matches!(require_known_host(&targets[..1]).await, Err(ProxyError::Unresolved(..))));
+
+        assert_eq!(refuse_loops(":2", &targets).await, Ok(()));
+        assert!(matches!(refuse_loops(":1", &targets).await, Err(ProxyError::Loop { .. })));
     }
 
     #[tokio::test]

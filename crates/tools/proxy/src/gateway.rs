@@ -1,6 +1,5 @@
 //! `etcd gateway`: forwards TCP connections to members of a cluster without reading their content.
 
-use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -9,18 +8,23 @@ use std::time::Duration;
 use client::srv::Target;
 use client::written_endpoints;
 use fastrand::Rng;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use types::go;
 
-use crate::ProxyError;
 use crate::accept::Acceptor;
-use crate::endpoints::{self, Discovery, TlsOrigin, discover, refuse_loops};
+use crate::endpoints::{Discovery, TlsOrigin, discover, refuse_loops, require_known_host};
+use crate::{ProxyError, listen};
 
 /// The timeout for connecting to a member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Each client has its own connection to a member.
+const FILES_PER_CLIENT: u64 = 2;
 
 /// The default for [`Config::retry_delay`].
 const RETRY_DELAY: Duration = Duration::from_secs(300);
@@ -33,7 +37,7 @@ pub struct Config {
     pub endpoints: Vec<String>,
     /// Settings for SRV discovery. If it finds any members, they replace `endpoints`.
     pub discovery: Option<Discovery>,
-    /// Time for which an unreachable member is not used; zero means the default.
+    /// Time for which an unreachable member is not used while others are reachable; zero means the default.
     pub retry_delay: Duration,
 }
 
@@ -52,8 +56,13 @@ fn run_boxed<'a>(
 
 async fn serve(config: Config, ready: Box<dyn FnOnce() + Send + '_>) -> Result<(), ProxyError> {
     let targets = targets(&config).await?;
+    require_known_host(&targets).await?;
     refuse_loops(&config.listen, &targets).await?;
-    let listener = endpoints::listen(&config.listen, TcpListener::bind).await?;
+
+    let listener = listen::at_address(&config.listen).await?;
+    let listener = TcpListener::from_std(listener).map_err(listen::failure_at(&config.listen))?;
+    let acceptor = Acceptor::new(listener, listen::make_room_for_clients(FILES_PER_CLIENT));
+
     let gateway = Arc::new(Gateway::new(targets));
     let addresses: Vec<_> = gateway.members.iter().map(|member| member.target.address()).collect();
     info!(endpoints = addresses.join(","), "ready to proxy client requests");
@@ -63,7 +72,7 @@ async fn serve(config: Config, ready: Box<dyn FnOnce() + Send + '_>) -> Result<(
         delay => delay,
     };
     tasks::spawn(gateway.clone().monitor(delay));
-    gateway.accept(listener, delay).await;
+    gateway.accept(acceptor, delay).await;
     Ok(())
 }
 
@@ -104,8 +113,7 @@ impl Gateway {
         }
     }
 
-    async fn accept(self: Arc<Self>, listener: TcpListener, delay: Duration) {
-        let acceptor = Acceptor::new(listener);
+    async fn accept(self: Arc<Self>, acceptor: Acceptor, delay: Duration) {
         while let Some((inbound, permit)) = acceptor.accept().await {
             let gateway = self.clone();
             tasks::spawn(async move {
@@ -120,33 +128,48 @@ impl Gateway {
         let Some(mut outbound) = self.connect(delay).await else {
             return;
         };
-        // Errors are ignored: these calls fail only on a broken connection, which ends anyway.
-        let _ = inbound.set_nodelay(true);
-        let _ = outbound.set_nodelay(true);
+        // An error means a broken connection, which ends anyway.
         let _ = copy_bidirectional(&mut inbound, &mut outbound).await;
     }
 
     async fn connect(&self, delay: Duration) -> Option<TcpStream> {
         loop {
             let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-            let member = self.pick(turn, &mut Rng::new())?;
-            let address = member.target.address();
-            let reason = match timeout(CONNECT_TIMEOUT, connect(&member.target)).await {
-                Ok(Ok(outbound)) => return Some(outbound),
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => "connection timed out".to_owned(),
+            let Some(member) = self.pick(turn, &mut Rng::new()) else {
+                return self.connect_to_any().await;
             };
+            let reason = match member.connect().await {
+                Ok(outbound) => return Some(outbound),
+                Err(reason) => reason,
+            };
+
             member.is_unreachable.store(true, Ordering::Relaxed);
+            let address = member.target.address();
             warn!(address, delay = %go::duration(delay), error = reason, "deactivated endpoint");
         }
+    }
+
+    /// Tries the members although all are deactivated, as they are after a rolling restart. The attempts run
+    /// at the same time, so that a silent machine does not hide a member that is back.
+    async fn connect_to_any(&self) -> Option<TcpStream> {
+        let mut attempts: FuturesUnordered<_> = self.members.iter().map(Backend::connect).collect();
+        while let Some(attempt) = attempts.next().await {
+            if let Ok(outbound) = attempt {
+                return Some(outbound);
+            }
+        }
+        None
     }
 
     /// Picks a reachable member with the best SRV priority: at random by weight, or round-robin if no weights
     /// are given.
     fn pick(&self, turn: usize, rng: &mut Rng) -> Option<&Backend> {
-        let there = || self.members.iter().filter(|member| !member.is_unreachable.load(Ordering::Relaxed));
-        let best = there().map(|member| member.target.priority).min()?;
-        let best: Vec<_> = there().filter(|member| member.target.priority == best).collect();
+        // Read each state only once, because other connections change it.
+        let mut best: Vec<_> =
+            self.members.iter().filter(|member| !member.is_unreachable.load(Ordering::Relaxed)).collect();
+        let priority = best.iter().map(|member| member.target.priority).min()?;
+        best.retain(|member| member.target.priority == priority);
+
         let weight = |member: &&Backend| u32::from(member.target.weight);
         let all: u32 = best.iter().map(weight).sum();
         if all == 0 {
@@ -165,24 +188,33 @@ impl Gateway {
         loop {
             sleep(delay).await;
             for member in self.members.iter().filter(|member| member.is_unreachable.load(Ordering::Relaxed)) {
-                let address = member.target.address();
-                match timeout(CONNECT_TIMEOUT, connect(&member.target)).await {
-                    Ok(Ok(_)) => {
-                        member.is_unreachable.store(false, Ordering::Relaxed);
-                        info!(address, "activated");
-                    }
-                    _ => {
-                        warn!(address, interval = %go::duration(delay), "failed to activate endpoint (stay \
-                            inactive for another interval)")
-                    }
+                if member.connect().await.is_err() {
+                    warn!(
+                        address = member.target.address(),
+                        interval = %go::duration(delay),
+                        "failed to activate endpoint (stay inactive for another interval)"
+                    );
                 }
             }
         }
     }
 }
 
-async fn connect(target: &Target) -> io::Result<TcpStream> {
-    dialer::connect(&target.host, target.port).await
+impl Backend {
+    /// Connects to the member, and reactivates it if that succeeds.
+    async fn connect(&self) -> Result<TcpStream, String> {
+        let stream =
+            match timeout(CONNECT_TIMEOUT, dialer::connect(&self.target.host, self.target.port)).await {
+                Ok(connected) => connected.map_err(|error| error.to_string())?,
+                Err(_) => return Err("connection timed out".to_owned()),
+            };
+
+        let was_unreachable = self.is_unreachable.swap(false, Ordering::Relaxed);
+        if was_unreachable {
+            info!(address = self.target.address(), "activated");
+        }
+        Ok(stream)
+    }
 }
 
 #[cfg(test)]
@@ -230,5 +262,25 @@ mod tests {
         gateway.members[0].is_unreachable.store(true, Ordering::Relaxed);
         gateway.members[1].is_unreachable.store(true, Ordering::Relaxed);
         assert_eq!(turns(&gateway, 10), [0, 0, 10]);
+    }
+
+    #[tokio::test]
+    async fn gateway_without_active_members_finds_one_that_is_back() {
+        // A bound socket refuses connections until it listens.
+        let sockets = [(); 2].map(|()| tokio::net::TcpSocket::new_v4().unwrap());
+        let targets = sockets.iter().map(|socket| {
+            socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+            Target::parse(&socket.local_addr().unwrap().to_string()).unwrap()
+        });
+        let gateway = Gateway::new(targets.collect());
+        assert!(gateway.connect(RETRY_DELAY).await.is_none());
+
+        let [_down, back] = sockets;
+        let back = back.listen(1).unwrap();
+        let outbound = gateway.connect(RETRY_DELAY).await.unwrap();
+        assert_eq!(outbound.peer_addr().unwrap(), back.local_addr().unwrap());
+
+        let active = gateway.pick(0, &mut Rng::with_seed(7)).unwrap();
+        assert_eq!(active.target, gateway.members[1].target);
     }
 }

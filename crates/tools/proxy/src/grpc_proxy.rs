@@ -37,10 +37,10 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use tonic::body::Body;
 use tower_service::Service;
-use tracing::{info, warn};
+use tracing::info;
 
-use crate::ProxyError;
-use crate::endpoints::{self, Discovery, TlsOrigin, discover, refuse_loops};
+use crate::endpoints::{Discovery, TlsOrigin, discover, refuse_loops};
+use crate::{ProxyError, listen};
 use cache::Cache;
 use kv::KvService;
 use lease::LeaseService;
@@ -54,9 +54,8 @@ pub use members::Register;
 /// The timeout for the first byte of a connection, and for the headers of an HTTP/1 request.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// File descriptors that are reserved for connections to members, listeners and certificates, and so are not
-/// available for clients.
-const RESERVED_FILES: u64 = 32;
+/// Clients share the connections to the members.
+const FILES_PER_CLIENT: u64 = 1;
 
 /// The services that the proxy implements itself. Calls to any other service are forwarded unchanged.
 const OWN_SERVICES: [&str; 4] = [KV, WATCH, LEASE, CLUSTER];
@@ -120,9 +119,8 @@ impl PortLimits {
             timeout: config.keep_alive_timeout,
             ping_interval_min: config.ping_interval_min,
         };
-        let files = connections::raise_file_limit();
         PortLimits {
-            connections_max: files.saturating_sub(RESERVED_FILES).max(1) as usize,
+            connections_max: listen::make_room_for_clients(FILES_PER_CLIENT),
             connection: Limits {
                 request_head_timeout: FIRST_BYTE_TIMEOUT,
                 allows_unused_connections: true,
@@ -159,11 +157,15 @@ async fn serve(
             config.cluster.endpoints = found.iter().map(Target::url).collect();
         }
     }
-    refuse_endpoints(&config).await?;
-    let socket = listen(&config.listen).await?;
+
+    // `Target::parse` skips Unix sockets. They can't be the proxy itself, which serves clients only on TCP.
+    let targets: Vec<_> = config.cluster.endpoints.iter().filter_map(|text| Target::parse(text)).collect();
+    refuse_loops(&config.listen, &targets).await?;
+
+    let socket = BoundSocket::Tcp(listen::at_address(&config.listen).await?);
     info!(address = config.listen, "listening for gRPC proxy client requests");
     let metrics = match &config.listen_metrics {
-        Some(url) => Some(listen(url.split_once("://").map_or(&**url, |(_, rest)| rest)).await?),
+        Some(url) => Some(listen::at_url(url).await?),
         None => None,
     };
     let proxy = Arc::new(Proxy::new(&config).await?);
@@ -197,23 +199,6 @@ async fn serve(
     ready();
     // Never return, because dropping `acceptors` would end the accept loops.
     pending().await
-}
-
-async fn listen(address: &str) -> Result<BoundSocket, ProxyError> {
-    endpoints::listen(address, |found| std::future::ready(BoundSocket::bind_tcp_as_given(found))).await
-}
-
-/// Refuses endpoints that are the proxy itself. Host names that can't be resolved are accepted, since they
-/// may be added to the DNS later.
-async fn refuse_endpoints(config: &Config) -> Result<(), ProxyError> {
-    // `Target::parse` skips Unix sockets. They can't be the proxy itself, which listens only on TCP.
-    for target in config.cluster.endpoints.iter().filter_map(|endpoint| Target::parse(endpoint)) {
-        match refuse_loops(&config.listen, std::slice::from_ref(&target)).await {
-            Err(error @ ProxyError::Unresolved(..)) => warn!(%error, "endpoint not known yet"),
-            checked => checked?,
-        }
-    }
-    Ok(())
 }
 
 struct Proxy {

@@ -10,6 +10,7 @@ mod accept;
 mod endpoints;
 pub mod gateway;
 pub mod grpc_proxy;
+mod listen;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
