@@ -6,6 +6,7 @@
 
 mod archive_calls;
 mod auth;
+mod backup_threads;
 mod cluster;
 mod direct;
 mod election;

@@ -1,7 +1,7 @@
 //! `etcdserverpb.Maintenance`.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use call_middleware::access::{self, Access};
 use call_middleware::{audit, status};
@@ -27,6 +27,7 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, MemberId};
 
+use crate::backup_threads::BackupThreads;
 use crate::responses::{blocking, range_failed, unexpected_outcome};
 
 /// Maximum number of backup chunks that are buffered for a client that reads slowly.
@@ -35,10 +36,6 @@ const SNAPSHOT_QUEUE: usize = 8;
 /// `client` reads it.
 const NOTICE_KEY: &str = "keelson-notice";
 
-/// The wait for a free thread beyond which a backup is reported as delayed.
-const BACKUP_START_MAX: Duration = Duration::from_secs(1);
-static BACKUPS: logging::Limit = logging::Limit::new("backups being sent", "take fewer backups at a time");
-
 pub(crate) struct Maintenance {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
@@ -46,6 +43,7 @@ pub(crate) struct Maintenance {
     pub defragmentation: Arc<JobProgress>,
     /// Held during a defragmentation. As in etcd, a second request waits until the first one is finished.
     pub defragmentation_lock: Arc<tokio::sync::Mutex<()>>,
+    pub backup_threads: Arc<BackupThreads>,
 }
 
 #[tonic::async_trait]
@@ -186,18 +184,14 @@ impl maintenance_server::Maintenance for Maintenance {
         let replica = self.replica.clone();
         let version = replica.storage_version().unwrap_or_default();
         let (pieces, stream) = mpsc::channel(SNAPSHOT_QUEUE);
-        let requested = Instant::now();
-        drop(tasks::run_blocking(move || {
+        self.backup_threads.clone().start(pieces, move |pieces| {
             let started = Instant::now();
-            if started.duration_since(requested) > BACKUP_START_MAX {
-                BACKUPS.delays();
-            }
             if let Err(status) = send_backup(&replica, &version, &pieces) {
                 tracing::error!(error = status.message(), "failed to send a database snapshot to the client");
                 let _ = pieces.blocking_send(Err(status));
             }
             replica.metrics.disk_backend_snapshot_duration_seconds.observe(started.elapsed().as_secs_f64());
-        }));
+        });
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 

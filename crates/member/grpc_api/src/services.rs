@@ -144,6 +144,7 @@ impl Services {
             access: access(),
             defragmentation: Arc::default(),
             defragmentation_lock: Arc::default(),
+            backup_threads: Arc::default(),
         });
         let repair = Repair { replica: replica(), access: access(), refetch_order };
 
