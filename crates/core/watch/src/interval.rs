@@ -59,8 +59,19 @@ impl IntervalTree {
     }
 
     /// Calls `found` with the value of every interval that contains `key`.
-    pub(crate) fn stab(&self, key: &[u8], mut found: impl FnMut(usize)) {
-        stab(&self.0, key, &mut found);
+    pub(crate) fn stab(&self, key: &[u8], found: impl FnMut(usize)) {
+        self.overlapping(key, |start| start <= key, found);
+    }
+
+    /// Calls `found` with the value of every interval that overlaps a range. The range begins at `first`, and
+    /// `reaches` tells whether it extends up to a key.
+    pub(crate) fn overlapping(
+        &self,
+        first: &[u8],
+        reaches: impl Fn(&[u8]) -> bool,
+        mut found: impl FnMut(usize),
+    ) {
+        overlapping(&self.0, first, &reaches, &mut found);
     }
 }
 
@@ -146,16 +157,16 @@ fn take_first(mut node: Box<Node>) -> (Link, Box<Node>) {
     }
 }
 
-fn stab(link: &Link, key: &[u8], found: &mut impl FnMut(usize)) {
-    let Some(node) = link.as_ref().filter(|node| node.reach.end().is_after(key)) else {
+fn overlapping(link: &Link, first: &[u8], reaches: &impl Fn(&[u8]) -> bool, found: &mut impl FnMut(usize)) {
+    let Some(node) = link.as_ref().filter(|node| node.reach.end().is_after(first)) else {
         return;
     };
-    stab(&node.children[LEFT], key, found);
-    if node.range.start() <= key {
-        if node.range.end().is_after(key) {
+    overlapping(&node.children[LEFT], first, reaches, found);
+    if reaches(node.range.start()) {
+        if node.range.end().is_after(first) {
             found(node.value);
         }
-        stab(&node.children[RIGHT], key, found);
+        overlapping(&node.children[RIGHT], first, reaches, found);
     }
 }
 

@@ -7,26 +7,31 @@
 //! without a request.
 
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use lru::LruCache;
 use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
+use types::KeyRange;
+use watch::RangeIndex;
 
 /// The maximum number of cached responses, as in etcd.
 const ENTRIES_MAX: NonZeroUsize = NonZeroUsize::new(2048).unwrap();
-/// The size limit for one cached response. With `ENTRIES_MAX`, it bounds the cache at half a gigabyte.
+/// The size limit for a request and its response. With `ENTRIES_MAX`, they take at most half a gigabyte.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
 
 /// The caller's token and the bytes of the request.
-type CacheKey = (Option<Vec<u8>>, Vec<u8>);
+type CacheKey = Arc<(Option<Vec<u8>>, Vec<u8>)>;
 
 #[derive(Default)]
 pub(crate) struct Cache(Mutex<Entries>);
 
 struct Entries {
     entries: LruCache<CacheKey, Entry>,
+    /// The keys of `entries` by the range that was read, so that a write need not look at the others.
+    by_range: RangeIndex<CacheKey>,
     /// The number of invalidations so far. A read during which this count changes is not cached.
     changes: u64,
     hits: u64,
@@ -35,14 +40,19 @@ struct Entries {
 
 impl Default for Entries {
     fn default() -> Self {
-        Entries { entries: LruCache::new(ENTRIES_MAX), changes: 0, hits: 0, misses: 0 }
+        Entries {
+            entries: LruCache::new(ENTRIES_MAX),
+            by_range: RangeIndex::default(),
+            changes: 0,
+            hits: 0,
+            misses: 0,
+        }
     }
 }
 
 struct Entry {
     response: RangeResponse,
-    key: Bytes,
-    end: Bytes,
+    range: KeyRange,
 }
 
 /// The cache's statistics, for the proxy's metrics.
@@ -83,23 +93,41 @@ impl Cache {
     ) {
         let mut entries = self.0.lock();
         let has_lease = response.kvs.iter().any(|kv| kv.lease != 0);
-        if entries.changes != changes || has_lease || response.encoded_len() > ENTRY_BYTES_MAX {
+        let bytes = request.encoded_len() + response.encoded_len();
+        if entries.changes != changes || has_lease || bytes > ENTRY_BYTES_MAX {
             return;
         }
-        let entry =
-            Entry { response: response.clone(), key: request.key.clone(), end: request.range_end.clone() };
-        entries.entries.put(cache_key(token, request), entry);
+
+        let key = cache_key(token, request);
+        let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
+        let entry = Entry { response: response.clone(), range: range.clone() };
+        // Remove before inserting, because the displaced entry may have the same key.
+        if let Some((displaced_key, displaced)) = entries.entries.push(key.clone(), entry) {
+            entries.by_range.remove(&displaced.range, &displaced_key);
+        }
+        entries.by_range.insert(&range, key);
     }
 
     /// Removes the responses that depend on a key or range.
     pub(crate) fn invalidate(&self, key: &[u8], end: &[u8]) {
-        self.retain(|entry| !overlap((&entry.key, &entry.end), (key, end)));
+        let changed = KeyRange::from_wire(Bytes::copy_from_slice(key), Bytes::copy_from_slice(end));
+        let mut entries = self.0.lock();
+        entries.changes += 1;
+
+        for stale in entries.by_range.overlapping(&changed) {
+            if let Some(entry) = entries.entries.pop(&stale) {
+                entries.by_range.remove(&entry.range, &stale);
+            }
+        }
     }
 
     /// Removes everything. This is needed after calls that change unknown keys or make old revisions
     /// unreadable.
     pub(crate) fn clear(&self) {
-        self.retain(|_| false);
+        let mut entries = self.0.lock();
+        entries.changes += 1;
+        entries.entries.clear();
+        entries.by_range = RangeIndex::default();
     }
 
     /// Runs `work`, a call that changes keys, and then `invalidate`. `invalidate` also runs if the call is
@@ -107,12 +135,6 @@ impl Cache {
     pub(crate) async fn change<T>(&self, work: impl Future<Output = T>, invalidate: impl Fn(&Self)) -> T {
         let _on_drop = OnDrop(|| invalidate(self));
         work.await
-    }
-
-    fn retain(&self, stays: impl Fn(&Entry) -> bool) {
-        let mut entries = self.0.lock();
-        entries.changes += 1;
-        entries.entries.retain(|_, entry| stays(entry));
     }
 
     pub(crate) fn counts(&self) -> Counts {
@@ -134,20 +156,7 @@ impl<F: Fn()> Drop for OnDrop<F> {
 /// linearizable read is also valid for a serializable one.
 fn cache_key(token: Option<&[u8]>, request: &RangeRequest) -> CacheKey {
     let request = RangeRequest { serializable: true, ..request.clone() };
-    (token.map(<[u8]>::to_vec), request.encode_to_vec())
-}
-
-/// Whether two ranges have a key in common.
-fn overlap(a: (&[u8], &[u8]), b: (&[u8], &[u8])) -> bool {
-    begins_before_end(a.0, b) && begins_before_end(b.0, a)
-}
-
-fn begins_before_end(key: &[u8], (first, end): (&[u8], &[u8])) -> bool {
-    match end {
-        b"" => key <= first,
-        b"\0" => true,
-        end => key < end,
-    }
+    Arc::new((token.map(<[u8]>::to_vec), request.encode_to_vec()))
 }
 
 #[cfg(test)]
@@ -163,6 +172,10 @@ mod tests {
             range_end: end.to_owned().into(),
             ..RangeRequest::default()
         }
+    }
+
+    fn indexed(cache: &Cache) -> usize {
+        cache.0.lock().by_range.overlapping(&KeyRange::All).len()
     }
 
     fn response(count: i64) -> RangeResponse {
@@ -237,7 +250,52 @@ mod tests {
             cache.get(None, &request("0", "")).unwrap();
         }
         assert_eq!(cache.counts().keys, ENTRIES_MAX.get());
+        assert_eq!(indexed(&cache), ENTRIES_MAX.get());
         assert!(cache.get(None, &request("1", "")).is_err());
         assert!(cache.get(None, &request("0", "")).is_ok());
+    }
+
+    #[test]
+    fn proxy_cache_drops_exactly_the_responses_that_share_a_key_with_a_write() {
+        let keys = ["\0", "a", "a\0", "ab", "b", "c"];
+        let range = |of: &RangeRequest| KeyRange::from_wire(of.key.clone(), of.range_end.clone());
+        let mut requests = Vec::from(keys.map(|key| request(key, "")));
+        requests.extend(keys.iter().flat_map(|key| keys.map(|end| request(key, end))));
+        requests.retain(|request| !range(request).is_empty());
+
+        let cache = Cache::default();
+        for write in &requests {
+            for read in &requests {
+                cache.add(None, read, &response(1), cache.changes());
+            }
+            cache.invalidate(&write.key, &write.range_end);
+
+            for read in &requests {
+                let is_in_both = |key: &[u8]| range(read).contains(key) && range(write).contains(key);
+                let is_stale = keys.iter().any(|key| is_in_both(key.as_bytes()));
+                assert_eq!(cache.get(None, read).is_err(), is_stale, "{read:?} {write:?}");
+            }
+            assert_eq!(indexed(&cache), cache.counts().keys);
+        }
+
+        cache.clear();
+        assert_eq!(indexed(&cache), 0);
+    }
+
+    #[test]
+    fn proxy_cache_compares_a_write_with_few_of_its_responses() {
+        let cache = Cache::default();
+        for number in 0..1000 {
+            cache.add(None, &request(&format!("{number:03}"), ""), &response(1), 0);
+            cache.add(None, &request(&format!("{number:03}/"), &format!("{number:03}0")), &response(1), 0);
+        }
+
+        for number in 0..1000 {
+            cache.invalidate(format!("{number:03}-other").as_bytes(), b"");
+        }
+
+        assert_eq!(cache.counts().keys, 2000);
+        let per_write = cache.0.lock().by_range.compared() / 1000;
+        assert!((1..=16).contains(&per_write), "{per_write}");
     }
 }
