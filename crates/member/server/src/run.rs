@@ -174,8 +174,9 @@ impl<'a> Process<'a> {
         // real cluster's ID, which could displace the real one.
         config.force_new_cluster &= has_data;
 
-        config.log_start(has_data);
         config.memory_limit = crate::memory::read_limit();
+        config.threads = config.threads.within(config.memory_limit);
+        config.log_start(has_data);
         monitoring::warn_about_open_peer_port(&config);
 
         // Bind before the member's data is opened, so that a port in use stops a start that has changed none

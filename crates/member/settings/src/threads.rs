@@ -5,12 +5,18 @@
 
 use std::num::NonZeroUsize;
 
+use crate::MemoryLimit;
+
 /// The most runtimes, unless another number is requested.
 const DEFAULT_RUNTIMES_MAX: usize = 8;
 
 /// The most runtimes on request. Manifests often set `GOMAXPROCS` to the pod's CPU limit, and without a limit
 /// Kubernetes fills in all cores of the node.
 const RUNTIMES_MAX: usize = 32;
+
+/// The memory limit must have this much for each runtime, if there are more than by default. The allocator
+/// keeps a few megabytes for each thread that has sent large responses.
+const MEMORY_BYTES_PER_RUNTIME: u64 = 32 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Threads {
@@ -29,6 +35,13 @@ impl Threads {
     /// The threads that `GOMAXPROCS` requests. As in Go, a value other than a positive number is ignored.
     pub fn from_environment() -> Self {
         Self::new(std::env::var("GOMAXPROCS").ok().and_then(|text| text.parse().ok()))
+    }
+
+    /// Leaves out the requested runtimes for which the memory limit is too low.
+    pub fn within(self, limit: MemoryLimit) -> Self {
+        let Some(bytes) = limit.0 else { return self };
+        let affordable = ((bytes / MEMORY_BYTES_PER_RUNTIME) as usize).max(DEFAULT_RUNTIMES_MAX);
+        Threads { runtimes: self.runtimes.min(affordable), ..self }
     }
 
     fn on_host(available: usize, requested: Option<NonZeroUsize>) -> Self {
@@ -55,5 +68,15 @@ mod tests {
         assert_eq!(threads(2), Threads { cores: 2, runtimes: 2 });
         assert_eq!(threads(16), Threads { cores: 16, runtimes: 16 });
         assert_eq!(threads(usize::MAX), Threads { cores: 64, runtimes: 32 });
+    }
+
+    #[test]
+    fn runtimes_beyond_the_default_need_memory() {
+        let runtimes = |requested, limit| {
+            Threads::on_host(64, NonZeroUsize::new(requested)).within(MemoryLimit(limit)).runtimes
+        };
+        assert_eq!([128, 512, 4096].map(|mib| runtimes(64, Some(mib << 20))), [8, 16, 32]);
+        assert_eq!(runtimes(64, None), 32);
+        assert_eq!(runtimes(2, Some(128 << 20)), 2);
     }
 }
