@@ -16,7 +16,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 
 use dialer::{Dns, NameError, Service};
@@ -60,14 +60,23 @@ pub enum SrvError {
     #[error("{0}")]
     Nobody(String),
     /// The records list members, but not the local one.
-    #[error("cannot find local etcd member {0:?} in SRV records")]
-    LocalNameMissing(String),
+    #[error(
+        "cannot find local etcd member {name:?} in SRV records: --initial-advertise-peer-urls resolves to \
+         [{advertised}], but the records to [{listed}]; correct the flag, the records or /etc/hosts"
+    )]
+    LocalNameMissing { name: String, advertised: String, listed: String },
+    /// Each member would count the others twice and itself once, and so compute another cluster ID.
+    #[error(
+        "the SRV records list {0} with both https (_etcd-server-ssl) and http (_etcd-server); remove the \
+         records of the scheme that the members do not advertise"
+    )]
+    BothSchemes(String),
 }
 
 /// Looks up the members, and returns them in the format of `--initial-cluster`.
 pub async fn initial_cluster(dns: &Dns, query: &Query) -> Result<String, SrvError> {
     let own = own_addresses(dns, &query.advertised).await?;
-    let (mut members, mut problems) = (Vec::new(), Vec::new());
+    let mut all = Listed::default();
     for scheme in [Scheme::Https, Scheme::Http] {
         let service = scheme.service(&query.service_name);
         let mut listed = list(dns, scheme, &service, query, &own).await;
@@ -80,16 +89,27 @@ pub async fn initial_cluster(dns: &Dns, query: &Query) -> Result<String, SrvErro
             error = listed.problem(),
             "get cluster for {service} SRV"
         );
-        members.append(&mut listed.members);
-        problems.append(&mut listed.problems);
+        all.members.append(&mut listed.members);
+        all.problems.append(&mut listed.problems);
+        all.resolved.append(&mut listed.resolved);
     }
-    if members.is_empty() {
-        return Err(SrvError::Nobody(problems.join("; ")));
+
+    if all.members.is_empty() {
+        return Err(SrvError::Nobody(all.problems.join("; ")));
     }
-    if members.iter().all(|(name, _)| *name != query.name) {
-        return Err(SrvError::LocalNameMissing(query.name.clone()));
+    if all.members.iter().all(|(name, _)| *name != query.name) {
+        let mut advertised: Vec<_> = own.iter().map(|(address, scheme)| scheme.url(address)).collect();
+        advertised.sort_unstable();
+        return Err(SrvError::LocalNameMissing {
+            name: query.name.clone(),
+            advertised: advertised.join(", "),
+            listed: all.resolved.join(", "),
+        });
     }
-    Ok(show(&members))
+    if let Some(address) = all.address_with_both_schemes() {
+        return Err(SrvError::BothSchemes(address.to_owned()));
+    }
+    Ok(show(&all.members))
 }
 
 impl Scheme {
@@ -98,6 +118,10 @@ impl Scheme {
             Scheme::Https => "https",
             Scheme::Http => "http",
         }
+    }
+
+    fn url(self, address: &SocketAddr) -> String {
+        format!("{}://{address}", self.as_str())
     }
 
     fn service(self, suffix: &str) -> String {
@@ -118,9 +142,18 @@ impl Scheme {
 struct Listed {
     members: Vec<(String, String)>,
     problems: Vec<String>,
+    /// The URLs of all records, with addresses in place of names.
+    resolved: Vec<String>,
 }
 
 impl Listed {
+    fn address_with_both_schemes(&self) -> Option<&str> {
+        let addresses =
+            |scheme: &'static str| self.members.iter().filter_map(move |(_, url)| url.strip_prefix(scheme));
+        let secure: BTreeSet<_> = addresses("https://").collect();
+        addresses("http://").find(|address| secure.contains(address))
+    }
+
     fn problem(&self) -> Option<String> {
         (!self.problems.is_empty()).then(|| self.problems.join("; "))
     }
@@ -164,6 +197,8 @@ fn name_members(
     let mut numbers = (0..).map(|number: u32| number.to_string());
     for (target, addresses) in targets {
         let url = format!("{}://{}", scheme.as_str(), dialer::join_host_port(&target.host, target.port));
+        listed.resolved.extend(addresses.iter().flatten().map(|address| scheme.url(address)));
+
         let own_scheme = addresses.map(|found| found.iter().find_map(|address| own.get(address)));
         let name = match own_scheme {
             Err(problem) => Err(problem.to_string()),

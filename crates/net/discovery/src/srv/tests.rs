@@ -63,16 +63,23 @@ async fn srv_discovery_recognizes_the_member_by_its_address() {
         "me=http://1.example.com:2480,0=http://2.example.com:2480,1=http://3.example.com:2480"
     );
     let nobody = ask(services(PLAIN), &query(&[])).await.unwrap_err();
-    assert_eq!(nobody.to_string(), "cannot find local etcd member \"me\" in SRV records");
+    assert!(nobody.to_string().starts_with("cannot find local etcd member \"me\" in SRV records"));
 }
 
 #[tokio::test]
 async fn srv_discovery_compares_port_and_scheme_of_the_member() {
     let other_port = [(Scheme::Https, "10.0.0.1", 2379)];
-    let missing = SrvError::LocalNameMissing("me".into());
-    assert_eq!(ask(services(SSL), &query(&other_port)).await, Err(missing.clone()));
+    let missing = |advertised: &str, scheme: &str| SrvError::LocalNameMissing {
+        name: "me".into(),
+        advertised: advertised.into(),
+        listed: [1, 2, 3].map(|host| format!("{scheme}://10.0.0.{host}:2480")).join(", "),
+    };
+    assert_eq!(ask(services(SSL), &query(&other_port)).await, Err(missing("https://10.0.0.1:2379", "https")));
     let other_scheme = [(Scheme::Https, "10.0.0.1", 2480)];
-    assert_eq!(ask(services(PLAIN), &query(&other_scheme)).await, Err(missing));
+    assert_eq!(
+        ask(services(PLAIN), &query(&other_scheme)).await,
+        Err(missing("https://10.0.0.1:2480", "http"))
+    );
     let alone = vec![service(PLAIN, 0, "1.example.com.", 2480)];
     let refusal = ask(alone, &query(&other_scheme)).await.unwrap_err().to_string();
     assert!(
@@ -124,4 +131,14 @@ async fn srv_discovery_leaves_out_unknown_hosts() {
         ask(services(PLAIN), &lost).await.unwrap_err().to_string(),
         "cannot resolve an advertised peer URL: lookup gone.example.com: no such host"
     );
+}
+
+#[tokio::test]
+async fn srv_discovery_refuses_another_member_with_both_schemes() {
+    let own = query(&[(Scheme::Https, "10.0.0.1", 2480)]);
+    let both = [services(SSL), services(PLAIN)].concat();
+    assert_eq!(ask(both, &own).await, Err(SrvError::BothSchemes("2.example.com:2480".into())));
+
+    let alone = [SSL, PLAIN].map(|name| service(name, 0, "1.example.com.", 2480));
+    assert_eq!(ask(alone.into(), &own).await.unwrap(), "me=https://1.example.com:2480");
 }
