@@ -75,6 +75,11 @@ impl Reader {
         Ok(Reader { file, page_size: newest.page_size, root: newest.root, high_water: newest.high_water })
     }
 
+    /// The size of the database. The file may be longer, because bbolt grows it in advance.
+    pub fn bytes(&self) -> u64 {
+        self.high_water.saturating_mul(self.page_size)
+    }
+
     /// Returns the label, a number that `Writer::set_label` stored in both meta pages. Returns `None` if
     /// there is no label, or if bbolt has changed the file since, because each bbolt commit overwrites one of
     /// the two meta pages.

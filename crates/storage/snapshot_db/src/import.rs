@@ -215,9 +215,9 @@ impl ImportFile {
         Ok(ImportFile { path: path.to_owned(), bytes, reader })
     }
 
-    /// Size of the database, without the checksum at the end of a backup.
+    /// Size of the database, without the unused end of the file or the checksum of a backup.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes - self.bytes % 512
+        self.reader.bytes().min(self.bytes)
     }
 
     pub(crate) fn buckets(&self) -> Result<Vec<String>, ImportError> {

@@ -20,7 +20,7 @@ pub struct DatabaseStatus {
     pub revision: i64,
     /// Number of keys that exist at that revision.
     pub keys: u64,
-    /// Size of the database, without the checksum at the end of a backup.
+    /// Size of the database, without the unused end of the file or the checksum of a backup.
     pub bytes: u64,
     /// The release that wrote the file. Empty before 3.6.
     pub version: String,

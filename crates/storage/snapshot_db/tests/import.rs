@@ -423,6 +423,16 @@ fn status_and_bump_revision_count_a_compact_revision_after_the_last_change() {
 }
 
 #[test]
+fn status_leaves_out_the_unused_end_of_a_file() {
+    let (disk, _) = exported(1);
+    let file = disk.open_writable(Path::new(DB)).unwrap();
+    let used = file.len().unwrap();
+    file.set_len(used + (1 << 20)).unwrap();
+
+    assert_eq!(snapshot_db::status(&disk, Path::new(DB), &mut |_, _| {}).unwrap().bytes, used);
+}
+
+#[test]
 fn database_of_3_8_is_imported_and_restored_as_3_7() {
     let (disk, _) = exported(1);
     let versions = [("meta", "storageVersion"), ("cluster", "clusterVersion")];
