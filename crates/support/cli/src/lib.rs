@@ -14,6 +14,7 @@
 pub mod completion;
 pub mod events;
 pub mod output;
+pub mod pipe;
 pub mod progress;
 pub mod signals;
 pub mod suggestion;

@@ -361,7 +361,7 @@ fn no_password(error: io::Error) -> Failure {
 /// Writes to standard output and flushes it. If the reader has closed the pipe, the command ends with status
 /// 0.
 pub fn print(text: impl AsRef<[u8]>) -> Result<(), Failure> {
-    let mut out = io::stdout().lock();
+    let mut out = cli::pipe::Blocking(io::stdout().lock());
     match out.write_all(text.as_ref()).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Failure::silent(0)),
         written => Ok(written?),

@@ -204,7 +204,7 @@ impl BackgroundWriter {
         let file = self.file.clone();
         let syncs = self.syncs;
         self.running = Some(spawn_blocking(move || {
-            (&*file).write_all(&buffer)?;
+            cli::pipe::Blocking(&*file).write_all(&buffer)?;
             if syncs {
                 file.sync_data()?;
             }
