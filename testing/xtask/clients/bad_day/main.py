@@ -7,7 +7,8 @@ Each command starts an application of one library. It gets the port of a relay a
     PORT lock NAME        "ready", then "locked" when it has the lock, whose lease of 15 seconds it keeps alive.
     PORT churn COUNT      "done" after it has opened and closed that many watchers, and has written a key.
 
-The exit status is 1 if a library fails with our server where it passes with etcd's. BAD_DAY selects scenarios by name.
+The exit status is 1 if a library fails with our server where it passes with etcd's.
+BAD_DAY selects scenarios by name, and BAD_DAY_ROUTES selects routes, as in "direct,gateway+tls".
 """
 
 import asyncio
@@ -19,8 +20,9 @@ import tempfile
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from members import Members, prefix_range
+from members import MEMBERS, prefix_range
 from relay import Relay
+from route import ROUTES, Route
 
 LEASE_SECS = 15
 CLOSED_WATCHERS = 20_000
@@ -28,14 +30,16 @@ CLOSED_WATCHERS = 20_000
 TIMEOUT_SECS = 60
 # Fewer bytes in that time are only pings.
 PROGRESS_BYTES = 1000
+# The gRPC proxy has no JSON gateway.
+JSON_LIBRARIES = {"etcd3gw"}
 
 
 class Application:
     """A process that uses one library, through a relay of its own."""
 
-    def __init__(self, library: str, command: str, members: Members) -> None:
+    def __init__(self, library: str, command: str, route: Route) -> None:
         self.library, self.command = library, command
-        self.relay = Relay(members.port)
+        self.relay = Relay(route)
         self.lines: list[str] = []
 
     async def start(self, *task: object) -> None:
@@ -72,13 +76,13 @@ Faults = dict[str, str | None]
 class Day:
     """One scenario: a new cluster, and applications of all libraries."""
 
-    def __init__(self, members: Members, commands: dict[str, str]) -> None:
-        self.members, self.commands = members, commands
+    def __init__(self, route: Route, commands: dict[str, str]) -> None:
+        self.route, self.members, self.commands = route, route.members, commands
         self.applications: list[Application] = []
         self.keys = 0
 
     async def start(self, task: Callable[[str], list[object]], cut_after_bytes: int | None = None) -> list[Application]:
-        started = [Application(library, command, self.members) for library, command in self.commands.items()]
+        started = [Application(library, command, self.route) for library, command in self.commands.items()]
         for application in started:
             application.relay.resume(cut_after_bytes)
             await application.start(*task(application.library))
@@ -99,7 +103,7 @@ class Day:
         for application in self.applications:
             action(application.relay)
 
-    async def check_events(self, may_be_compacted: bool = False) -> Faults:
+    async def check_events(self, may_be_compacted: bool = False, needs_cut: bool = True) -> Faults:
         """Each application has to see each event once and in order, or learn that it cannot."""
         await self.write(1, 1)
         keys = (await self.members.call("kv/range", prefix_range("events/")))["kvs"]
@@ -111,7 +115,7 @@ class Day:
             seen = [line for line in application.lines if line.startswith("event ")]
             is_told = may_be_compacted and "compacted" in application.lines
             if seen == (expected[: len(seen)] if is_told else expected):
-                return None if application.relay.cuts else "its connection was never cut"
+                return None if application.relay.cuts or not needs_cut else "its connection was never cut"
             return f"{len(set(expected) - set(seen))} of {len(expected)} events missing, {len(seen)} seen"
 
         faults = await asyncio.gather(*map(check, self.applications))
@@ -157,6 +161,17 @@ async def killed_leader(day: Day) -> Faults:
     day.relays(Relay.cut)
     await day.write(50, 4000)
     return await day.check_events()
+
+
+async def rolling_restart(day: Day) -> Faults:
+    """The relays cut nothing, so a proxy has to pass on the loss of its member, or to replace it."""
+    await day.watch()
+    for _ in MEMBERS:
+        member = day.members.serving
+        day.members.kill_serving()
+        await day.write(20, 4000)
+        await day.members.restart(member)
+    return await day.check_events(needs_cut=False)
 
 
 async def compaction(day: Day) -> Faults:
@@ -220,38 +235,55 @@ SCENARIOS: list[Scenario] = [
     broken_catching_up,
     cut_after_creation,
     killed_leader,
+    rolling_restart,
     compaction,
     lease_and_lock,
     closed_watchers,
 ]
 
 
-async def run(scenario: Scenario, program: Path, commands: dict[str, str]) -> Faults:
-    with tempfile.TemporaryDirectory() as directory, contextlib.closing(Members(program, Path(directory))) as members:
-        day = Day(members, commands)
+async def run(scenario: Scenario, route_name: str, program: Path, commands: dict[str, str]) -> Faults:
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        contextlib.closing(Route(route_name, program.resolve(), Path(directory))) as route,
+    ):
+        day = Day(route, commands)
         try:
-            await members.serve_from_leader()
+            await route.open()
             return await scenario(day)
         finally:
             for application in day.applications:
                 await application.end()
 
 
+async def compare(scenario: Scenario, route: str, ours: Path, theirs: Path, commands: dict[str, str]) -> bool:
+    """Prints a verdict for each library. Returns whether one fails only with our server."""
+    if route.startswith("grpc-proxy"):
+        commands = {library: command for library, command in commands.items() if library not in JSON_LIBRARIES}
+    faults = await run(scenario, route, ours, commands)
+    suspects = {library: command for library, command in commands.items() if faults[library]}
+    their_faults = await run(scenario, route, theirs, suspects) if suspects else {}
+
+    for library, fault in faults.items():
+        their_fault = their_faults.get(library)
+        verdict = "ok" if not fault else "both" if their_fault else "FAILED"
+        details = (f"; ours: {fault}" if fault else "") + (f"; etcd: {their_fault}" if their_fault else "")
+        print(f"{verdict:8}{route}, {scenario.__name__}, {library}{details}", flush=True)
+    return not all(their_faults.values())
+
+
 async def main() -> int:
     ours, theirs, *libraries = sys.argv[1:]
     commands = dict(library.split("=", 1) for library in libraries)
+    routes = os.environ.get("BAD_DAY_ROUTES", ",".join(ROUTES)).split(",")
+    if not set(routes) <= set(ROUTES):
+        sys.exit(f"BAD_DAY_ROUTES takes some of {','.join(ROUTES)}")
+
     has_failed = False
-    for scenario in SCENARIOS:
-        if scenario.__name__ not in os.environ.get("BAD_DAY", scenario.__name__):
-            continue
-        faults = await run(scenario, Path(ours), commands)
-        their_faults = await run(scenario, Path(theirs), commands)
-        for library in commands:
-            fault, their_fault = faults[library], their_faults[library]
-            verdict = "ok" if not fault else "both" if their_fault else "FAILED"
-            has_failed |= verdict == "FAILED"
-            details = (f"; ours: {fault}" if fault else "") + (f"; etcd: {their_fault}" if their_fault else "")
-            print(f"{verdict:8}{scenario.__name__}, {library}{details}", flush=True)
+    for route in routes:
+        for scenario in SCENARIOS:
+            if scenario.__name__ in os.environ.get("BAD_DAY", scenario.__name__):
+                has_failed |= await compare(scenario, route, Path(ours), Path(theirs), commands)
     return int(has_failed)
 
 

@@ -28,9 +28,13 @@ def free_port() -> int:
 
 
 class Members:
-    def __init__(self, program: Path, directory: Path) -> None:
-        self.program, self.directory = program, directory
+    def __init__(self, program: Path, directory: Path, has_tls: bool) -> None:
+        self.program, self.directory, self.has_tls = program, directory, has_tls
         self.ports = [free_port() for _ in MEMBERS]
+        # The URLs for a proxy. TLS gets further ports, because the test's own calls do not use it.
+        self.urls = [
+            f"https://127.0.0.1:{free_port()}" if has_tls else f"http://127.0.0.1:{port}" for port in self.ports
+        ]
         self.peers = [f"http://127.0.0.1:{free_port()}" for _ in MEMBERS]
         self.processes = {member: self.start(member) for member in MEMBERS}
         # The member that gets all calls and new connections.
@@ -47,6 +51,10 @@ class Members:
             "initial-advertise-peer-urls": peer,
             "initial-cluster": ",".join(f"m{other}={url}" for other, url in enumerate(self.peers)),
         }
+        if self.has_tls:
+            flags["listen-client-urls"] = f"{client},{self.urls[member]}"
+            flags["cert-file"] = self.directory / "server.pem"
+            flags["key-file"] = self.directory / "server.key"
         with open(self.directory / f"m{member}.log", "ab") as log:
             return subprocess.Popen([self.program, *(f"--{name}={value}" for name, value in flags.items())], stderr=log)
 
@@ -93,6 +101,13 @@ class Members:
             if status.get("leader") == status["header"]["member_id"]:
                 return
         raise RuntimeError("no member leads")
+
+    async def restart(self, member: int) -> None:
+        """Starts a member that was killed, and waits until it serves."""
+        self.processes[member] = self.start(member)
+        serving, self.serving = self.serving, member
+        await self.revision()
+        self.serving = serving
 
     def kill_serving(self) -> None:
         self.processes[self.serving].kill()

@@ -2,15 +2,16 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+
+from route import Route
 
 CHUNK_BYTES = 16 << 10
+HTTP2_START = b"PRI"
 
 
 class Relay:
-    def __init__(self, target: Callable[[], int]) -> None:
-        """`target` returns the port for a new connection."""
-        self.target = target
+    def __init__(self, route: Route) -> None:
+        self.route = route
         self.port = 0
         self.flowing = asyncio.Event()
         self.flowing.set()
@@ -40,16 +41,24 @@ class Relay:
     def cut(self) -> None:
         self.cuts += 1
         for writer in self.writers:
-            writer.close()
+            if writer.get_extra_info("ssl_object"):
+                # A broken network does not end TLS in an orderly way.
+                writer.transport.abort()
+            else:
+                writer.close()
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            server_reader, server_writer = await asyncio.open_connection("127.0.0.1", self.target())
-        except OSError:
+            start = await reader.readexactly(len(HTTP2_START))
+            server_reader, server_writer = await self.route.connect(is_http2=start == HTTP2_START)
+        except (OSError, asyncio.IncompleteReadError):
             writer.close()
             return
+        server_writer.write(start)
         self.writers |= {writer, server_writer}
-        await asyncio.gather(self.copy(reader, server_writer, False), self.copy(server_reader, writer, True))
+        # Connections that are still closing when the program ends are cancelled, which asyncio would log.
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.gather(self.copy(reader, server_writer, False), self.copy(server_reader, writer, True))
         self.writers -= {writer, server_writer}
 
     async def copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, is_to_client: bool) -> None:
