@@ -198,12 +198,16 @@ fn inherit_owner(path: &std::path::Path) -> std::io::Result<()> {
     lchown(path, Some(above.uid()), Some(above.gid()))
 }
 
-/// Runs `work` and turns a panic into an error, because `object_store` panics if it can't build a request.
+/// Runs `work` and turns a panic into an error. `object_store` panics if it can't build a request, and tokio
+/// if the system refuses a thread for `object_store`'s file I/O.
 fn without_panic<T>(location: &Location, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
-        Err(Error::Bucket(format!(
-            "cannot form a request to {location}: check the URL, and the variables and files with credentials"
-        )))
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
+        let cure = if tasks::is_refused_thread(&*panic) {
+            "the system refuses a thread; raise the limit of tasks (TasksMax, pids.max or ulimit -u)"
+        } else {
+            "check the URL, and the variables and files with credentials"
+        };
+        Err(Error::Bucket(format!("cannot form a request to {location}: {cure}")))
     })
 }
 
@@ -385,6 +389,19 @@ mod tests {
         assert_eq!((bucket.get("c"), bucket.top_level()), (Ok(None), Ok(vec!["a".into()])));
         bucket.close();
         assert_eq!(bucket.get("c"), Err(Error::Interrupted));
+    }
+
+    #[test]
+    fn directory_bucket_names_the_limit_of_tasks_if_it_gets_no_thread() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut bucket = Objects::open(&format!("file://{}", dir.path().display()), None).unwrap();
+        // No system has room for such a stack.
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().thread_stack_size(1 << 60).enable_all().build();
+        bucket.runtime = Some(runtime.unwrap());
+
+        let error = bucket.get("name").unwrap_err().to_string();
+        assert!(error.contains("limit of tasks"), "{error}");
     }
 
     /// Linux clears the set-user-ID bit in each `lchown`, even if the owner stays the same.
