@@ -16,7 +16,7 @@ use serde_json::Value;
 
 pub use edit::{differ_only_in_status, scheduled_until, with_finalizers_of, with_status_of, without_owners};
 pub use fields::fields;
-pub use object::{Object, Owner, has_stored_encoding, is_encrypted};
+pub use object::{Object, Owner, has_stored_encoding, is_encrypted, is_transformed};
 pub use secrets::Secrets;
 pub use yaml::Yaml;
 

@@ -7,6 +7,8 @@ use serde::Deserialize;
 
 pub(crate) const PROTOBUF: &[u8] = b"k8s\0";
 const ENCRYPTED: &[u8] = b"k8s:enc:";
+/// The start of a value that the API server has compressed because of `--storage-compression-config`.
+const COMPRESSED: &[u8] = b"\0k8s";
 /// The tag "self-described CBOR", with which the API server begins each value in that encoding.
 const CBOR: &[u8] = b"\xd9\xd9\xf7";
 
@@ -114,6 +116,11 @@ pub(crate) fn envelope(value: &[u8]) -> Option<Unknown> {
 
 pub fn is_encrypted(value: &[u8]) -> bool {
     value.starts_with(ENCRYPTED)
+}
+
+/// Whether the API server has encrypted or compressed a value, so that the object in it can't be read.
+pub fn is_transformed(value: &[u8]) -> bool {
+    is_encrypted(value) || value.starts_with(COMPRESSED)
 }
 
 /// Whether a value looks like the API server's protobuf, CBOR or YAML, even if it can't be decoded.

@@ -124,7 +124,7 @@ pub fn object_name(key: &[u8], value: &[u8]) -> Option<String> {
     let path = Path::parse("/registry/", key);
     let (kind, namespace, name) = match (Object::stored(key, value), &path) {
         (Some(object), _) => (object.kind, object.namespace, object.name),
-        (None, Some(path)) if value.is_empty() || kube_object::is_encrypted(value) => {
+        (None, Some(path)) if value.is_empty() || kube_object::is_transformed(value) => {
             let kind = path.kind().or_else(|| path.group.map(|_| path.resource))?;
             (kind.into(), path.namespace.unwrap_or_default().into(), path.name.into())
         }

@@ -602,9 +602,10 @@ fn kubernetes_rules_apply_only_to_its_own_values_below_the_prefix() {
 
     cluster.put("/registry/secrets/shop/cbor", b"\xd9\xd9\xf7\xa0");
     cluster.put("/registry/secrets/shop/encrypted", "k8s:enc:aescbc:v1:k:x");
+    cluster.put("/registry/secrets/shop/compressed", b"\0k8s\x01\xff");
     cluster.put("/registry/secrets/shop/yaml", "apiVersion: v1\nkind: Secret\n");
     let plan = cluster.stdout(&undo);
-    assert_eq!(plan.matches("(its finalizers would not run)").count(), 3, "{plan}");
+    assert_eq!(plan.matches("(its finalizers would not run)").count(), 4, "{plan}");
 }
 
 #[test]

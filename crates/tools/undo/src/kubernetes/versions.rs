@@ -28,7 +28,7 @@ pub(crate) struct Versions {
     /// status shows that deletion as in progress.
     keeps_status: bool,
     is_deleted: bool,
-    /// Whether a version is encrypted, or has an encoding such as CBOR.
+    /// Whether a version is encrypted or compressed, or has an encoding such as CBOR.
     is_unreadable: bool,
 }
 
@@ -40,7 +40,7 @@ impl Versions {
         let (wanted, found) = (read(&step.wanted), read(&step.found));
         let path = Path::parse(prefix, &step.key);
         let is_of_kubernetes = |value: &[u8]| {
-            kube_object::is_encrypted(value)
+            kube_object::is_transformed(value)
                 || path.is_some() && (is_in_namespace || kube_object::has_stored_encoding(value))
         };
         let is_opaque = |content: &Option<Content>, object: &Option<Object>| {
