@@ -34,13 +34,15 @@ pub fn with_status_of(earlier: &[u8], present: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the `earlier` version of an object with the finalizers that the `present` version has gained, or
-/// `None` if it has gained none.
-pub fn with_finalizers_of(earlier: &[u8], present: &[u8]) -> Option<Vec<u8>> {
+/// `None` if it has gained none. Those that the version `reverted` had do not count as gained.
+pub fn with_finalizers_of(earlier: &[u8], present: &[u8], reverted: Option<&[u8]>) -> Option<Vec<u8>> {
     let finalizers = |value| -> Option<Vec<String>> {
         serde_json::from_value(fields(value)?["metadata"]["finalizers"].clone()).ok()
     };
     let mut all = finalizers(present)?;
     let mut before = finalizers(earlier).unwrap_or_default();
+    let reverted = reverted.and_then(finalizers).unwrap_or_default();
+    all.retain(|it| before.contains(it) || !reverted.contains(it));
     if all.iter().all(|it| before.contains(it)) {
         return None;
     }

@@ -137,8 +137,9 @@ mod tests {
         };
         let one = service(&[(14, b"a")]);
         let both = service(&[(14, b"a"), (14, b"b")]);
-        assert_eq!(with_finalizers_of(&both, &one), None);
-        assert_eq!(with_finalizers_of(&one, &both), Some(both));
+        assert_eq!(with_finalizers_of(&both, &one, None), None);
+        assert_eq!(with_finalizers_of(&one, &both, Some(&both)), None);
+        assert_eq!(with_finalizers_of(&one, &both, None), Some(both));
     }
 
     #[test]

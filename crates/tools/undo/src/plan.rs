@@ -189,8 +189,17 @@ impl<'a> Builder<'a> {
     /// Adds `step`, unless its key already has the wanted content. A `step.reason` set by the caller takes
     /// precedence over the reasons found here.
     pub(crate) async fn add(&mut self, step: Step) -> Result<(), Error> {
+        self.add_reverting(step, None).await
+    }
+
+    /// Like [`add`](Self::add), for a step that takes back the write of `reverted`, with its finalizers.
+    pub(crate) async fn add_reverting(
+        &mut self,
+        step: Step,
+        reverted: Option<&Content>,
+    ) -> Result<(), Error> {
         let number = self.steps.len() + self.objects.len();
-        self.add_numbered(step, number, None).await
+        self.add_numbered(step, number, None, reverted).await
     }
 
     /// Like [`add`](Self::add), for a step of a saved plan. `last_reason` applies if no other reason does.
@@ -199,6 +208,7 @@ impl<'a> Builder<'a> {
         mut step: Step,
         number: u64,
         last_reason: Option<Reason>,
+        reverted: Option<&Content>,
     ) -> Result<(), Error> {
         let has_lease_ended = self.has_ended(step.wanted.as_ref().map_or(0, |it| it.lease)).await?;
         let lease = if has_lease_ended { 0 } else { step.lease() };
@@ -210,7 +220,7 @@ impl<'a> Builder<'a> {
         let mut objects = kubernetes::Versions::of(prefix, &step, self.header.is_namespace);
         if let Some(objects) = &mut objects {
             if !self.header.allows(Allow::Finalizers) {
-                objects.leave_finalizers(&mut step);
+                objects.leave_finalizers(&mut step, reverted);
             }
             if !self.header.allows(Allow::Status) {
                 objects.leave_status(&mut step);

@@ -146,7 +146,10 @@ impl PlanFile {
                     rest.reason = Some(Reason::InDoubt);
                 }
             }
-            builder.add_numbered(rest, step.number, last_reason).await?;
+
+            // A step that was to be written already has the finalizers that it must keep of that version.
+            let reverted = step.found.as_ref().filter(|_| step.reason.is_none());
+            builder.add_numbered(rest, step.number, last_reason, reverted).await?;
         }
         let (mut plan, _) = builder.finish().await?;
         plan.notes.extend(saved.changed_writes(client).await?);
@@ -198,7 +201,7 @@ impl PlanFile {
                 let last = deletions.last.get(&back.key);
                 last.is_some_and(|last| *last > outcome.revision).then_some(Reason::ChangedSinceUndo)
             };
-            builder.add(back).await?;
+            builder.add_reverting(back, step.wanted.as_ref()).await?;
         }
         let (mut plan, _) = builder.finish().await?;
         plan.warning = saved.file.warning();

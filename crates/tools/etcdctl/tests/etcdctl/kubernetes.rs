@@ -625,3 +625,25 @@ fn kubernetes_object_keeps_the_finalizers_that_it_has_gained() {
     cluster.stdout(&[&undo[..], &["--allow=finalizers"]].concat());
     assert!(stored(&cluster, path)["metadata"]["finalizers"].is_null());
 }
+
+#[test]
+fn kubernetes_take_back_removes_only_the_finalizers_that_its_undo_added() {
+    let cluster = Cluster::start(&[]);
+    let path = "services/specs/shop/web";
+    let write =
+        |names: &[&str]| put(&cluster, "Service", path, json!({"uid": "w", "finalizers": names}), json!({}));
+
+    for gained in [&[][..], &["gained"]] {
+        let revision = format!("--rev={}", write(&["cleanup"]));
+        write(&[]);
+        let plan = cluster.server.directory().join(format!("plan{}", gained.len()));
+        let flag = |name| format!("--{name}={}", plan.display());
+        cluster.stdout(&[&SHOP[..], &[&revision, &flag("plan-file")]].concat());
+        if !gained.is_empty() {
+            write(&["cleanup", "gained"]);
+        }
+
+        cluster.stdout(&["undo", "--yes", "--allow=changed", &flag("take-back")]);
+        assert_eq!(stored(&cluster, path)["metadata"]["finalizers"], json!(gained));
+    }
+}

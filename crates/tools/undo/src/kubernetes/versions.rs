@@ -68,13 +68,16 @@ impl Versions {
 
     /// Adjusts `step` so that an object keeps the finalizers that it has gained. Each stands for something
     /// that a controller has yet to clean up, such as a load balancer. A step that stops a deletion is left
-    /// alone, because the deletion itself adds finalizers.
-    pub(crate) fn leave_finalizers(&mut self, step: &mut Step) {
+    /// alone, because the deletion itself adds finalizers. The finalizers of version `reverted` may go.
+    pub(crate) fn leave_finalizers(&mut self, step: &mut Step, reverted: Option<&Content>) {
         if self.is_same() != Some(true) || self.stops_deletion() {
             return;
         }
         let Some((wanted, found)) = step.wanted.as_mut().zip(step.found.as_ref()) else { return };
-        let Some(value) = kube_object::with_finalizers_of(&wanted.value, &found.value) else { return };
+        let reverted = reverted.map(|it| &it.value[..]);
+        let Some(value) = kube_object::with_finalizers_of(&wanted.value, &found.value, reverted) else {
+            return;
+        };
 
         if kube_object::fields(&value) == kube_object::fields(&found.value) {
             step.reason.get_or_insert(Reason::Finalizer);
