@@ -67,6 +67,8 @@ pub struct Coverage {
     /// If set, changes up to this revision are missing because they are compacted. The last put of each key
     /// that existed at this revision is still included.
     pub compacted: Option<i64>,
+    /// Whether an archive was read. That stops at a gap, so it may have moments before `compacted`.
+    pub is_from_archive: bool,
     /// A warning about the source, or about an archive that could not be used.
     pub warning: Option<String>,
     /// The compact revision, if all compacted changes were skipped.
@@ -134,7 +136,8 @@ pub async fn newest_changes<T>(
             let older =
                 newest(Period { until, ..period }, Compacted::Archived, limit - changes.len()).await?;
             changes = older.0.into_iter().chain(changes).collect();
-            (has_more, coverage.compacted, coverage.warning) = (older.1, older.2.compacted, older.2.warning);
+            has_more = older.1;
+            coverage = Coverage { header: coverage.header, ..older.2 };
         }
     }
     Ok(Newest { changes: changes.into_iter().map(|(_, kept)| kept).collect(), has_more, coverage })
@@ -397,6 +400,7 @@ impl Reader<'_> {
             first = first.max(message.first_revision);
         }
         self.note_compacted(first);
+        self.coverage.is_from_archive = true;
         self.pass_on_up_to(backlog, i64::MAX).map(drop)
     }
 

@@ -189,17 +189,20 @@ fn status_text(status: &ArchiveStatusResponse, members: &[Member]) -> String {
         let name = if number == 0 { "Restores" } else { "After a gap" };
         rows.push((name, format!("{} to {}", mark(span.first), mark(span.last))));
     }
+
+    // A member that has not found its history has not looked at the objects.
+    let if_known = |text: String| if status.history.is_empty() { "unknown".to_owned() } else { text };
     if status.spans.is_empty() {
-        rows.push(("Restores", "nothing yet".to_owned()));
+        rows.push(("Restores", if_known("nothing yet".to_owned())));
     }
     let uploader = members.iter().find(|member| member.id == status.uploader);
     let revisions = if status.lag_revisions == 1 { "revision" } else { "revisions" };
     rows.extend([
-        ("Lag", format!("{} {revisions}, {} s", status.lag_revisions, status.lag_secs)),
-        ("Size", format!("{} in {} objects", size(status.bytes), status.objects)),
+        ("Lag", if_known(format!("{} {revisions}, {} s", status.lag_revisions, status.lag_secs))),
+        ("Size", if_known(format!("{} in {} objects", size(status.bytes), status.objects))),
         ("Uploader", uploader.map_or("unknown".to_owned(), |member| undo::harmless(&member.name))),
         ("Public key", status.public_key.clone()),
-        ("Last check", status.last_check.as_ref().map_or("none yet".to_owned(), check_text)),
+        ("Last check", if_known(status.last_check.as_ref().map_or("none yet".to_owned(), check_text))),
     ]);
     rows.extend(status.problems.iter().map(|problem| ("Problem", problem.clone())));
     rows.extend(status.notes.iter().map(|note| ("Note", note.clone())));
@@ -273,6 +276,12 @@ mod tests {
         for second in [report("file:///a", 2, None), report("file:///a", 0, Some("001 has vanished"))] {
             assert!(note(second).unwrap().starts_with("a and b do not see the same objects"));
         }
+    }
+
+    #[test]
+    fn archive_status_without_a_history_claims_nothing_about_the_objects() {
+        let text = status_text(&ArchiveStatusResponse::default(), &[]);
+        assert!(text.contains("Lag:") && text.lines().all(|line| line.ends_with(" unknown")), "{text}");
     }
 
     #[test]

@@ -33,6 +33,9 @@ const VALUE_BYTES_MAX: usize = 200;
 /// dropped, and the next version of each key is shown in full.
 const REMEMBERED_BYTES_MAX: usize = 64 << 20;
 
+const BEFORE_A_GAP: &str = "The archive is read back only to its last gap. If `etcdctl archive status` or \
+                            `etcdutl archive list` shows earlier moments, select one with --rev or --at.";
+
 pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> {
     let (past, since) = (&arguments.past, &arguments.since);
     let selection =
@@ -49,12 +52,16 @@ pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> 
     match (coverage.compacted, printer.count) {
         (Some(revision), 0) => {
             let text = format!("no changes after revision {revision}, and those up to it are compacted");
-            return Err(Failure::error(text).advice(OTHER_SOURCES));
+            let advice = if coverage.is_from_archive { BEFORE_A_GAP } else { OTHER_SOURCES };
+            return Err(Failure::error(text).advice(advice));
         }
         (Some(revision), _) => {
             eprintln!(
                 "Changes up to revision {revision} are compacted, except for the values at that revision."
             );
+            if coverage.is_from_archive {
+                eprintln!("{BEFORE_A_GAP}");
+            }
         }
         (None, 0) => eprintln!("No change of {selection} was found.{}", moments::other_selection(&selection)),
         (None, _) => {}
