@@ -58,8 +58,22 @@ impl Keys {
             "it needs a line that begins with AGE-SECRET-KEY-; `etcdutl archive keygen` writes one";
         let lines: Vec<&str> = text.split(['\n', '\r']).map(str::trim).collect();
         let parse = |text: &str| IdentityFile::from_buffer(text.as_bytes());
-        let all =
-            parse(&lines.join("\n")).map_err(|_| format!("it has a line that is no secret key: {CURE}"))?;
+
+        // An error has only the line's number, because the line may contain a key.
+        for (number, line) in (1..).zip(text.lines()) {
+            match line.split('\r').map(str::trim).find(|it| parse(it).is_err()) {
+                Some(line) if line.starts_with("AGE-SECRET-KEY-") => {
+                    return Err(format!(
+                        "line {number} has a damaged key, or text after the key; give each key a line of its \
+                         own, as `etcdutl archive keygen` does"
+                    ));
+                }
+                Some(_) => return Err(format!("line {number} is no secret key: {CURE}")),
+                None => {}
+            }
+        }
+
+        let all = parse(&lines.join("\n")).map_err(|_| CURE)?;
         let first = lines.iter().find(|line| !line.is_empty() && !line.starts_with('#'));
         let recipient = first.and_then(|line| parse(line).ok()?.to_recipients().ok()?.pop());
         Ok(Keys {
@@ -216,6 +230,12 @@ mod tests {
                 "{error}"
             );
         }
+    }
+
+    #[test]
+    fn key_file_error_names_the_line_with_text_after_its_key() {
+        let error = Keys::parse(&[generate_key().trim_end(), &generate_key()].concat()).err().unwrap();
+        assert!(error.starts_with("line 2 has a damaged key, or text after the key"), "{error}");
     }
 
     #[test]
