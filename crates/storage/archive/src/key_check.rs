@@ -9,10 +9,26 @@
 
 use crate::catalog::Catalog;
 use crate::descent::Descent;
-use crate::{Error, HistoryDirectory, HistoryName};
+use crate::{Archive, Error, HistoryDirectory, HistoryName};
 
 /// The number of objects of each kind that are tried in search of an intact one.
 const TRIED_MAX: usize = 4;
+
+impl Archive {
+    /// Fails if the keys open the last upload of no history that a member might continue.
+    pub fn check_keys(&self) -> Result<(), Error> {
+        let descent = self.descent()?;
+        let mut result = Ok(());
+        for (history, catalog) in descent.histories().filter(|(it, _)| !descent.is_replaced(it.name)) {
+            match open_recent_object(history, catalog) {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                Err(error) => result = Err(error),
+            }
+        }
+        result
+    }
+}
 
 /// Fails unless the member's keys open `own`. If that history has no intact object, they have to open its
 /// `parent` instead, and a member without a key must find no encrypted history at all.

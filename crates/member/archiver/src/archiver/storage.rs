@@ -106,6 +106,7 @@ fn probe(config: &ArchiveConfig) -> Result<(), Error> {
         return access.map_err(|error| Error::Bucket(format!("cannot create {}: {error}", path.display())));
     }
     let archive = Archive::new(bucket::open(&config.url)?, config.key_file.clone());
+    archive.check_keys()?;
     archive.probe(replica::request_ids::random_seed())
 }
 

@@ -254,6 +254,8 @@ fn member_with_a_missing_or_wrong_key_writes_nothing() {
             }
 
             let objects = bucket.objects.lock().clone();
+            assert!(matches!(archive.inner.check_keys(), Err(Error::LockedOut(_))), "{case}");
+            assert_eq!(first.archive.inner.check_keys(), Ok(()), "{case}");
             node.has_peers = false;
             node.put("key", "secret");
             (0..10).for_each(|_| assert!(matches!(node.tick(), Err(Error::LockedOut(_))), "{case}"));
