@@ -16,6 +16,8 @@ pub(crate) struct Findings {
     /// The operator may remove the old key at any time, so a base at or after `old_key_end` is needed.
     pub written: u64,
     pub old_key_end: u64,
+    /// The time in the name of the last base that this member wrote.
+    pub base_secs: i64,
     /// The seconds, by this member's clock, in which the upload of section `written` began and ended.
     written_between: [i64; 2],
     /// The seconds by which this member's clock is at least ahead of the object store's; negative if behind.

@@ -325,6 +325,12 @@ impl Target {
         let wanted = match self {
             Target::Latest => "its last changes, which follow a gap or a missing object".to_owned(),
             Target::Revision(revision) => format!("revision {revision}"),
+            Target::Time(secs) if before.is_some_and(|it| it.secs == secs) => {
+                format!(
+                    "{}, because it ends just before that second (give a revision)",
+                    human_time::format(secs)
+                )
+            }
             Target::Time(secs) => human_time::format(secs),
         };
         Error::Outside { wanted, nearest: Nearest { before, after } }

@@ -124,8 +124,12 @@ impl Uploader {
     /// the cluster ran.
     pub fn step(&mut self, member: &ArchivingMember<'_>, is_last: bool) -> Result<(), Error> {
         let quiet_secs = if is_last { 1 } else { QUIET_MARK_SECS };
-        let is_mark_due =
-            |end: &Archived| unmarked_secs(member, &end.position).is_some_and(|secs| secs >= quiet_secs);
+        let is_mark_due = |end: &Archived| {
+            // The status shows the time of a base, which can be restored only once a mark has reached it.
+            let until_base = end.findings.lock().base_secs.saturating_sub(end.position.secs);
+            let due_secs = if until_base > 0 { until_base.min(quiet_secs) } else { quiet_secs };
+            unmarked_secs(member, &end.position).is_some_and(|secs| secs >= due_secs)
+        };
         let is_due = |end: &Archived| has_news(member, &end.position) || is_mark_due(end);
         let uploads_elsewhere =
             |it: &SectionEnd| it.uploader != member.id && (member.is_connected)(it.uploader);

@@ -86,6 +86,7 @@ pub(super) fn write(
     upload(events, false)?;
     // The last part is empty, so that reading it is a cheap test of which key encrypted the base.
     upload(Vec::new(), true)?;
+    end.findings.lock().base_secs = name.secs;
     tracing::info!(revision = name.revision, parts = number, "added a base to the archive");
     Ok(())
 }

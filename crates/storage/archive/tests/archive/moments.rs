@@ -191,3 +191,15 @@ fn moment_between_an_outage_and_a_restart_has_no_known_tables() {
     let has_tables = |revision| load(&node.history(), Target::Revision(revision)).unwrap().has_tables;
     assert_eq!([2, 3, 5, 42, 43].map(has_tables), [true, false, false, false, true]);
 }
+
+#[test]
+fn time_of_a_base_in_a_quiet_cluster_is_restored_a_second_later() {
+    let mut node = Node::new(&new_archive().1, 1);
+    node.upload().unwrap();
+    node.wait(1);
+    let shown = Target::Time(node.status().unwrap().summary.spans[0].last.secs);
+    assert!(restore(&node.history(), shown).unwrap_err().to_string().contains("give a revision"));
+
+    node.wait(1);
+    assert_eq!(restore(&node.history(), shown), Ok(node.state()));
+}
