@@ -117,6 +117,7 @@ impl Cluster {
                 disk: Arc::new(SimDisk::new()),
                 dir: Path::new("/kv"),
                 compacts: true,
+                chooses: false,
             };
             let restored = history.restore(&restore, &mut |_, _| Ok(()));
             self.check_restored(&restored.expect("a revision in a span can be restored").snapshot, revision);

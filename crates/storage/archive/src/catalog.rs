@@ -72,6 +72,8 @@ pub(crate) struct Catalog {
     pub replaced: Vec<ReplacedName>,
     /// The replacements that an operator has confirmed, each with its time by the object store's clock.
     pub confirmed: Vec<(ReplacedName, i64)>,
+    /// The longest retention that the history's cluster has recorded.
+    pub retention_secs: Option<u64>,
     /// The last section of each loss that an operator has accepted.
     pub resumed: Vec<u64>,
     /// The number of the newest unmerged section, and its time by the object store's clock.
@@ -202,6 +204,7 @@ impl Catalog {
             ["parent", name] => self.parent = self.parent.into_iter().chain(ParentName::parse(name)).min(),
             ["replaces", name] => self.replaced.extend(ReplacedName::parse(name)),
             ["confirmed", name] => self.confirmed.extend(ReplacedName::parse(name).map(|it| (it, secs))),
+            ["retention", secs] => self.retention_secs = self.retention_secs.max(secs.parse().ok()),
             ["resumed", number] => {
                 let sequence = number.parse::<u64>().ok().filter(|it| *it < u64::MAX / 4);
                 self.resumed.extend(sequence);

@@ -6,11 +6,10 @@
 //! replaced.
 //!
 //! A replacement only selects what a restore reads. Removing the replaced history takes an operator's
-//! *confirmation*, because the restore may have been a rehearsal.
+//! [confirmation](crate::confirmation), because the restore may have been a rehearsal.
 
 use std::fmt;
 
-use bytes::Bytes;
 use human_time::timeline::Nearest;
 use mvcc::Table;
 use store::Tables;
@@ -82,17 +81,6 @@ pub struct HistoryOutline {
     pub written_secs: i64,
 }
 
-/// A replaced history that is still in the archive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeptHistory {
-    pub history: HistoryName,
-    /// The size of the listed objects, and whether the history has more than those.
-    pub bytes: u64,
-    pub has_more: bool,
-    /// The time from which its retention counts, or `None` until an operator has confirmed the replacement.
-    pub confirmed_secs: Option<i64>,
-}
-
 /// A history that began with a restore from another.
 #[derive(Clone, Copy)]
 pub struct RestoredHistory {
@@ -149,22 +137,6 @@ impl Archive {
         })
     }
 
-    /// Makes history `name` the default for restores, by recording that it replaces all others. The choice
-    /// holds until another history gets a new section. It permits the cluster that writes `name` to remove
-    /// the others, once the retention has passed from now.
-    pub fn choose(&self, name: &str) -> Result<HistoryName, Error> {
-        let chosen = self.history(Some(name))?;
-        let descent = self.descent()?;
-        // Check that the history is restorable. Planning a restore also shows that the key can decrypt it.
-        chosen.plan(Target::Latest)?;
-
-        for (other, catalog) in descent.0.iter().filter(|(it, _)| it.name != chosen.name) {
-            let replaced = descent.record_replaced(&chosen, other.name, catalog.last_number())?;
-            self.bucket.create(&chosen.path(&replaced.below("confirmed")), Bytes::new())?;
-        }
-        Ok(self.history(None)?.name)
-    }
-
     pub(crate) fn descent(&self) -> Result<Descent, Error> {
         let mut all = Vec::new();
         for name in self.names()? {
@@ -208,24 +180,6 @@ impl Descent {
         };
         let begun = self.0.iter().filter(|(_, it)| it.has_begun());
         begun.flat_map(|(_, it)| &it.replaced).any(|it| it.holds_for(name, own))
-    }
-
-    /// Returns the replaced histories other than `own`, the oldest first.
-    ///
-    /// Only the confirmations in `own` count. Those in its parent were given to another cluster, which may
-    /// have had a longer retention.
-    pub(crate) fn kept_beside(&self, own: HistoryName) -> Vec<KeptHistory> {
-        let confirmations = self.catalog(own).map_or(&[][..], |it| &it.confirmed);
-        let kept = |(history, catalog): &(HistoryDirectory, Catalog)| {
-            let valid = confirmations.iter().filter(|(it, _)| it.holds_for(history.name, catalog));
-            KeptHistory {
-                history: history.name,
-                bytes: catalog.bytes,
-                has_more: catalog.listed_from > 0,
-                confirmed_secs: valid.map(|(_, secs)| catalog.written_secs.max(*secs)).max(),
-            }
-        };
-        self.histories().filter(|(it, _)| it.name != own && self.is_replaced(it.name)).map(kept).collect()
     }
 
     /// Returns the moments of its ancestors that a restore of history `name` reaches, the oldest first. It
@@ -403,11 +357,11 @@ impl ReplacedName {
     }
 
     /// Whether this replaces `history` as it is now: it has neither gone on nor been chosen since.
-    fn holds_for(&self, history: HistoryName, catalog: &Catalog) -> bool {
+    pub(crate) fn holds_for(&self, history: HistoryName, catalog: &Catalog) -> bool {
         self.history == history && self.sequence == catalog.last_number() && self.round > catalog.round()
     }
 
-    fn below(&self, dir: &str) -> String {
+    pub(crate) fn below(&self, dir: &str) -> String {
         format!("{dir}/{}-{}-{}", self.history, self.sequence, self.round)
     }
 }

@@ -15,7 +15,7 @@
 //! * a member appends to a history only if the member's store agrees with the history's last section;
 //! * an object is removed only after the objects that replace it were read back;
 //! * a member adds sections and bases only to its own history, and removes another history only a retention
-//!   period after an operator has chosen the member's history over it;
+//!   period after an operator has chosen the member's history, or an ancestor of that, over it;
 //! * a member that cannot decrypt its encrypted history writes nothing;
 //! * the names of objects alone decide which history a restore reads.
 //!
@@ -26,6 +26,7 @@ mod bucket;
 mod catalog;
 mod check;
 mod choice;
+mod confirmation;
 mod descent;
 mod envelope;
 mod error;
@@ -50,7 +51,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use bucket::{Bucket, Listed};
-pub use descent::{Fork, HistoryOutline, KeptHistory, RestoredHistory, Selection};
+pub use confirmation::KeptHistory;
+pub use descent::{Fork, HistoryOutline, RestoredHistory, Selection};
 pub use envelope::{Keys, generate_key, is_secret_key};
 pub use error::{Error, Loss};
 pub use format::{LastChange, RepeatedTimes, SectionEnd};

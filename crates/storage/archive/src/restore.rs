@@ -15,6 +15,7 @@ use store::{Snapshot, Store, Tables};
 use types::Revision;
 
 use crate::catalog::Base;
+use crate::confirmation::CHOSEN_ROW;
 use crate::descent::{FORK_ROW, ORIGIN_ROW, URL_ROW};
 use crate::format::ObjectKind;
 use crate::replay::ReplayPlan;
@@ -36,6 +37,8 @@ pub struct Restore<'a> {
     /// Whether to drop all revisions before the target. Otherwise the store keeps those that the cluster had
     /// not compacted by then.
     pub compacts: bool,
+    /// Whether the new cluster confirms its own history, as [`crate::Archive::choose`] would.
+    pub chooses: bool,
 }
 
 pub struct RestoredArchive {
@@ -133,7 +136,7 @@ impl HistoryDirectory {
         let last_sequence = plan.catalog.last_number();
         let is_whole =
             restore.target == Target::Latest || reached.is_end && plan.last_sequence == last_sequence;
-        self.note_origin(&mut tables, reached.mark, is_whole.then_some(last_sequence))?;
+        self.note_origin(restore, &mut tables, reached.mark, is_whole.then_some(last_sequence))?;
 
         let mut batch = Batch::default();
         for (table, rows) in &tables {
@@ -173,6 +176,7 @@ impl HistoryDirectory {
     /// `last_sequence` is this history's last section, if the restore has taken everything.
     fn note_origin(
         &self,
+        restore: &Restore<'_>,
         tables: &mut Tables,
         reached: Mark,
         last_sequence: Option<u64>,
@@ -184,6 +188,12 @@ impl HistoryDirectory {
         meta.insert(URL_ROW.into(), self.archive.bucket.url().into());
         meta.insert(ORIGIN_ROW.into(), newest.to_string().into());
         meta.insert(FORK_ROW.into(), fork.with(last_sequence.unwrap_or(0)).into());
+
+        // The archived tables may have this row from an earlier restore.
+        meta.remove(CHOSEN_ROW);
+        if restore.chooses {
+            meta.insert(CHOSEN_ROW.into(), "true".into());
+        }
         Ok(())
     }
 }

@@ -132,7 +132,7 @@ impl Archived {
         summary.objects += findings.unlisted.1;
         Ok(ArchiveStatus {
             inherited,
-            kept: descent.kept_beside(history.name),
+            kept: descent.kept_beside(history.name, member.retention),
             clock_error: has_wrong_clock.then_some(findings.clock_error),
             removal_error: findings.removal_error.clone(),
             is_shortened: is_shortened(member, catalog),

@@ -148,6 +148,8 @@ impl Upkeep {
             return self.count_unlisted(&end, &catalog);
         }
 
+        history.record_retention(&catalog, member.retention)?;
+
         // A check that is dated far in the future counts as old too, because its clock was wrong.
         let is_old = |it: &CheckName| member.now().secs.abs_diff(it.secs) >= CHECK_PERIOD_SECS;
         compares |= catalog.checks.iter().all(is_old);
@@ -291,7 +293,7 @@ impl Upkeep {
         // Keep replaced histories until this history has passed a check: one of them may be the only usable
         // copy.
         if catalog.checks.last().is_some_and(|it| !it.has_failed) && catalog.newest_base().is_some() {
-            result = result.and_then(|()| retention::remove_replaced(history, &descent, cutoff));
+            result = result.and_then(|()| retention::remove_replaced(member, history, &descent, cutoff));
         }
         if result == Err(Error::Interrupted) {
             return result;

@@ -16,7 +16,8 @@ use store::Snapshot;
 
 use crate::catalog::{Catalog, Changes};
 use crate::choice::{Choice, Fit, HistoryFacts};
-use crate::descent::{Descent, ParentName};
+use crate::confirmation::CHOSEN_ROW;
+use crate::descent::{Descent, ParentName, meta_row};
 use crate::findings::Findings;
 use crate::format::{Section, SectionEnd};
 use crate::history_directory::{LastSection, if_readable};
@@ -384,7 +385,13 @@ impl Uploader {
 
         let is_new = catalog.last_number() == 0 && catalog.parent.is_none();
         if is_new && let Some(parent) = parent {
-            record_parent(&history, &descent, member.store.appended().revision, parent)?;
+            // The choice of a restore holds only for the cluster's first history, not for that of a later
+            // copy.
+            let snapshot = member.snapshot()?;
+            let is_first = records.is_empty() && descent.restored_from(snapshot.tables()) == Some(parent);
+            let is_chosen =
+                is_first && !member.is_migrated && meta_row(snapshot.tables(), CHOSEN_ROW).is_some();
+            record_parent(&history, &descent, snapshot.commit().revision, parent, is_chosen)?;
         }
 
         let head = match head {
@@ -548,14 +555,20 @@ fn log_upload(history: HistoryName, from: &SectionEnd, to: &SectionEnd) {
 }
 
 /// Records the parent of a new history, before the first section is written. If the parent's `last_sequence`
-/// is given, also records that the new history replaces the parent.
+/// is given, also records that the new history replaces the parent. If it `is_chosen`, it replaces all
+/// others, and lets them expire.
 fn record_parent(
     history: &HistoryDirectory,
     descent: &Descent,
     first_revision: i64,
     (fork, last_sequence): Parent,
+    is_chosen: bool,
 ) -> Result<(), Error> {
-    if last_sequence.is_none() {
+    if is_chosen {
+        descent.confirm(history)?;
+    } else if let Some(sequence) = last_sequence {
+        descent.record_replaced(history, fork.parent, sequence)?;
+    } else {
         tracing::warn!(
             history = %history.name,
             parent = %fork.parent,
@@ -565,8 +578,5 @@ fn record_parent(
 
     // Write the parent object last: once it exists, this function is not called again. So a failed attempt is
     // repeated in full.
-    if let Some(sequence) = last_sequence {
-        descent.record_replaced(history, fork.parent, sequence)?;
-    }
     history.create(&ParentName { fork, first_revision }.to_string(), Vec::new()).map(drop)
 }

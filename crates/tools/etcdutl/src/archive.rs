@@ -77,12 +77,19 @@ fn choose(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
         return Err(Failure::arguments("name the history with --history; `etcdutl archive list` shows all"));
     };
     let archive = source.open()?;
+    let earlier = archive.kept_beside(archive.history(Some(name))?.name)?;
     let name = archive.choose(name)?;
 
     let mut text =
         format!("A restore without flags now means history {name}, as long as no other one goes on.\n");
     for other in archive.histories()?.iter().filter(|it| it.name != name) {
-        text += &format!("Its cluster deletes history {} one retention period from now.\n", other.name);
+        // An earlier confirmation keeps its time.
+        let confirmed = earlier.iter().find(|it| it.history == other.name).and_then(|it| it.confirmed_secs);
+        let start = match confirmed.filter(|secs| *secs < human_time::secs(SystemTime::now())) {
+            Some(secs) => format!("after {}", human_time::format(secs)),
+            None => "from now".to_owned(),
+        };
+        text += &format!("Its cluster deletes history {} one retention period {start}.\n", other.name);
     }
     Ok(report(format, json!({ "history": name.to_string() }), text))
 }

@@ -206,6 +206,10 @@ pub struct ArchiveRestore {
     /// Do nothing if the data directory has a member's data, the other members run, or the archive is empty.
     #[arg(long, conflicts_with = "output")]
     pub if_empty: bool,
+    /// Let the new cluster do `archive choose` for itself when it starts, so that all other histories expire.
+    /// Never use this for a rehearsal.
+    #[arg(long, conflicts_with = "output")]
+    pub choose: bool,
     #[command(flatten)]
     pub member: NewMember,
 }

@@ -3,7 +3,7 @@
 use crate::catalog::{Base, BaseName, Catalog, Changes, CheckName};
 use crate::descent::Descent;
 use crate::section::CLOCK_SKEW_MAX_SECS;
-use crate::{ArchivingMember, Error, HistoryDirectory, Listed};
+use crate::{ArchivingMember, Error, HistoryDirectory, HistoryName, Listed};
 
 /// Another member's unfinished base (full copy) counts as abandoned once no part was added for this long.
 const ABANDONED_SECS: i64 = 24 * 3600;
@@ -56,15 +56,29 @@ pub(super) fn remove_outdated(
 
 /// Removes the histories whose replacement an operator confirmed before `cutoff`. It does nothing unless a
 /// restore without flags would read `own`.
-pub(super) fn remove_replaced(own: &HistoryDirectory, descent: &Descent, cutoff: i64) -> Result<(), Error> {
+pub(super) fn remove_replaced(
+    member: &ArchivingMember<'_>,
+    own: &HistoryDirectory,
+    descent: &Descent,
+    cutoff: i64,
+) -> Result<(), Error> {
     if !descent.default().is_ok_and(|it| it.name == own.name) {
         return Ok(());
     }
+
     // The oldest history is removed first, because a later one may hold the only record that it was replaced.
-    for kept in descent.kept_beside(own.name) {
+    let mut staying: Vec<(HistoryName, &Catalog)> = Vec::new();
+    for kept in descent.kept_beside(own.name, member.retention) {
+        let Some((history, catalog)) = descent.histories().find(|(it, _)| it.name == kept.history) else {
+            continue;
+        };
         let has_expired = kept.confirmed_secs.is_some_and(|secs| secs < cutoff);
-        let found = descent.histories().find(|(it, _)| it.name == kept.history);
-        let Some((history, catalog)) = found.filter(|_| has_expired) else { break };
+        let has_needed_record =
+            staying.iter().any(|(name, older)| catalog.replaced.iter().any(|it| it.holds_for(*name, older)));
+        if !has_expired || has_needed_record {
+            staying.push((history.name, catalog));
+            continue;
+        }
 
         // Remove the objects named after the last section last, in case the removal is interrupted. The
         // history counts as replaced only while an object's name has that number.

@@ -352,14 +352,18 @@ pub(crate) fn load_until(
     target: Target,
     last_section: Option<u64>,
 ) -> Result<RestoredArchive, Error> {
-    let restore = Restore {
+    history.restore(&Restore { last_section, ..request(target) }, &mut |_, _| Ok(()))
+}
+
+pub(crate) fn request(target: Target) -> Restore<'static> {
+    Restore {
         target,
-        last_section,
+        last_section: None,
         disk: Arc::new(SimDisk::new()),
         dir: Path::new("/kv"),
         compacts: false,
-    };
-    history.restore(&restore, &mut |_, _| Ok(()))
+        chooses: false,
+    }
 }
 
 pub(crate) fn restore(history: &HistoryDirectory, target: Target) -> Result<State, Error> {

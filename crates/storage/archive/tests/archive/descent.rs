@@ -1,13 +1,13 @@
 //! Which history a restore means, and what it reads from ancestors.
 
-use archive::{Error, Target};
+use archive::{Error, Restore, Target};
 use mvcc::Table;
 use sim_bucket::Fault;
 use state_transfer::restored_digest;
 
 use crate::common::{
-    BUMP, Node, TestArchive, flip_bit, load, load_until, names, nearest, new_archive, remove_all, restore,
-    restore_default,
+    BUMP, Node, RETENTION, TestArchive, flip_bit, load, load_until, names, nearest, new_archive, remove_all,
+    request, restore, restore_default,
 };
 
 /// Has the revisions 2 and 3.
@@ -31,6 +31,17 @@ fn started(parent: &Node, target: Target, history_id: u64) -> Node {
     node.put("key", &format!("of {history_id}"));
     node.wait(2);
     node
+}
+
+/// Lets `secs` pass, and then a round of upkeep.
+fn pass(node: &mut Node, secs: i64) {
+    node.secs += secs;
+    node.put("key", "value");
+    node.wait(70);
+}
+
+fn generations(archive: &TestArchive) -> Vec<u32> {
+    archive.inner.histories().unwrap().iter().map(|it| it.name.generation).collect()
 }
 
 fn is_ambiguous(archive: &TestArchive) -> bool {
@@ -234,11 +245,6 @@ fn replaced_history_is_kept_until_a_retention_period_after_the_choice() {
     let origin = production(&archive);
     let prefix = format!("{}/", origin.history().name);
     let objects = names(&bucket, &prefix);
-    let pass = |node: &mut Node, secs| {
-        node.secs += secs;
-        node.put("key", "value");
-        node.wait(70);
-    };
 
     let mut node = started(&origin, Target::Latest, 8);
     pass(&mut node, 100_000);
@@ -250,14 +256,72 @@ fn replaced_history_is_kept_until_a_retention_period_after_the_choice() {
     pass(&mut node, 900);
     assert_eq!(names(&bucket, &prefix), objects);
 
-    // A cluster does not inherit the permission that its parent got.
-    let mut next = started(&node, Target::Latest, 9);
-    pass(&mut next, 100_000);
-    assert_eq!(names(&bucket, &prefix), objects);
+    // A second choice does not move the time.
+    archive.inner.choose("2").unwrap();
+    pass(&mut node, 40);
+    assert_eq!(generations(&archive), [2]);
+}
 
-    archive.inner.choose("3").unwrap();
-    pass(&mut next, 1000);
-    assert_eq!(archive.inner.histories().unwrap().len(), 1);
+#[test]
+fn confirmed_history_expires_however_many_restores_follow() {
+    for (chooses_again, left) in [(true, 4), (false, 2)] {
+        let (_, archive) = new_archive();
+        let mut node = production(&archive);
+        for generation in 2..=6 {
+            node = started(&node, Target::Latest, 10 + generation);
+            if generation == 2 || chooses_again {
+                archive.inner.choose(&generation.to_string()).unwrap();
+            }
+            pass(&mut node, 330);
+        }
+        assert_eq!((generations(&archive), node.problem()), (Vec::from_iter(left..=6), None));
+    }
+}
+
+#[test]
+fn confirmation_is_inherited_only_with_the_retention_of_the_confirmed_cluster() {
+    for is_recorded in [true, false] {
+        let (bucket, archive) = new_archive();
+        let mut node = restored(&production(&archive), Target::Latest, 8);
+        node.peer_retention = 10 * RETENTION;
+        node.wait(2);
+        archive.inner.choose("2").unwrap();
+        if !is_recorded {
+            remove_all(&bucket, "retention/");
+        }
+
+        let mut rehearsal = started(&node, Target::Latest, 9);
+        pass(&mut rehearsal, 9800);
+        assert_eq!(generations(&archive), [1, 2, 3]);
+        pass(&mut rehearsal, 200);
+        assert_eq!(generations(&archive).contains(&1), !is_recorded);
+    }
+}
+
+#[test]
+fn confirmed_rehearsal_expires_although_an_older_history_is_kept() {
+    let (_, archive) = new_archive();
+    let mut origin = production(&archive);
+    started(&origin, Target::Latest, 8);
+    archive.inner.choose("1").unwrap();
+    pass(&mut origin, 0);
+
+    pass(&mut started(&origin, Target::Latest, 9), 1000);
+    assert_eq!(generations(&archive), [1, 3]);
+}
+
+#[test]
+fn restore_that_chooses_confirms_its_own_history_and_no_later_one() {
+    let (_, archive) = new_archive();
+    let choosing = Restore { chooses: true, ..request(Target::Revision(2)) };
+    let snapshot = production(&archive).history().restore(&choosing, &mut |_, _| Ok(())).unwrap().snapshot;
+    let mut node = Node::restored(&archive, 1, &snapshot, 8);
+    node.wait(2);
+    pass(&mut node, 900);
+    assert_eq!((generations(&archive), node.problem()), (vec![1, 2], None));
+
+    pass(&mut started(&node, Target::Latest, 9), 100_000);
+    assert_eq!(generations(&archive), [2, 3]);
 }
 
 #[test]

@@ -175,6 +175,8 @@ struct Cluster {
     is_running: bool,
     /// The histories that its members have continued.
     histories: Vec<HistoryName>,
+    /// The histories of the clusters from which it was restored or copied, and of their ancestors.
+    ancestors: Vec<HistoryName>,
     /// Whether all its members have recorded a history on the volume of the present URL.
     knows_volume: bool,
     /// The histories from which its members have removed objects in this step, each with the second.
@@ -322,6 +324,7 @@ impl World {
             states: vec![(self.secs, members[0].node.state())],
             origin,
             log: Vec::new(),
+            ancestors: Vec::new(),
             members,
             is_running: true,
             histories: Vec::new(),
@@ -343,6 +346,7 @@ impl World {
             members: origin.members.iter().map(copy).collect(),
             origin: origin.origin.clone(),
             log: origin.log.clone(),
+            ancestors: [&origin.ancestors[..], &origin.histories].concat(),
             states: origin.states.clone(),
             is_running: true,
             histories: Vec::new(),
@@ -622,7 +626,11 @@ impl World {
                 restored.history
             ));
             self.clusters[at].is_running = !is_lost;
+            let writers = self.clusters.iter().filter(|it| it.histories.contains(&restored.history));
+            let ancestors =
+                writers.flat_map(|it| it.ancestors.iter().chain(&it.histories)).copied().collect();
             self.add_cluster(Some(Arc::new(restored.snapshot)));
+            self.clusters.last_mut().unwrap().ancestors = ancestors;
             match self.below(4) {
                 0 => self.lie_dormant(),
                 1 => self.run_without_key(self.clusters.len() - 1, 0),
@@ -635,7 +643,7 @@ impl World {
         for (at, cluster) in self.clusters.iter_mut().enumerate() {
             for (history, secs) in cluster.removals.drain(..) {
                 let permits = |it: &Decision| {
-                    cluster.histories.contains(&it.chosen)
+                    (cluster.histories.contains(&it.chosen) || cluster.ancestors.contains(&it.chosen))
                         && it.among.contains(&history)
                         && it.secs + RETENTION_SECS <= secs
                 };

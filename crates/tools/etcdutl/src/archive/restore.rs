@@ -42,6 +42,7 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
         source: flags.source,
         target,
         last_section: flags.last_section,
+        chooses: flags.choose,
         progress: Interruptible::new()?,
     };
 
@@ -57,6 +58,7 @@ struct Job {
     source: ArchiveSource,
     target: Target,
     last_section: Option<u64>,
+    chooses: bool,
     progress: Interruptible,
 }
 
@@ -132,7 +134,7 @@ impl Job {
         let scratch = scratch(&file.to_string_lossy())?;
         let restored = self.load(&selection, &scratch, false)?;
 
-        let mut done = Done::new(&restored, self.target, file);
+        let mut done = Done::new(&restored, self, file);
         let bump = bump_above(restored.reached.revision, selection.highest_revision);
         done.text += &format!(
             "Created the backup {}. Its revisions are not moved ahead: restore it with \
@@ -169,6 +171,7 @@ impl Job {
             disk: Arc::new(Unsynced(RealDisk)),
             dir: &dir,
             compacts,
+            chooses: self.chooses,
         };
         let mut report = |done, total| self.progress.update("reading", done, total);
         let restored = selection.history.restore(&restore, &mut report)?;
@@ -229,7 +232,7 @@ impl Job {
         dir: &DataDir,
         first_revision: i64,
     ) -> Done {
-        let mut done = Done::new(restored, self.target, &dir.path);
+        let mut done = Done::new(restored, self, &dir.path);
         done.text += &format!(
             "Created {}. Revisions continue after {first_revision}, and all before are compacted.\n",
             dir.path.display()
@@ -276,6 +279,9 @@ impl Job {
         words.extend(request.bump_revision.map(|bump| format!("--bump-revision={bump}")));
         words.push(format!("--initial-cluster={}", show_cluster(&request.initial_cluster)));
         words.push(format!("--initial-cluster-token={}", request.token));
+        if self.chooses {
+            words.push("--choose".to_owned());
+        }
 
         let urls: Vec<_> = request.initial_cluster.get(name).into_iter().flatten().map(Url::as_str).collect();
         words.push(format!("--name={name}"));
@@ -388,12 +394,12 @@ impl Done {
         Done { text: format!("Nothing was restored: {why}.\n"), json: json!({ "skipped": why }) }
     }
 
-    fn new(restored: &RestoredArchive, target: Target, created: &Path) -> Self {
+    fn new(restored: &RestoredArchive, job: &Job, created: &Path) -> Self {
         let history = restored.history;
         let revision = restored.reached.revision;
         let time = human_time::format(restored.reached.secs);
 
-        let mut text = match target {
+        let mut text = match job.target {
             Target::Time(_) => {
                 format!("Restored revision {revision} of history {history}, the state at {time}.\n")
             }
@@ -402,7 +408,9 @@ impl Done {
                  before it ends is {time}.\n"
             ),
         };
-        if !restored.is_whole {
+        if job.chooses {
+            text += "The new cluster deletes all other histories one retention period after its start.\n";
+        } else if !restored.is_whole {
             text += "That history goes on. If the new cluster keeps the URL, name the one that counts with \
                      `etcdutl archive choose`.\n";
         }
