@@ -112,11 +112,6 @@ impl HistoryFacts {
         let origin = newest.into_iter().chain(parent).find(is_listed);
         let is_from_backup = meta_row(tables, FORK_ROW) == Some("");
 
-        let is_origin_here = records.is_empty() && meta_row(tables, URL_ROW) == Some(url);
-        let lost_parent = parent.filter(|_| is_origin_here && origin.is_none());
-        let mut here = records.iter().filter(|it| it.is_here).map(|it| it.history);
-        let vanished = here.find(|name| !is_listed(name)).or(lost_parent);
-
         let mut histories = Vec::new();
         let mut predecessor = None;
         for (history, catalog) in descent.histories() {
@@ -166,6 +161,15 @@ impl HistoryFacts {
             };
             histories.push(Candidate { name, tie, fit, is_replaced: descent.is_replaced(name) });
         }
+
+        // A later history that the store may continue shows the right place too: the parent has expired.
+        let has_successor =
+            |parent: &HistoryName| histories.iter().any(|it| it.name > *parent && it.fit != Fit::Contradicts);
+        let is_origin_here = records.is_empty() && meta_row(tables, URL_ROW) == Some(url);
+        let lost_parent = parent.filter(|it| is_origin_here && origin.is_none() && !has_successor(it));
+        let mut here = records.iter().filter(|it| it.is_here).map(|it| it.history);
+        let vanished = here.find(|name| !is_listed(name)).or(lost_parent);
+
         Ok(HistoryFacts {
             histories,
             vanished,

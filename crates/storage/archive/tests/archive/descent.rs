@@ -351,3 +351,18 @@ fn status_and_errors_include_the_inherited_moments() {
     assert_eq!(nearest(restore(&node.history(), Target::Revision(50))), [Some(2), Some(BUMP + 3)]);
     assert_eq!(nearest(restore(&node.history(), Target::Time(1))), [None, Some(1)]);
 }
+
+#[test]
+fn cluster_that_returns_from_etcd_does_not_miss_its_expired_parent() {
+    let (_, archive) = new_archive();
+    let mut node = started(&production(&archive), Target::Latest, 8);
+    archive.inner.choose("2").unwrap();
+    pass(&mut node, 1100);
+
+    let mut node = node.restart();
+    node.record = None;
+    node.history_id = Some(9);
+    node.is_migrated = true;
+    pass(&mut node, 0);
+    assert_eq!((generations(&archive), node.problem()), (vec![2], None));
+}
