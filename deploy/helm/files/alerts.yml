@@ -190,7 +190,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: Some changes were never archived
+          summary: Some moments cannot be restored from the archive
           description: etcdctl archive status shows which moments can be restored.
       - alert: etcdArchiveGrows
         expr: max by (job) (keelson_archive_removal_failing{job=~".*etcd.*"}) == 1

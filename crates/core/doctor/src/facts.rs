@@ -114,6 +114,8 @@ pub struct Archive {
     pub last_secs: i64,
     pub last_revision: i64,
     pub gaps: usize,
+    /// The number of replaced histories that do not expire until an operator chooses this cluster's.
+    pub kept_histories: usize,
     /// How long uploads have been failing or unfinished.
     pub lag_secs: i64,
     pub bytes: u64,

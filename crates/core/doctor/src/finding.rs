@@ -85,6 +85,9 @@ pub enum Problem {
     ArchiveGrows {
         error: String,
     },
+    ArchiveKeepsHistories {
+        count: usize,
+    },
     ArchiveGaps {
         gaps: usize,
     },
@@ -253,6 +256,7 @@ fn id(problem: &Problem) -> &'static str {
         Problem::ArchiveUnconfirmed { .. } => "archive-unconfirmed",
         Problem::ArchiveDamaged { .. } => "archive-damaged",
         Problem::ArchiveGrows { .. } => "archive-grows",
+        Problem::ArchiveKeepsHistories { .. } => "archive-history-kept",
         Problem::ArchiveGaps { .. } => "archive-gap",
         Problem::Replaced { .. } => "member-replaced",
         Problem::NoResponse { .. } => "no-response",

@@ -8,6 +8,10 @@ use crate::catalog::{Base, Catalog, Changes, LEVEL_MAX};
 use crate::format::{Object, RepeatedTimes, Section, SectionEnd};
 use crate::{Archive, ArchivingMember, Error, Fork, HistoryName, Keys, Listed};
 
+/// The number of recent bases whose key a summary tests. That covers the default retention, and keeps a
+/// status fast however many bases there are.
+const TESTED_BASES_MAX: usize = 10;
+
 #[derive(Clone)]
 pub struct HistoryDirectory {
     pub name: HistoryName,
@@ -54,8 +58,52 @@ impl HistoryDirectory {
 
     pub fn summary(&self) -> Result<HistorySummary, Error> {
         let catalog = self.catalog()?;
-        let summary = self.summary_of(&catalog)?;
-        Ok(HistorySummary { spans: Span::without_failed(summary.spans, &catalog), ..summary })
+        let mut summary = self.summary_of(&catalog)?;
+        summary.spans = Span::without_failed(summary.spans, &catalog);
+        self.cut_unknown_keys(&mut summary, &catalog)?;
+        Ok(summary)
+    }
+
+    /// Cuts out the moments around each recent base that the keys do not open. [`Self::spans`] reads only the
+    /// ends of a span, so it misses a key that was used in between and then removed.
+    pub(crate) fn cut_unknown_keys(
+        &self,
+        summary: &mut HistorySummary,
+        catalog: &Catalog,
+    ) -> Result<(), Error> {
+        if self.archive.key_file.is_none() {
+            return Ok(());
+        }
+
+        let mut locked = Vec::new();
+        let untested = summary.spans.iter().flat_map(|span| span.bases.iter().skip(1));
+        for base in untested.rev().take(TESTED_BASES_MAX) {
+            if let Err(error @ Error::WrongKey { .. }) = self.read_base_end(base) {
+                locked.push(base.name);
+                summary.problems.push(error);
+            }
+        }
+
+        for span in std::mem::take(&mut summary.spans) {
+            for bases in span.bases.split(|it| locked.contains(&it.name)) {
+                let Some((first, newest)) = bases.first().zip(bases.last()) else { continue };
+                let mut part = Span { first: first.mark(), bases: bases.to_vec(), ..span };
+
+                // The other key begins somewhere before the next base.
+                if let Some(next) = span.bases.iter().find(|it| it.name > newest.name) {
+                    let mut earlier = catalog.clone();
+                    earlier.changes.retain(|it| it.last <= next.name.sequence);
+                    part.last = match if_readable(self.read_base_end(newest))? {
+                        Some(start) => self.span_from(newest, start, &earlier, &mut Vec::new())?.last,
+                        None => newest.mark(),
+                    };
+                    // A restore of the last revision would look into the next section for its end.
+                    part.last.revision = (part.last.revision - 1).max(part.first.revision);
+                }
+                summary.spans.push(part);
+            }
+        }
+        Ok(())
     }
 
     /// Describes the member that wrote the oldest base, if that can be read.

@@ -40,6 +40,11 @@ pub struct ArchiveStatus {
 }
 
 impl ArchiveStatus {
+    /// Returns all moments that can be restored, the oldest first, with a gap between each two spans.
+    pub fn spans(&self) -> impl Iterator<Item = &Span> {
+        self.inherited.iter().chain(&self.summary.spans)
+    }
+
     pub fn passes(&self) -> bool {
         let check = self.summary.last_check.as_ref();
         self.problem.is_none() && check.is_none_or(|it| it.failure.is_empty())
@@ -123,6 +128,7 @@ impl Archived {
         // A restore does not look past a history whose start has an unknown key or is in cold storage.
         let reaches_parent = !summary.spans.is_empty() && summary.problems.iter().all(Error::is_damage);
         let inherited = if reaches_parent { descent.inherited_spans(history.name) } else { Vec::new() };
+        history.cut_unknown_keys(&mut summary, catalog)?;
 
         let mut findings = self.findings.lock();
         findings.compare_clocks(catalog);

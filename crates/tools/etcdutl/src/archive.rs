@@ -210,6 +210,10 @@ fn verify(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
             found => errors.extend(found?),
         }
     }
+    if histories.len() > 1 {
+        note_kept_histories(source, &archive)?;
+    }
+
     let problems: Vec<String> = errors.iter().map(Error::to_string).collect();
     let result = json!({ "problems": problems });
     if problems.is_empty() {
@@ -229,6 +233,19 @@ fn verify(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
          write one."
     };
     Err(Failure::new(1, "the archive has objects that are missing or cannot be read").advice(advice))
+}
+
+/// Names the histories that never expire, and so would need their old keys for good.
+fn note_kept_histories(source: &ArchiveSource, archive: &Archive) -> Result<(), Error> {
+    let Ok(default) = archive.history(None) else { return Ok(()) };
+    for kept in archive.kept_beside(default.name)?.iter().filter(|it| it.confirmed_secs.is_none()) {
+        eprintln!(
+            "Note: the replaced history {} is kept. If you no longer need it, let it expire with `etcdutl \
+             archive choose {} --history={}`.",
+            kept.history, source.url, default.name
+        );
+    }
+    Ok(())
 }
 
 fn keygen(path: &Path) -> Result<String, Failure> {

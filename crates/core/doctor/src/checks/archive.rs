@@ -21,19 +21,27 @@ pub(super) fn uploads(facts: &ClusterFacts) -> Vec<Finding> {
     })
 }
 
-/// Reports damage and gaps in the archive. All members share one archive, so only the member that checked it
-/// most recently is consulted.
+/// Reports damage, gaps and kept histories in the archive. All members share one archive, so only the member
+/// that checked it most recently is consulted.
 pub(super) fn contents(facts: &ClusterFacts) -> Vec<Finding> {
     let views = facts.members.iter().filter_map(|member| member.archive.as_ref());
-    let problem = views.max_by_key(|it| (it.checked_secs, it.last_revision)).and_then(|archive| {
-        let gravity = if archive.is_check_failed { Gravity::Warning } else { Gravity::Note };
-        match (archive.damage.clone(), archive.gaps) {
-            (Some(damage), _) => Some((gravity, Problem::ArchiveDamaged { damage })),
-            (None, 0) => None,
-            (None, gaps) => Some((gravity, Problem::ArchiveGaps { gaps })),
-        }
-    });
-    problem.map(|(gravity, problem)| Finding::of_cluster(gravity, problem)).into_iter().collect()
+    let Some(archive) = views.max_by_key(|it| (it.checked_secs, it.last_revision)) else {
+        return Vec::new();
+    };
+
+    let mut findings = Vec::new();
+    let gravity = if archive.is_check_failed { Gravity::Warning } else { Gravity::Note };
+    if let Some(damage) = archive.damage.clone() {
+        findings.push(Finding::of_cluster(gravity, Problem::ArchiveDamaged { damage }));
+    } else if archive.gaps > 0 {
+        findings.push(Finding::of_cluster(gravity, Problem::ArchiveGaps { gaps: archive.gaps }));
+    }
+
+    let count = archive.kept_histories;
+    if count > 0 {
+        findings.push(Finding::of_cluster(Gravity::Note, Problem::ArchiveKeepsHistories { count }));
+    }
+    findings
 }
 
 #[cfg(test)]
@@ -60,6 +68,8 @@ mod tests {
         assert_eq!(ids([of_metrics, fine()]), ["archive-unconfirmed"]);
         let growing = Archive { removal_error: Some("denied".into()), ..fine() };
         assert_eq!(ids([growing, fine()]), ["archive-grows"]);
+        let keeping = Archive { kept_histories: 1, ..fine() };
+        assert_eq!(ids([keeping.clone(), keeping]), ["archive-history-kept"]);
         let damaged = Archive { damage: Some("missing".into()), is_check_failed: true, ..fine() };
         assert_eq!(ids([damaged.clone(), damaged.clone()]), ["archive-damaged"]);
         assert_eq!(ids([Archive { checked_secs: 1, gaps: 1, ..fine() }, damaged]), ["archive-gap"]);

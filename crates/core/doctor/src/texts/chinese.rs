@@ -108,10 +108,15 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             format!("原因：{error}。封存會持續變大，已刪除的值也仍可讀取。"),
             "請允許成員刪除物件。",
         ),
+        Problem::ArchiveKeepsHistories { count } => Text::new(
+            format!("封存保留了 {count} 份還原前的歷史"),
+            "它們不會過期，因此會佔用空間、需要舊金鑰，已刪除的值也仍可讀取。",
+            "若要以這個叢集為準，請執行 etcdutl archive choose。etcdctl archive status 會顯示完整指令。",
+        ),
         Problem::ArchiveGaps { gaps } => Text::new(
             format!("封存有 {gaps} 個缺口"),
-            "在沒有成員能上傳的期間，變更已被壓縮並捨棄。",
-            "etcdctl archive status 會顯示時間。保留期過後缺口即消失。",
+            "叢集曾經還原，或變更在沒有成員能上傳的期間已被壓縮。",
+            "etcdctl archive status 會顯示時間。缺口之前的時間點過期後，缺口即消失。",
         ),
         Problem::Replaced { ago_secs } => Text::new(
             format!("{member} 沒有資料，已於 {}前被替換", span(*ago_secs, UNITS)),

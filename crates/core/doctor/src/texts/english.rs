@@ -117,10 +117,16 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             format!("Reason: {error}. The archive keeps growing, and deleted values stay readable."),
             "Permit the members to delete objects.",
         ),
+        Problem::ArchiveKeepsHistories { count } => Text::new(
+            format!("The archive keeps histories from before a restore: {count}"),
+            "They do not expire, so they take space, need their old keys, and keep deleted values readable.",
+            "If this cluster is the one that counts, run etcdutl archive choose. etcdctl archive status \
+             prints the whole command.",
+        ),
         Problem::ArchiveGaps { gaps } => Text::new(
             format!("The archive has gaps: {gaps}"),
-            "Changes were compacted and dropped while no member could upload them.",
-            "etcdctl archive status shows the times. A gap ends with the retention.",
+            "The cluster was restored, or changes were compacted while no member could upload them.",
+            "etcdctl archive status shows the times. A gap ends when the moments before it expire.",
         ),
         Problem::Replaced { ago_secs } => Text::new(
             format!("{member} had no data, and was replaced {} ago", span(*ago_secs, UNITS)),

@@ -22,8 +22,7 @@ impl Archiver {
     pub fn facts(&self) -> doctor::Archive {
         let (has_leader, state) = (self.replica.leader().is_some(), self.state.lock());
         let (status, summary) = (&state.status, &state.status.summary);
-        let first =
-            status.inherited.first().or(summary.spans.first()).map(|span| span.first).unwrap_or_default();
+        let first = status.spans().next().map(|span| span.first).unwrap_or_default();
         let last = summary.spans.last().map(|span| span.last).unwrap_or_default();
         let end = state.archived.as_ref().filter(|_| status.problem.is_none());
         let later = end.map(|it| it.position).unwrap_or_default();
@@ -39,7 +38,8 @@ impl Archiver {
             first_revision: first.revision,
             last_secs: later.secs.max(last.secs),
             last_revision: later.revision.max(last.revision),
-            gaps: summary.spans.len().saturating_sub(1),
+            gaps: status.spans().count().saturating_sub(1),
+            kept_histories: status.kept.iter().filter(|it| it.confirmed_secs.is_none()).count(),
             lag_secs: state.lag_secs().max(stuck_secs),
             bytes: summary.bytes,
             checked_secs: check.map_or(0, |check| check.secs),
@@ -61,6 +61,11 @@ impl Archiver {
             Err(early) if error.is_none() => return Err(early),
             archived => archived.map(|it| it.history.name.to_string()).unwrap_or_default(),
         };
+
+        let mark = |it: human_time::timeline::Mark| Some(Mark { secs: it.secs, revision: it.revision });
+        let spans = status.spans().map(|it| ArchiveSpan { first: mark(it.first), last: mark(it.last) });
+        let spans = Vec::from_iter(spans);
+
         let mut problems = Vec::from_iter(error.map(|it| it.to_string()));
         // If the bucket fails, both the uploader and the status report an error. Show only one.
         let is_news = |it: &Error| problems.is_empty() || !matches!(it, Error::Bucket(_) | Error::NoResponse);
@@ -87,16 +92,11 @@ impl Archiver {
             Vec::from_iter(summary.problems.iter().map(Error::to_string).chain(others.into_iter().flatten()));
         notes.extend(status.kept.iter().map(|kept| self.describe_kept(kept, &history)));
         notes.retain(|note| !problems.contains(note));
-        let mark = |it: human_time::timeline::Mark| Some(Mark { secs: it.secs, revision: it.revision });
+
         Ok(ArchiveStatusResponse {
             url: self.config.url.clone(),
             history,
-            spans: status
-                .inherited
-                .iter()
-                .chain(&summary.spans)
-                .map(|span| ArchiveSpan { first: mark(span.first), last: mark(span.last) })
-                .collect(),
+            spans,
             bytes: summary.bytes,
             objects: summary.objects,
             uploader: summary.uploader,

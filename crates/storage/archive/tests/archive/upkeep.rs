@@ -359,3 +359,24 @@ fn retention_of_a_full_storage_needs_no_write_and_status_shows_the_objects() {
     assert!(first_revision(&node) > 1);
     assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
 }
+
+#[test]
+fn status_shows_no_moment_of_a_key_that_was_used_in_between_and_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("key");
+    let [old, new] = [(); 2].map(|()| archive::generate_key());
+    std::fs::write(&path, &old).unwrap();
+    let mut node = Node::start(&TestArchive::new(new_archive().0, Some(path.clone())));
+    for keys in [old.clone(), format!("{new}{old}"), format!("{old}{new}"), old] {
+        std::fs::write(&path, keys).unwrap();
+        write_rarely(&mut node, 2);
+    }
+
+    let status = node.status().unwrap();
+    assert!(status.passes() && matches!(status.summary.problems[..], [Error::WrongKey { .. }]), "{status:?}");
+    let shown = Vec::from_iter(status.spans().flat_map(|it| it.first.revision..=it.last.revision));
+    assert_eq!(shown, [1, 2, 6, 7, 8, 9]);
+    for revision in shown {
+        restore(&node.history(), Target::Revision(revision)).unwrap();
+    }
+}
