@@ -19,9 +19,9 @@
 //!
 //! Members that have all lost their data would confirm each other. So a bootstrapping member keeps requesting
 //! reports until its lineage has an identity, and until then accepts messages only from members that have
-//! confirmed it ([`Confirmers`]). If it restarts before that, the check begins again ([`Participation`]). A
-//! majority without data can still bootstrap a second cluster while the others are down, unless it waits for
-//! them ([`is_confirmed_by_all`]).
+//! confirmed it ([`Confirmers`]). If it restarts before that, the check begins again ([`Participation`],
+//! [`Witnesses`]). A majority without data can still bootstrap a second cluster while the others are down,
+//! unless it waits for them ([`is_confirmed_by_all`]).
 //!
 //! Reports may be outdated, and those of etcd members have less information. But a reason to refuse an ID
 //! never goes out of date: a member that has once published its client URLs has taken part in raft.
@@ -34,8 +34,10 @@ use state_machine::Member;
 use types::{ClusterId, MemberId};
 
 mod confirmers;
+mod witnesses;
 
 pub use confirmers::Confirmers;
+pub use witnesses::Witnesses;
 
 /// The state of a data directory whose member ID has to be confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +78,8 @@ pub struct UnconfirmedMember {
     pub peer_urls: Vec<String>,
     pub data: LocalData,
     pub progress: Participation,
+    /// Who has confirmed the ID to earlier processes with this log.
+    pub witnesses: Witnesses,
 }
 
 /// Another member's report about its cluster.
@@ -84,6 +88,8 @@ pub struct PeerReport {
     pub cluster_id: ClusterId,
     /// The member ID of the process that has responded. etcd members and older releases do not report it.
     pub id: Option<MemberId>,
+    /// The random number of the process that has responded. etcd members do not report it.
+    pub process: Option<u64>,
     pub members: Vec<Member>,
     /// The listed member that has the peer URLs of the unconfirmed member.
     pub owner_of_urls: Option<MemberId>,
@@ -126,14 +132,14 @@ pub enum Reason {
 /// The error of a member that may not take part in raft. Its text gives the operator the cure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdRefusal {
-    pub member: UnconfirmedMember,
+    pub member: Box<UnconfirmedMember>,
     pub reason: Reason,
 }
 
 /// Checks the ID of `member` against the reports of other members. Returns true if a report confirms the ID,
 /// and false if more reports are needed.
 pub fn confirm(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<bool, IdRefusal> {
-    let refusal = |reason| IdRefusal { member: member.clone(), reason };
+    let refusal = |reason| IdRefusal { member: Box::new(member.clone()), reason };
 
     if member.data == LocalData::UrlsChanged {
         if let Some(duplicate) = reports.iter().find_map(|it| it.find_duplicate(member)) {
@@ -224,9 +230,7 @@ impl PeerReport {
         let own = self.find(member.id).filter(|_| is_same_cluster || member.data == LocalData::Empty);
 
         match (own, self.at_own_urls()) {
-            (Some(own), _) if self.has_taken_part(own) && !self.may_be_about(member.progress, own) => {
-                lost(own.id)
-            }
+            (Some(own), _) if self.has_taken_part(own) && !self.may_be_about(member, own) => lost(own.id),
             (Some(_), _) => Ok(true),
             // The report lacks this member. Unless the cluster has served, that proves nothing: the reporting
             // member may just have started, and not have read all bootstrap members from its log yet.
@@ -237,13 +241,12 @@ impl PeerReport {
     }
 
     /// Whether the reported votes or client URLs of `own` can have come from an earlier process with this
-    /// very log, which got as far as `progress`. In that case no data was lost.
-    ///
-    /// A member that is killed between its first vote and its first entry that proposes a lineage looks as if
-    /// it had lost its data. It may therefore be replaced under a new ID, or have to be restored again.
-    fn may_be_about(&self, progress: Participation, own: &Member) -> bool {
-        match (progress, self.lineage.and_then(LineageIdentity::lineage)) {
-            (Participation::None, _) | (Participation::MayHaveVoted, Some(_)) => false,
+    /// very log. In that case no data was lost.
+    fn may_be_about(&self, member: &UnconfirmedMember, own: &Member) -> bool {
+        match (member.progress, self.lineage.and_then(LineageIdentity::lineage)) {
+            (Participation::None, _) => false,
+            _ if member.witnesses.explain(self, own) => true,
+            (Participation::MayHaveVoted, Some(_)) => false,
             (Participation::MayHaveVoted, None) => !has_published(own),
             (Participation::Proposed(proposed), reported) => reported.is_none_or(|it| it.id == proposed),
         }
@@ -275,7 +278,7 @@ pub fn most_current(reports: &[PeerReport]) -> Vec<PeerReport> {
 
 impl fmt::Display for IdRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let UnconfirmedMember { id, name, peer_urls, cluster_id, .. } = &self.member;
+        let UnconfirmedMember { id, name, peer_urls, cluster_id, .. } = &*self.member;
         let own_urls = peer_urls.join(",");
         let add = format!(
             "`etcdctl member add {name} --peer-urls={own_urls}`, move its data directory away if it has one, \
@@ -358,6 +361,7 @@ mod tests {
             peer_urls: vec!["http://c".into()],
             data,
             progress: Participation::None,
+            witnesses: Witnesses::default(),
         }
     }
 
@@ -527,7 +531,7 @@ mod tests {
 
     #[test]
     fn id_check_refusal_names_the_commands_to_run() {
-        let refusal = |reason| IdRefusal { member: unconfirmed(LocalData::Empty), reason }.to_string();
+        let refusal = |reason| IdRefusal { member: unconfirmed(LocalData::Empty).into(), reason }.to_string();
         let url = || vec!["http://a".to_owned()];
         for text in [
             refusal(Reason::DataLost(C)),

@@ -15,6 +15,8 @@ use types::Arena;
 
 use state_machine::Proposable;
 
+use crate::id_check::Witnesses;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
     /// A random number that identifies the lineage.
@@ -40,13 +42,15 @@ pub enum Origin {
 
 /// A member stores this record while it bootstraps a cluster. After the first election, the log alone no
 /// longer shows that the bootstrap is unfinished.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootstrapRecord {
     pub origin: Origin,
     /// The number of bootstrap members in the member's first log. It is 0 if the member has joined others
     /// that were still bootstrapping.
     #[serde(rename = "founders")]
     pub member_count: u64,
+    #[serde(default)]
+    pub witnesses: Witnesses,
 }
 
 /// The identity of a member's lineage, as far as the member knows it.
@@ -210,6 +214,12 @@ mod tests {
         assert_eq!(Unknown.after_entry(drawn_later, false), Unknown, "it may replay an old entry");
         assert_eq!(Unknown.after_entry(drawn_later, true), Known(drawn_later));
         assert_eq!(Known(first).after_entry(drawn_later, true), Known(first));
+    }
+
+    #[test]
+    fn bootstrap_record_of_an_earlier_release_has_no_witnesses() {
+        let record: BootstrapRecord = serde_json::from_str(r#"{"origin":"nothing","founders":3}"#).unwrap();
+        assert_eq!(record.witnesses, Witnesses::default());
     }
 
     #[test]

@@ -17,6 +17,8 @@ use crate::rejoin::{Affiliation, Standing};
 use crate::removal::{StoredMember, is_place_vacant};
 use crate::replacement::{Limits, Observation, Replacement, ReplacementStep};
 
+mod first_start;
+
 const OWN_ID: MemberId = MemberId(1);
 const PEER_ID: MemberId = MemberId(2);
 const OTHER_ID: MemberId = MemberId(9);

@@ -148,6 +148,10 @@ impl<'a> IdCheck<'a> {
         for report in reports.iter().filter(|it| confirms(slice::from_ref(it))) {
             if let Some(id) = report.reporter() {
                 let has_replayed = report.has_replayed == Some(true) || senders.contains(&id);
+                if has_replayed {
+                    let report = report.clone();
+                    replica.lineages.store_witnesses(move |witnesses| witnesses.add(&report)).await;
+                }
                 replica.lineages.confirmers().add(id, has_replayed);
             }
         }

@@ -333,7 +333,7 @@ impl Driver<'_> {
     fn refusal(&self, reason: Reason) -> BootstrapError {
         let cluster_id = ClusterId(self.affiliation.cluster_id);
         let member = unconfirmed_member(&self.context.config, self.lost_id(), cluster_id, LocalData::Empty);
-        IdRefusal { member, reason }.into()
+        IdRefusal { member: Box::new(member), reason }.into()
     }
 
     /// Proposes the membership change in `step`, if there is one. Tries the reporting members in turn until

@@ -195,7 +195,8 @@ impl<'a> ReportQuery<'a> {
         let contacts = Some(contacts)
             .filter(|response| response.status() == StatusCode::OK)
             .and_then(|response| serde_json::from_slice::<Contacts>(response.body()).ok());
-        if contacts.is_some() && contacts.as_ref().map(|contacts| contacts.process) == self.process {
+        let process = contacts.as_ref().map(|contacts| contacts.process);
+        if process.is_some() && process == self.process {
             return Ok(None);
         }
 
@@ -204,6 +205,7 @@ impl<'a> ReportQuery<'a> {
         Ok(Some(PeerReport {
             cluster_id,
             id: contacts.id.map(MemberId),
+            process,
             owner_of_urls: owner(&members, self.peer_urls),
             members,
             promised_by: to_ids(contacts.promised_by),

@@ -53,6 +53,10 @@ pub type OnExpiry = Box<dyn Fn(LeaseId, &ProposalResult) + Send + Sync>;
 pub async fn publish(replica: Arc<Replica>) {
     failpoint::hit_async("beforePublishing").await;
     replica.status.wait_leader().await;
+
+    let process = replica.instance;
+    replica.lineages.store_witnesses(move |witnesses| witnesses.add_publication(process)).await;
+
     let own = attributes(&replica);
     let is_known = || {
         replica.status.replicated().members.iter().any(|member| {
@@ -106,9 +110,12 @@ pub async fn propose_publication(replica: &Replica, origin: Option<Origin>) -> P
     let set =
         ClusterMemberAttrSetRequest { member_id: replica.id.0, member_attributes: Some(attributes(replica)) };
     let now = tasks::unix_time();
+
+    // The members that this process has confirmed in a bootstrap recognize its lineage by the number.
+    let id = if origin == Some(Origin::Earlier) { random_seed() } else { replica.instance };
     let publication = Publication {
         request: InternalRaftRequest { cluster_member_attr_set: Some(set), ..Default::default() },
-        lineage: origin.map(|origin| Lineage { id: random_seed(), bootstrap_secs: now.as_secs(), origin }),
+        lineage: origin.map(|origin| Lineage { id, bootstrap_secs: now.as_secs(), origin }),
     };
     replica.may_have_published.store(true, Ordering::SeqCst);
     replica.proposals().propose(publication).await

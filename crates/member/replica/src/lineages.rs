@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use types::{MemberId, Revision};
 
 use crate::shared_status::SharedStatus;
-use cluster_policy::id_check::Confirmers;
+use cluster_policy::id_check::{Confirmers, Witnesses};
 
 /// A member of another lineage counts as in contact for this long after its last request or response. A
 /// running member sends several per second.
@@ -29,6 +29,8 @@ const CONTACTS_MAX: usize = 64;
 pub struct Lineages {
     sources: LineageSources,
     state: Mutex<State>,
+    /// Held while the identity or the witnesses are stored, because both are written to the same file.
+    storing: Mutex<()>,
     called: Notify,
     entry_applied: Notify,
 }
@@ -115,7 +117,13 @@ impl Lineages {
             dismissed: sources.files.dismissed(),
             meetings: Vec::new(),
         };
-        Lineages { sources, state: Mutex::new(state), called: Notify::new(), entry_applied: Notify::new() }
+        Lineages {
+            sources,
+            state: Mutex::new(state),
+            storing: Mutex::default(),
+            called: Notify::new(),
+            entry_applied: Notify::new(),
+        }
     }
 
     pub fn identity(&self) -> LineageIdentity {
@@ -137,6 +145,28 @@ impl Lineages {
     /// of `self`, which would deadlock.
     pub fn confirmers(&self) -> MappedMutexGuard<'_, Confirmers> {
         MutexGuard::map(self.state.lock(), |state| &mut state.confirmers)
+    }
+
+    /// Changes the stored witnesses, if this member is still bootstrapping with others. After a failure the
+    /// member goes on, because only a restart during the bootstrap needs them.
+    pub async fn store_witnesses(self: &Arc<Self>, change: impl FnOnce(&mut Witnesses) + Send + 'static) {
+        if self.sources.bootstraps_alone || !self.identity().is_bootstrapping() {
+            return;
+        }
+
+        let lineages = self.clone();
+        let stored = tasks::run_blocking(move || {
+            let _storing = lineages.storing.lock();
+            let files = &lineages.sources.files;
+
+            // The identity may have replaced the record meanwhile.
+            let Some(mut record) = files.bootstrap_record() else { return Ok(()) };
+            change(&mut record.witnesses);
+            files.save_bootstrap_record(Some(record))
+        });
+        if let Ok(Err(error)) = stored.await {
+            tracing::warn!(%error, "cannot store who has confirmed this member's ID");
+        }
     }
 
     /// Records that `from` sent a raft message, and returns whether to accept it.
@@ -278,6 +308,7 @@ impl Lineages {
         drop(state);
         if let Some(lineage) = identity.lineage() {
             let id = format!("{:016x}", lineage.id);
+            let _storing = self.storing.lock();
             match self.sources.files.save(&lineage) {
                 Ok(()) => tracing::info!("history-id" = id, "stored the identity of the cluster's history"),
                 Err(error) => tracing::warn!(

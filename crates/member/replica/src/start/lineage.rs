@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use cluster_policy::id_check::{LocalData, Participation, UnconfirmedMember};
+use cluster_policy::id_check::{LocalData, Participation, UnconfirmedMember, Witnesses};
 use cluster_policy::lineage::{self, BootstrapRecord, Lineage, LineageIdentity, Origin};
 use consensus::Restored;
 use data_dir::{LineageFiles, StorageError, bootstrap_member_count, members_after};
@@ -50,11 +50,12 @@ pub(crate) fn determine(
     // the next start.
     let record = facts.bootstrap_record();
     if facts.stored.is_none() {
-        files.save_bootstrap_record(record).map_err(StorageError::Lineage)?;
+        files.save_bootstrap_record(record.clone()).map_err(StorageError::Lineage)?;
     }
 
     let unconfirmed = facts.unconfirmed_data(config).map(|local| UnconfirmedMember {
         progress: facts.progress(),
+        witnesses: record.as_ref().map(|it| it.witnesses.clone()).unwrap_or_default(),
         ..unconfirmed_member(config, data.id, data.cluster_id, local)
     });
 
@@ -84,6 +85,7 @@ pub fn unconfirmed_member(
         peer_urls: config.peer_urls(),
         data,
         progress: Participation::None,
+        witnesses: Witnesses::default(),
     }
 }
 
@@ -118,9 +120,11 @@ impl LineageFacts<'_> {
             (None, Some(member_count), _) => (self.origin(), member_count),
             (None, None, Some(LineageIdentity::Bootstrapping(origin))) => (origin, 0),
             (None, None, Some(_)) => return None,
-            (None, None, None) => return self.recorded.filter(|it| self.is_unfinished(it)),
+            (None, None, None) => return self.recorded.clone().filter(|it| self.is_unfinished(it)),
         };
-        Some(BootstrapRecord { origin, member_count })
+
+        // This log has taken no part in raft, so any stored witnesses may be those of another log.
+        Some(BootstrapRecord { origin, member_count, witnesses: Witnesses::default() })
     }
 
     /// Returns whether the cluster starts empty or from a backup. The log must have only the entries that add
@@ -157,9 +161,10 @@ impl LineageFacts<'_> {
 
         // A member that is still bootstrapping or joining looks the same as one that has lost its data. Only
         // its peers know whether its ID was used before, and a cluster of one has no peers to ask.
-        let first_log = bootstrap_member_count(self.restored)
-            .map(|member_count| BootstrapRecord { origin: self.origin(), member_count });
-        if let Some(BootstrapRecord { origin, member_count }) = first_log.or(self.bootstrap_record()) {
+        let first_log =
+            bootstrap_member_count(self.restored).map(|member_count| (self.origin(), member_count));
+        let unfinished = self.bootstrap_record().map(|record| (record.origin, record.member_count));
+        if let Some((origin, member_count)) = first_log.or(unfinished) {
             return match (member_count, origin) {
                 (0, _) => Some(LocalData::Empty),
                 (1, _) => None,
