@@ -295,11 +295,13 @@ impl Consensus {
         }
         let upto = snapshot.index.saturating_sub(catch_up);
         let served = self.served.needed_after(raft).filter(|_| catch_up > 0);
-        raft.mut_store().compact(convert::metadata_to_eraftpb(snapshot), upto, served);
+        let known = raft.prs().iter().filter(|_| raft.state == StateRole::Leader);
+        let matched = Vec::from_iter(known.map(|(_, progress)| progress.matched));
+        raft.mut_store().compact(convert::metadata_to_eraftpb(snapshot), upto, served, &matched);
     }
 
-    /// Reports the size of the state machine. [`compact`](Self::compact) keeps no more entries than that for
-    /// lagging followers, because a snapshot would then be less to send.
+    /// Reports the size of the state machine. [`compact`](Self::compact) keeps no more entries than that,
+    /// unless a follower is known to lack them.
     pub fn set_state_bytes(&mut self, bytes: u64) {
         self.node.raft.mut_store().state_bytes = bytes;
     }

@@ -133,14 +133,28 @@ impl Log {
     /// more if the remaining entries before the snapshot exceed [`CATCH_UP_BYTES_MAX`] or the size of the
     /// state. However, a follower that is catching up needs the entries after `served`, so they are kept as
     /// far as they fit into [`SERVED_MEMORY_MAX`].
-    pub(crate) fn compact(&mut self, snapshot: SnapshotMetadata, upto: Index, served: Option<Index>) {
+    ///
+    /// `matched` has the last index that each follower has acknowledged. The size of the state does not limit
+    /// the entries that one of them lacks, because a snapshot would end the logins of its clients.
+    pub(crate) fn compact(
+        &mut self,
+        snapshot: SnapshotMetadata,
+        upto: Index,
+        served: Option<Index>,
+        matched: &[Index],
+    ) {
         if snapshot.index > self.snapshot.index {
             self.snapshot = snapshot;
         }
 
         let mut upto = upto.max(self.base.0).min(self.snapshot.index);
+        let can_catch_up = |after: &Index| {
+            *after >= upto && self.bytes_between(*after, self.snapshot.index) <= self.catch_up_bytes_max
+        };
+        let needed_after = matched.iter().copied().filter(can_catch_up).min().unwrap_or(Index::MAX);
+
         let bytes_max = self.catch_up_bytes_max.min(self.state_bytes.max(SMALL_STATE_BYTES));
-        while self.bytes_between(upto, self.snapshot.index) > bytes_max {
+        while upto < needed_after && self.bytes_between(upto, self.snapshot.index) > bytes_max {
             upto += 1;
         }
 
@@ -315,16 +329,16 @@ mod tests {
     #[test]
     fn log_compaction_keeps_catch_up_entries_and_the_term_before() {
         let mut log = log(10);
-        log.compact(meta(7, 1), 4, None);
+        log.compact(meta(7, 1), 4, None, &[]);
         log.check();
         assert_eq!((log.first(), log.last(), log.term(4).ok()), (5, 10, Some(1)));
         assert_eq!(log.bytes_between(4, 6), 200);
         assert!(log.term(3).is_err() && log.term(11).is_err());
         assert!(log.entries(4, 6, None, GetEntriesContext::empty(false)).is_err());
-        log.compact(meta(9, 1), 2, None);
+        log.compact(meta(9, 1), 2, None, &[]);
         log.check();
         assert_eq!((log.first(), log.snapshot_index()), (5, 9));
-        log.compact(meta(10, 1), 10, None);
+        log.compact(meta(10, 1), 10, None, &[]);
         log.check();
         assert_eq!((log.first(), log.last()), (11, 10));
     }
@@ -342,9 +356,9 @@ mod tests {
     #[test]
     fn log_compaction_limits_the_memory_for_a_served_follower() {
         let mut log = large_log();
-        log.compact(meta(400, 1), 390, Some(20));
+        log.compact(meta(400, 1), 390, Some(20), &[]);
         assert_eq!(log.first(), 21);
-        log.compact(meta(900, 1), 890, Some(20));
+        log.compact(meta(900, 1), 890, Some(20), &[]);
         log.check();
         assert_eq!(log.first(), 390);
     }
@@ -352,12 +366,12 @@ mod tests {
     #[test]
     fn log_compaction_limits_the_bytes_of_catch_up_entries() {
         let mut log = large_log();
-        log.compact(meta(900, 1), 10, None);
+        log.compact(meta(900, 1), 10, None, &[]);
         log.check();
         assert_eq!((log.first(), log.last()), (774, 1000));
         assert!(log.bytes_between(773, 900) <= CATCH_UP_BYTES_MAX);
         log.limit_memory(8 << 20, 8 << 20);
-        log.compact(meta(900, 1), 10, Some(10));
+        log.compact(meta(900, 1), 10, Some(10), &[]);
         log.check();
         assert_eq!(log.first(), 894);
     }
@@ -367,13 +381,29 @@ mod tests {
         let kept_mib = |state_mib: u64, served| {
             let mut log = large_log();
             log.state_bytes = state_mib << 20;
-            log.compact(meta(1000, 1), 10, served);
+            log.compact(meta(1000, 1), 10, served, &[]);
             log.check();
             log.bytes_between(0, 1000) >> 20
         };
 
         assert_eq!([0, 40, 5000].map(|state_mib| kept_mib(state_mib, None)), [7, 39, 127]);
         assert_eq!(kept_mib(0, Some(800)), 200, "a follower that has just got a snapshot needs them");
+    }
+
+    #[test]
+    fn log_compaction_of_a_small_state_keeps_what_a_follower_can_catch_up_with() {
+        let kept_mib = |upto, matched: &[Index]| {
+            let mut log = large_log();
+            log.state_bytes = 0;
+            log.compact(meta(1000, 1), upto, None, matched);
+            log.check();
+            log.bytes_between(0, 1000) >> 20
+        };
+
+        assert_eq!(kept_mib(10, &[1000, 1000]), 7);
+        assert_eq!(kept_mib(10, &[1000, 975, 500]), 25);
+        assert_eq!(kept_mib(10, &[1000, 500]), 7, "it lacks too many bytes");
+        assert_eq!(kept_mib(980, &[1000, 975]), 7, "it lacks too many entries");
     }
 
     #[test]

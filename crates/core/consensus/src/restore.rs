@@ -101,7 +101,7 @@ pub(crate) fn restore_log(restored: Restored) -> Result<(Log, raftpb::HardState)
     );
     log.append(log_entries);
     if let Some(snapshot) = replacement {
-        log.compact(convert::metadata_to_eraftpb(snapshot), dropped, None);
+        log.compact(convert::metadata_to_eraftpb(snapshot), dropped, None, &[]);
     }
     Ok((log, hard_state))
 }
