@@ -39,7 +39,7 @@ const ADDITIONS_MAX: u32 = 50;
 /// timeout.
 const PROBE_PAUSE: Duration = Duration::from_secs(4);
 /// After an operator has removed the lost ID, this server waits this long for a new one to be added before it
-/// exits.
+/// exits, or for `--join-timeout` if that is longer.
 const OPERATOR_ADDS_WITHIN: Duration = Duration::from_secs(15);
 /// A member that can't be replaced exits after this time, which outlasts an election, or after
 /// `--join-timeout` if that is longer. The exit stops a rollout that would otherwise go on to wipe the data
@@ -51,6 +51,8 @@ const UNKNOWN_ID: MemberId = MemberId(0);
 const NO_RESPONSE: &str = "this member has no data, and the members of its cluster do not respond; start \
     them, and open the peer ports between them. To bootstrap a new cluster instead, move this member's data \
     directory away";
+const NOT_LISTED: &str = "this member has no data, and waits to be added to the cluster, which has removed \
+    it; run `etcdctl member add` for it";
 const ANOTHER_WAITS: &str = "this member has no data, and neither has another one. Check --data-dir and the \
     mounts of both. If the data is lost, let the other one be replaced first";
 
@@ -87,7 +89,9 @@ pub async fn rejoin(
         let gives_way = without_data.first().is_some_and(|url| Some(url) < own_url.as_ref());
         let another_goes_first = is_second || gives_way;
 
-        let step = match driver.affiliation.standing(reports, &without_data) {
+        let standing = driver.affiliation.standing(reports, &without_data);
+        let is_removed = matches!(standing, Standing::Removed(_));
+        let step = match standing {
             Standing::ClusterIsGone => {
                 info!("no member has the data of this member's former cluster any more");
                 return Ok(None);
@@ -109,7 +113,8 @@ pub async fn rejoin(
 
         if let ReplacementStep::Wait(obstacle) = step {
             let cure = match obstacle {
-                _ if reports.is_empty() => NO_RESPONSE.to_owned(),
+                _ if reports.is_empty() => received.tls_cure().unwrap_or(NO_RESPONSE).to_owned(),
+                Obstacle::Delay if is_removed => NOT_LISTED.to_owned(),
                 Obstacle::Delay if another_goes_first => ANOTHER_WAITS.to_owned(),
                 _ => advice(obstacle, driver.lost_id()),
             };
@@ -249,7 +254,8 @@ impl Driver<'_> {
         let proposed = self.affiliation.proposed().filter(|_| self.additions < ADDITIONS_MAX);
         let Some(replacement) = proposed.cloned() else {
             let since = *self.removed_since.get_or_insert_with(Instant::now);
-            if since.elapsed() < OPERATOR_ADDS_WITHIN {
+            let join_timeout = self.context.config.join_timeout.unwrap_or_default();
+            if since.elapsed() < join_timeout.max(OPERATOR_ADDS_WITHIN) {
                 return Ok(ReplacementStep::Wait(Obstacle::Delay));
             }
             return Err(self.refusal(Reason::Removed(None)));
