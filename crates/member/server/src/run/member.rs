@@ -443,6 +443,8 @@ async fn get_ready(
     shell.context.waiting.end();
     // This can't fail, because nothing else sets `is_ready`.
     let _ = is_ready.set(());
+    // Testcontainers waits for this line of etcd.
+    tracing::info!(service = "", status = "SERVING", "grpc service status changed");
     if let Some(ready) = ready.take() {
         ready(&parts.replica.config);
     }

@@ -66,13 +66,14 @@ async fn log_file_is_rotated_while_the_server_runs() {
 const LINES: &str = include_str!("../data/lines.txt");
 
 /// The messages of this list that one member logs between start and stop, with their fields.
-const EXPECTED_MESSAGES: [(&str, &[&str]); 12] = [
+const EXPECTED_MESSAGES: [(&str, &[&str]); 13] = [
     ("starting an etcd server", &["snapshot-catchup-entries", "v2-deprecation", "feature-gates", "data-dir"]),
     ("configuring peer listeners", &["listen-peer-urls"]),
     ("configuring client listeners", &["listen-client-urls"]),
     ("published local member to cluster through raft", &["local-member-id", "cluster-id"]),
     ("set initial cluster version", &["cluster-version"]),
     ("ready to serve client requests", &[]),
+    ("grpc service status changed", &["service", "status"]),
     ("request stats", &["time spent", "queue", "fsync", "apply", "send", "request", "request size"]),
     ("apply request took too long", &["took", "expected-duration", "request"]),
     ("triggering snapshot", &["local-member-applied-index", "snapshot-forced"]),
