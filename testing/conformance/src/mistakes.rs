@@ -9,6 +9,7 @@
 //! | every member serves, or says why not, and none serves once it knows of its removal | `checks` |
 //! | beside a healthy quorum, puts and watches work at every member that clients would choose | `checks` |
 //! | where Go's etcd or an earlier release serves with all acknowledged writes, so does Keelson | `yardstick` |
+//! | an interrupted first start costs a member its ID only if it is wiped | `first_start` |
 //! | following the printed advice ends in a healthy cluster | `repair` |
 
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ mod advice;
 mod checks;
 mod client;
 mod disks;
+mod first_start;
 mod ledger;
 mod logs;
 mod machine;

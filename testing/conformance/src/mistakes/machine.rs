@@ -53,6 +53,8 @@ pub(crate) struct Settings {
     pub forces_new_cluster: bool,
     /// Whether it has the default of `--auto-replace-delay`.
     pub is_replaced_late: bool,
+    /// The port on which it listens for peers instead of the advertised one.
+    pub wrong_peer_port: Option<u16>,
     /// The ports in its advertised URLs. Only a twin listens on others.
     pub advertised: Ports,
 }
@@ -171,6 +173,9 @@ impl Machine {
             format!("--data-dir={}", self.data_dir().display()),
             format!("--advertise-client-urls=http://{client}"),
         ];
+        if let Some(port) = settings.wrong_peer_port {
+            own.push(format!("--listen-peer-urls=http://{}", self.ports.at(port)));
+        }
         if let Some(outside) = settings.outside.as_ref().map(|it| it.display()) {
             let (address, port) = (self.ports.at(self.ports.client), self.ports.client);
             own.push(format!("--auth-token=jwt,sign-method=HS256,priv-key={outside}/{JWT_KEY}"));

@@ -7,7 +7,8 @@
 //! member, and a victim runs Keelson from its first mistake on. A cluster that is migrated as a whole has no
 //! such limit.
 //!
-//! Some seeds have a single mistake of another kind: the operator resizes the cluster by editing flags.
+//! Some seeds have a single mistake of another kind: the operator resizes the cluster by editing flags, or
+//! interrupts the first start of a member.
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -76,12 +77,19 @@ const SIZES: [usize; 8] = [1, 2, 3, 3, 3, 3, 4, 5];
 /// The last of each run of so many seeds resizes the cluster by editing flags.
 const RESIZE_PERIOD: u64 = 8;
 
+/// The seeds with this remainder in each period interrupt a first start.
+const INTERRUPTION_REMAINDER: u64 = 13;
+const INTERRUPTION_PERIOD: u64 = 16;
+
 impl Plan {
     /// `with_go` permits steps that need Go's etcd.
     pub(crate) fn new(seed: u64, with_go: bool) -> Self {
         let mut planner = Planner::new(seed, with_go);
         if seed % RESIZE_PERIOD == RESIZE_PERIOD - 1 && planner.all.len() > 1 {
             return planner.resize_by_flags();
+        }
+        if seed % INTERRUPTION_PERIOD == INTERRUPTION_REMAINDER && planner.all.len() > 2 {
+            return planner.interrupt_first_start();
         }
 
         let in_go = planner.in_go.clone();
@@ -198,6 +206,52 @@ impl Planner {
         }
         self.steps.extend(copied.into_iter().map(Step::KeepCopy));
         self.steps.push(Step::Pause);
+    }
+
+    /// Stops the last member of a new or restored cluster in the first election, or while it catches up.
+    fn interrupt_first_start(mut self) -> Plan {
+        let all = self.all.clone();
+        let (&victim, others) = all.split_last().expect("a cluster has members");
+        let in_go = if self.in_go.is_empty() { Vec::new() } else { others.to_vec() };
+
+        if in_go.is_empty() && self.random.random_bool(0.4) {
+            let how = Restore { is_by_go: false, has_new_token: false, updates_flags: true };
+            self.steps.extend([Step::Bootstrap(all.clone()), Step::SaveBackup]);
+            self.steps.extend([Step::Kill(all.clone()), Step::RestoreAll(how)]);
+        } else {
+            self.set_initial_cluster(&all, &all);
+        }
+        let first_mistake = self.steps.len();
+
+        let is_late = !in_go.is_empty() || self.random.random_bool(0.6);
+        if is_late {
+            self.steps.extend([Step::Start(others.to_vec()), Step::AwaitServing(others.to_vec())]);
+            self.steps.extend([Step::Pause, Step::Pause, Step::Pause]);
+            self.steps.extend([Step::SetWrongPeerPort(victim, true), Step::Start(vec![victim])]);
+            self.steps.extend([Step::AwaitPublication(victim), Step::SetWrongPeerPort(victim, false)]);
+        } else {
+            let linger = Step::Linger(self.random.random_range(0..5));
+            self.steps.extend([Step::Start(all.clone()), Step::AwaitFirstVote, linger]);
+        }
+
+        let stopped = if self.random.random_bool(0.3) { all.clone() } else { vec![victim] };
+        self.stop(&stopped);
+        self.steps.extend([Step::Start(others.to_vec()), Step::AwaitServing(others.to_vec())]);
+
+        // Only a late victim is known to have taken part, so only that one must get a new ID.
+        let is_wiped = is_late && self.random.random_bool(0.3);
+        self.steps.extend(is_wiped.then_some(Step::Wipe(victim)));
+        self.steps.extend([Step::Start(vec![victim]), Step::AwaitServing(all.clone()), Step::Observe]);
+        self.steps.push(Step::CheckId { member: victim, is_kept: !is_wiped });
+
+        Plan {
+            size: all.len(),
+            in_go,
+            has_short_log: true,
+            has_outside_files: false,
+            steps: self.steps,
+            first_mistake,
+        }
     }
 
     /// Whatever the other machines do, the members that have kept their data must serve in the end.
@@ -495,10 +549,10 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_of_a_hundred_seeds_have_every_step_and_size() {
-        let plans: Vec<_> = (0..100).map(|seed| Plan::new(seed, true)).collect();
+    fn mistakes_of_a_thousand_seeds_have_every_step_and_size() {
+        let plans: Vec<_> = (0..1000).map(|seed| Plan::new(seed, true)).collect();
         let steps = plans.iter().flat_map(|plan| &plan.steps);
-        assert_eq!(steps.map(std::mem::discriminant).collect::<HashSet<_>>().len(), 35);
+        assert_eq!(steps.map(std::mem::discriminant).collect::<HashSet<_>>().len(), 39);
         let sizes: BTreeSet<_> = plans.iter().map(|plan| plan.size).collect();
         assert_eq!(sizes, (1..=5).collect());
     }

@@ -23,7 +23,7 @@ use super::ledger::{Data, Ledger, MEETING_TIME};
 use super::machine::{DATA, JWT_KEY, Machine, Settings, VOLUME, WRONG_DATA};
 use super::plan::Plan;
 use super::step::{Arrival, ClusterState, Member, Restore, Step, names};
-use super::{checks, disks};
+use super::{checks, disks, first_start};
 use crate::command::{etcdctl, run_on_thread};
 use crate::grpc_client::{channel, with_timeout};
 
@@ -96,6 +96,7 @@ impl Site {
                 data_dir: DATA,
                 forces_new_cluster: false,
                 is_replaced_late: false,
+                wrong_peer_port: None,
                 advertised: ports[member.0],
             };
             let disk = directory.path().join(member.to_string());
@@ -210,6 +211,12 @@ impl Site {
             Step::SetClock(member, hours) => self[member].settings.clock_offset_hours = hours,
             Step::Linger(millis) => sleep(Duration::from_millis(millis)).await,
             Step::AwaitServing(ref members) => self.wait_until_serving(members).await?,
+            Step::SetWrongPeerPort(member, is_wrong) => {
+                self[member].settings.wrong_peer_port = is_wrong.then_some(self.twin_ports.peer);
+            }
+            Step::AwaitFirstVote => first_start::wait_for_vote(self).await?,
+            Step::AwaitPublication(member) => first_start::wait_for_publication(self, member).await?,
+            Step::CheckId { member, is_kept } => first_start::check_id(self, member, is_kept)?,
             Step::RestoreAll(how) => self.restore_all(how).await?,
             Step::SaveLaterBackup => {
                 let (ports, path) = (self[Member(0)].ports, self.backup_path() + LATER);

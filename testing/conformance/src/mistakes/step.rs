@@ -86,6 +86,17 @@ pub(crate) enum Step {
     },
     /// Empties a member, and gives it the flags of these bootstrap members.
     Refound(Member, Vec<Member>),
+    /// Sets whether a member listens on another peer port than it advertises, from its next start on. It then
+    /// gets raft messages through its own connections, but no snapshot.
+    SetWrongPeerPort(Member, bool),
+    AwaitFirstVote,
+    /// Waits until the cluster lists a member's client URLs.
+    AwaitPublication(Member),
+    /// Checks whether a serving member still has its first ID.
+    CheckId {
+        member: Member,
+        is_kept: bool,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,6 +186,11 @@ impl fmt::Display for Step {
             Step::UseWrongDirectory(member) => write!(f, "set a wrong --data-dir for {member}"),
             Step::UseRightDirectory(member) => write!(f, "set the right --data-dir for {member}"),
             Step::StartTwin(member) => write!(f, "start a twin of {member} with an empty disk"),
+            Step::SetWrongPeerPort(member, true) => write!(f, "set a wrong peer port for {member}"),
+            Step::SetWrongPeerPort(member, false) => write!(f, "set the right peer port for {member}"),
+            Step::AwaitFirstVote => write!(f, "wait for the first vote"),
+            Step::AwaitPublication(member) => write!(f, "wait until {member} has published itself"),
+            Step::CheckId { member, .. } => write!(f, "check the ID of {member}"),
             Step::StopTwin => write!(f, "stop the twin"),
             Step::Restore(member) => write!(f, "restore the backup on {member}, for all members"),
             Step::RestoreAlone(member) => write!(f, "restore the backup on {member}, for a cluster of one"),
