@@ -3,7 +3,7 @@
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use disk::{Disk, File, IfTaken};
 use parking_lot::Mutex;
@@ -40,6 +40,7 @@ struct PreparerState {
     files_created: AtomicU64,
     /// Moving average of the size of synced writes.
     write_bytes: AtomicU64,
+    skips_zeros: AtomicBool,
     /// Space that is reserved and has no records yet, in the last segment and in the prepared file.
     reserved_bytes: AtomicU64,
 }
@@ -61,6 +62,7 @@ impl Preparer {
             turn: Mutex::new(()),
             files_created: AtomicU64::new(0),
             write_bytes: AtomicU64::new(0),
+            skips_zeros: AtomicBool::new(false),
             reserved_bytes: AtomicU64::new(0),
         }))
     }
@@ -89,8 +91,14 @@ impl Preparer {
         self.0.write_bytes.store(average, Ordering::Relaxed);
     }
 
+    /// Stops filling segments with zeros. They only make syncs faster, so a log without syncs needs none.
+    pub fn skip_zeros(&self) {
+        self.0.skips_zeros.store(true, Ordering::Relaxed);
+    }
+
     pub(crate) fn needs_zeros(&self) -> bool {
-        self.0.write_bytes.load(Ordering::Relaxed) < LARGE_WRITE_BYTES
+        !self.0.skips_zeros.load(Ordering::Relaxed)
+            && self.0.write_bytes.load(Ordering::Relaxed) < LARGE_WRITE_BYTES
     }
 
     /// Whether a file is prepared. If not, [`prepare`](Self::prepare) should be called.

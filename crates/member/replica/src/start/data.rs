@@ -24,9 +24,9 @@ use wal::{SnapDir, Wal};
 use super::error::StartError;
 use crate::shared_status::SharedStatus;
 
-/// A member reserves two log segments at its start. With the usual size, each test that embeds a member would
-/// take 128 MB, and write half of that.
-const EMBEDDED_LOG_SEGMENT_BYTES: u64 = 2 << 20;
+/// The size of a log segment for members that tests start: embedded ones, and those that do not sync. With
+/// the usual size, each start would reserve 128 MB, and spend most of its time reading half of that.
+const TEST_LOG_SEGMENT_BYTES: u64 = 2 << 20;
 
 /// The state that the [`Replica`](crate::Replica) and its raft node get.
 pub(crate) struct SharedData {
@@ -71,12 +71,15 @@ pub(crate) fn open(
         force_new_cluster: config.force_new_cluster,
         ..data_dir::Options::default()
     };
-    if config.is_embedded {
-        storage_options.log_segment_bytes = EMBEDDED_LOG_SEGMENT_BYTES;
+    if config.is_embedded || !config.fsync {
+        storage_options.log_segment_bytes = TEST_LOG_SEGMENT_BYTES;
     }
 
     let Storage { disk, id, cluster_id, wal, snaps, store, received, recovered, restored } =
         Storage::open(disk, &dir, storage_options, bootstrap, SystemTime::now())?;
+    if !config.fsync {
+        wal.preparer().skip_zeros();
+    }
     if config.archive.is_some() {
         // Keep all compacted changes for the archive (the continuous backup), until it is known which changes
         // the archive already has.

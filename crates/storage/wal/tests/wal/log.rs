@@ -591,6 +591,21 @@ fn wal_fills_an_unprepared_segment_with_zeros_ahead_of_its_appends() {
 }
 
 #[test]
+fn wal_writes_only_its_records_if_zeros_are_skipped() {
+    let disk = disk();
+    let mut wal = create(&disk, Options { segment_bytes: 8 << 20, files_max: 5 });
+    wal.preparer().skip_zeros();
+
+    wal.append(&[entry(1, 1, 100)], None);
+    let (synced, ops) = disk.traced(|| {
+        wal.preparer().prepare(|| u64::MAX).unwrap();
+        wal.sync().unwrap()
+    });
+    let len = |op: &Op| if let Op::Write { len, .. } = op { *len } else { 0 };
+    assert_eq!(ops.iter().map(len).sum::<u64>(), synced.bytes);
+}
+
+#[test]
 fn wal_writes_no_zeros_while_its_appends_are_large() {
     let options = Options { segment_bytes: 8 << 20, files_max: 5 };
     let disk = disk();
