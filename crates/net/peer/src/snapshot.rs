@@ -249,6 +249,7 @@ fn write_file(
     mut received: mpsc::Receiver<Portion>,
     metrics: &dyn PeerMetrics,
 ) -> io::Result<(Arc<dyn disk::File>, u64)> {
+    disk::recreate_dir(disk, disk::parent(path))?;
     let file = disk.create(path)?;
     let sync = || {
         let began = Instant::now();

@@ -64,6 +64,11 @@ pub fn create_dir(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Creates a directory again if it is missing, as after a job that cleans up empty directories.
+pub fn recreate_dir(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    if disk.exists(dir)? { Ok(()) } else { create_dir(disk, dir) }
+}
+
 /// Makes a range that an earlier process wrote durable, by writing the range again and syncing. A sync alone
 /// would skip pages that a failed sync left in the page cache. The kernel may evict those pages at any time,
 /// so the caller has to verify the range afterwards.

@@ -26,7 +26,9 @@ mod removal;
 mod sync_delay;
 mod unsynced;
 
-pub use durable::{IfTaken, create_dir, dropped_from_cache, publish, rename, replace_file, write_again};
+pub use durable::{
+    IfTaken, create_dir, dropped_from_cache, publish, recreate_dir, rename, replace_file, write_again,
+};
 pub use pinned::Pinned;
 pub use real::RealDisk;
 pub use removal::RemovedFiles;

@@ -133,6 +133,10 @@ pub fn remove_incomplete(disk: &dyn Disk, snap_dir: &Path) -> io::Result<()> {
 }
 
 fn remove(disk: &dyn Disk, dir: &Path, is_obsolete: impl Fn(&str) -> bool) -> io::Result<()> {
+    if !disk.exists(dir).map_err(error_at(dir))? {
+        return Ok(());
+    }
+
     let names = disk.list(dir).map_err(error_at(dir))?;
     for name in names.iter().filter(|name| is_obsolete(name)) {
         let path = dir.join(name);

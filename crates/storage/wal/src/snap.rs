@@ -65,6 +65,7 @@ impl SnapDir {
 
     /// The second half of [`save`](Self::save), for callers that measure encoding and writing separately.
     pub fn write(&self, file: &SnapFile) -> io::Result<()> {
+        disk::recreate_dir(&*self.disk, &self.dir).map_err(error_at(&self.dir))?;
         let path = self.dir.join(&file.name);
         disk::replace_file(&*self.disk, &path, &[IoSlice::new(&file.bytes)]).map_err(error_at(&path))
     }
