@@ -13,9 +13,12 @@
 //!
 //! A directory that was only renamed has received every write. If it returns, the member continues, unless a
 //! loop has failed.
+//!
+//! The member also stops if running on would save nothing: it can't read its open files any more, or their
+//! paths lead to other files with the same data.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -26,9 +29,10 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use replica::Replica;
 use replica::loops::{Failure, FailureReason};
-use store::NeededFile;
+use store::Store;
 use tasks::{Stopped, run_blocking};
 
+use crate::Unfit;
 use crate::peer_state::PeerState;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -49,8 +53,8 @@ pub fn notice(replica: &Replica) -> Option<String> {
 
 /// The reason for which a member stops.
 pub enum Stop {
-    /// This path is missing, and a quorum of other members has the data.
-    FilesLost(PathBuf),
+    /// Files are missing, and this process is not needed to save their data.
+    FilesLost(Unfit),
     /// A loop has failed, and no file is known to be missing.
     Failed(FailureReason),
 }
@@ -64,14 +68,14 @@ pub fn wait_to_stop<'a>(replica: &'a Replica, failure: &'a Failure) -> BoxFuture
             reason = failure.wait() => return Stop::Failed(reason),
         };
         tokio::select! {
-            Ok(path) = wait_for_lasting_loss(&checker) => Stop::FilesLost(path),
+            Ok(reason) = wait_for_lasting_loss(&checker) => Stop::FilesLost(reason),
             reason = wait_for_failure_with_files(&checker, failure) => Stop::Failed(reason),
         }
     })
 }
 
-/// A question about the member's directories and the store's needed files.
-type Check<T> = fn(&mut Presence, &[NeededFile]) -> Option<T>;
+/// A question about the member's directories and its store.
+type Check<T> = fn(&mut Presence, &Store) -> Option<T>;
 
 /// Runs checks on another thread, because a file system may hang.
 struct Checker<'a> {
@@ -96,7 +100,7 @@ impl<'a> Checker<'a> {
         let store = self.replica.store.clone();
         let checked = run_blocking(move || {
             let mut presence = presence.lock();
-            (check(&mut presence, &store.needed_files()), presence.first_log_index())
+            (check(&mut presence, &store), presence.first_log_index())
         });
 
         let (result, first_log_index) = checked.await?;
@@ -117,38 +121,74 @@ impl<'a> Checker<'a> {
     }
 
     async fn wait_for_return(&self) -> Result<(), Stopped> {
-        self.repeat(|presence, files| presence.is_back(files).then_some(())).await
+        self.repeat(|presence, store| presence.is_back(&store.needed_files()).then_some(())).await
+    }
+
+    /// Waits until two checks in a row find that this process has nothing to save. One is no proof, because
+    /// a read may fail only briefly, and a write may have been on its way.
+    async fn wait_for_nothing_to_save(&self) -> Result<NothingToSave, Stopped> {
+        loop {
+            let found = self.repeat(nothing_to_save).await?;
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            if self.run(nothing_to_save).await? == Some(found) {
+                return Ok(found);
+            }
+        }
     }
 }
 
-async fn wait_for_lasting_loss(checker: &Checker<'_>) -> Result<PathBuf, Stopped> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NothingToSave {
+    CopyIsComplete,
+    FilesAreUnreadable,
+}
+
+fn nothing_to_save(presence: &mut Presence, store: &Store) -> Option<NothingToSave> {
+    if presence.has_complete_copy(&store.needed_files()) {
+        Some(NothingToSave::CopyIsComplete)
+    } else if store.is_unreadable() && !presence.may_hold_only_log() {
+        Some(NothingToSave::FilesAreUnreadable)
+    } else {
+        None
+    }
+}
+
+async fn wait_for_lasting_loss(checker: &Checker<'_>) -> Result<Unfit, Stopped> {
     let replica = checker.replica;
     loop {
-        let path = checker.repeat(Presence::missing).await?;
+        let path = checker.repeat(|presence, store| presence.missing(&store.needed_files())).await?;
         refuse_writes(replica, &path).await;
 
         tokio::select! {
-            () = wait_for_quorum_with_files(replica) => return Ok(path),
+            () = wait_for_quorum_with_files(replica) => return Ok(Unfit::FilesLost(path)),
+            found = checker.wait_for_nothing_to_save() => return Ok(match found? {
+                NothingToSave::CopyIsComplete => Unfit::FilesExchanged(path),
+                NothingToSave::FilesAreUnreadable => Unfit::FilesUnreadable(path),
+            }),
             returned = checker.wait_for_return() => returned?,
         }
         resume(replica).await;
     }
 }
 
-/// Waits until a loop has failed. If files are missing then, also waits until they are back.
+/// Waits until a loop has failed. If files are missing then, also waits while their data can be saved.
 async fn wait_for_failure_with_files(checker: &Checker<'_>, failure: &Failure) -> FailureReason {
     let reason = failure.wait().await;
     let loss = &checker.replica.status.file_loss;
 
     // The disk that has caused the failure may hang, which must not keep the member from stopping.
-    let checked = tokio::time::timeout(CHECK_INTERVAL, checker.run(Presence::first_missing)).await;
+    let check = checker.run(|presence, store| presence.first_missing(&store.needed_files()));
+    let checked = tokio::time::timeout(CHECK_INTERVAL, check).await;
     if loss.is_found() || matches!(checked, Ok(Ok(Some(_)))) {
         loss.set_found();
         tracing::error!(
             cure = CURE,
             "this member postpones its stop, because files are gone; do not restart it"
         );
-        let _ = checker.wait_for_return().await;
+        tokio::select! {
+            _ = checker.wait_for_return() => {}
+            _ = checker.wait_for_nothing_to_save() => {}
+        }
     }
     reason
 }

@@ -32,4 +32,14 @@ pub enum Unfit {
          and replace the member with `etcdctl member replace`"
     )]
     FilesLost(PathBuf),
+    #[error(
+        "{0} is gone, and the files that this member has open cannot be read either. Mount its volume again \
+         before you start the member"
+    )]
+    FilesUnreadable(PathBuf),
+    #[error(
+        "{0} was mounted again or exchanged while this member ran, and has its data; start the member again. \
+         If this file system changes inode numbers by itself, set --unsafe-no-inode-check"
+    )]
+    FilesExchanged(PathBuf),
 }

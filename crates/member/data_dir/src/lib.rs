@@ -68,11 +68,13 @@ pub struct DataDir {
     pub path: PathBuf,
     /// The value of `--wal-dir`, if the log is not in the data directory.
     pub wal_dir: Option<PathBuf>,
+    /// Whether another inode number at a path shows that another file has taken its place.
+    pub has_stable_inodes: bool,
 }
 
 impl DataDir {
     pub fn new(path: &Path, wal_dir: Option<&Path>) -> Self {
-        DataDir { path: path.to_owned(), wal_dir: wal_dir.map(Path::to_owned) }
+        DataDir { path: path.to_owned(), wal_dir: wal_dir.map(Path::to_owned), has_stable_inodes: true }
     }
 
     /// The directory `member`, which has all data except a log in `wal_dir`.

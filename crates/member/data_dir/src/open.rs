@@ -126,7 +126,7 @@ impl Storage {
         bootstrap: Option<&Bootstrap>,
         now: SystemTime,
     ) -> Result<Storage, StorageError> {
-        with_pins(disk, |pinned| {
+        with_pins(disk, dir, |pinned| {
             if let Some(bootstrap) = bootstrap {
                 Self::create(pinned, dir, &options, bootstrap, now)?;
             }
@@ -168,7 +168,7 @@ impl Storage {
         options: &Options,
         now: SystemTime,
     ) -> Result<(Storage, Option<PathBuf>), StorageError> {
-        with_pins(disk, |pinned| Self::open_pinned(pinned, dir, options, now))
+        with_pins(disk, dir, |pinned| Self::open_pinned(pinned, dir, options, now))
     }
 
     fn open_pinned(
@@ -339,9 +339,10 @@ impl Storage {
 /// of two directories, and may have mistaken that for damage.
 fn with_pins<T>(
     disk: Arc<dyn Disk>,
+    dir: &DataDir,
     work: impl FnOnce(&Arc<Pinned>) -> Result<T, StorageError>,
 ) -> Result<T, StorageError> {
-    let pinned = Arc::new(Pinned::new(disk));
+    let pinned = Arc::new(Pinned::new(disk).comparing_inodes(dir.has_stable_inodes));
     work(&pinned).map_err(|error| match pinned.check() {
         Ok(()) => error,
         Err(exchange) => StorageError::Exchanged(exchange),

@@ -79,7 +79,7 @@ impl Refetch {
     /// lineage identity, nothing could show that a donor has the same lineage. A directory with a database of
     /// etcd, or with no store at all, may be an operator's unfinished work.
     pub fn of(disk: Arc<dyn Disk>, dir: &DataDir) -> Result<Option<Refetch>, StorageError> {
-        let pinned = Arc::new(Pinned::new(disk));
+        let pinned = Arc::new(Pinned::new(disk).comparing_inodes(dir.has_stable_inodes));
         let disk: Arc<dyn Disk> = pinned.clone();
         for path in [dir.member(), dir.wal()] {
             pinned.pin(&path).map_err(StorageError::at(&path))?;

@@ -370,6 +370,8 @@ flags! {
 }
 "Unsafe" {
     unsafe_no_fsync: bool = "false", Served, "Disable fsync. A crash can lose data.";
+    unsafe_no_inode_check: bool = "false", Served, "For file systems whose inode numbers change. Writes are \
+        lost unnoticed if the files of a running member are exchanged. (Keelson)";
     force_new_cluster: bool = "false", Served, "Force a new single-member cluster from this member's data.";
 }
 "Features" {

@@ -79,6 +79,7 @@ impl Config {
             is_root_password_invalid: false,
             leaves_root_to_script: false,
             fsync: !flags.unsafe_no_fsync,
+            has_stable_inodes: !flags.unsafe_no_inode_check,
             max_txn_ops: flags.max_txn_ops as usize,
             max_request_bytes: flags.max_request_bytes as usize,
             max_concurrent_streams: flags.max_concurrent_streams,

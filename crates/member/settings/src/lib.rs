@@ -190,6 +190,8 @@ pub struct Config {
     pub audit_log: Option<logging::Destination>,
     /// Whether to wait until data is synced to disk. If `false`, a crash can lose acknowledged writes.
     pub fsync: bool,
+    /// Whether inode numbers can show that files of the data directory were exchanged.
+    pub has_stable_inodes: bool,
 
     /// Number of operations allowed in one transaction.
     pub max_txn_ops: usize,

@@ -26,11 +26,17 @@ use crate::{Disk, File, IfTaken, Inode, error_at};
 pub struct Pinned {
     disk: Arc<dyn Disk>,
     pins: Mutex<BTreeMap<PathBuf, Inode>>,
+    compares_inodes: bool,
 }
 
 impl Pinned {
     pub fn new(disk: Arc<dyn Disk>) -> Self {
-        Pinned { disk, pins: Mutex::default() }
+        Pinned { disk, pins: Mutex::default(), compares_inodes: true }
+    }
+
+    /// With `false`, a pinned path only has to exist. That suits file systems whose inode numbers change.
+    pub fn comparing_inodes(self, compares_inodes: bool) -> Self {
+        Pinned { compares_inodes, ..self }
     }
 
     /// Pins `dir`, if it exists, by remembering its inode. The caller must keep a file in `dir` open, or the
@@ -56,9 +62,10 @@ impl Pinned {
         let pins = self.pins.lock().clone();
         for (dir, pinned) in pins {
             let change = match self.disk.inode(&dir) {
-                Ok(inode) if inode == pinned => continue,
+                Ok(inode) if inode == pinned || !self.compares_inodes => continue,
                 Ok(_) => {
-                    "was exchanged for another directory, which this process leaves unchanged; restart it"
+                    "was exchanged for another directory, which this process leaves unchanged; restart it. \
+                     If this file system changes inode numbers by itself, set --unsafe-no-inode-check"
                 }
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     "was moved or removed while this process used it; restart it when the data is in place"

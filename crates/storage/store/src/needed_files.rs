@@ -29,4 +29,10 @@ impl Store {
         }
         needed
     }
+
+    /// Whether the store has segments and can read none of them, as on a volume that has failed.
+    pub fn is_unreadable(&self) -> bool {
+        let segments = Vec::from_iter(self.state.read().segments().map(|segment| segment.file.clone()));
+        !segments.is_empty() && segments.iter().all(|segment| segment.file.read_at(&mut [0], 0).is_err())
+    }
 }

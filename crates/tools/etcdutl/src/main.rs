@@ -257,7 +257,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
             Ok(String::new())
         }
         Command::Convert { data_dir, wal_dir, to, target_version } => {
-            let (dir, now) = (DataDir { path: data_dir, wal_dir }, SystemTime::now());
+            let (dir, now) = (DataDir::new(&data_dir, wal_dir.as_deref()), SystemTime::now());
             let _owner = KeepOwner::of_existing(&dir);
             let report = match to {
                 Layout::Bolt => to_bolt(&dir, target_version, now)?,

@@ -30,6 +30,8 @@ pub(crate) fn trials() -> Vec<Trial> {
         trial!(cluster_without_any_files_can_be_backed_up_by_root),
         trial!(member_without_files_acknowledges_nothing_and_stops_beside_a_quorum),
         trial!(members_continue_when_their_renamed_directories_are_back),
+        trial!(sole_member_exits_once_a_complete_copy_of_its_files_is_in_place),
+        trial!(member_creates_its_directory_of_snapshots_again),
         trial!(member_starts_after_its_old_log_segments_were_removed),
         trial!(directories_are_locked_against_the_cleaner_of_tmp),
         trial!(doctor_names_no_tool_for_loose_segments),
@@ -146,6 +148,38 @@ async fn members_continue_when_their_renamed_directories_are_back(tools: &Tools)
     // The checks go on.
     take_files(&members.0[0])?;
     wait_for_health(&members.0[0], &["FILES LOST"]).await
+}
+
+async fn sole_member_exits_once_a_complete_copy_of_its_files_is_in_place(
+    tools: &Tools,
+) -> Result<(), String> {
+    let mut server = Server::start(&tools.ours, &[]).await?;
+    wait_until_locked(&server).await?;
+    etcdctl(tools, server.address(), &["put", "kept", "1"]).await?;
+
+    let member = server.data_dir().join("member");
+    let moved = server.directory().join("moved");
+    fs::rename(&member, &moved).map_err(text)?;
+    wait_until_noticed(&server).await?;
+    let copied = Command::new("cp").arg("-a").args([&moved, &member]).status().map_err(text)?;
+    expect(copied.success(), "cp has failed")?;
+
+    expect(server.wait_for_exit().await?.code() == Some(1), &server.log_end())?;
+    server.launch().await?;
+    let kept = etcdctl(tools, server.address(), &["get", "kept"]).await?;
+    expect(kept == "kept\n1\n", &kept)
+}
+
+async fn member_creates_its_directory_of_snapshots_again(tools: &Tools) -> Result<(), String> {
+    let server = Server::start(&tools.ours, &["--snapshot-count=10".to_owned()]).await?;
+    let snapshots = server.data_dir().join("member/snap");
+    fs::remove_dir_all(&snapshots).map_err(text)?;
+
+    eventually("a snapshot is saved", async || {
+        etcdctl(tools, server.address(), &["put", "k", "v"]).await?;
+        expect(snapshots.exists() && server.has_logged("saved snapshot to disk"), &server.log_end())
+    })
+    .await
 }
 
 async fn member_starts_after_its_old_log_segments_were_removed(tools: &Tools) -> Result<(), String> {

@@ -129,7 +129,10 @@ pub(crate) fn open(
 }
 
 pub fn data_dir_of(config: &Config) -> DataDir {
-    DataDir::new(&config.data_dir, config.wal_dir.as_deref())
+    DataDir {
+        has_stable_inodes: config.has_stable_inodes,
+        ..DataDir::new(&config.data_dir, config.wal_dir.as_deref())
+    }
 }
 
 pub fn state_options_of(config: &Config) -> StateOptions {

@@ -18,7 +18,7 @@ use cluster::refetch::{self, FetchStore};
 use cluster::reports::{NO_DATA, STARTING_TIMEOUT};
 use cluster::waiting::{CATCHING_UP, OPENING, Waiting};
 use cluster::{
-    Context, Unfit, bootstrap, corruption, empty_data_dir, lineage, meetings, preflight, rejoin, scale_down,
+    Context, bootstrap, corruption, empty_data_dir, lineage, meetings, preflight, rejoin, scale_down,
     versions,
 };
 use cluster_policy::id_check::{IdRefusal, LocalData, PeerReport};
@@ -464,7 +464,7 @@ async fn wait_for_end(running: &Running, parts: &MemberParts, id_check: Option<I
     tokio::select! {
         () = background::wait_for_removal(parts.replica.clone()) => End::Stopped,
         stop = lost_files::wait_to_stop(&parts.replica, &running.failure) => match stop {
-            Stop::FilesLost(path) => End::Unfit(Unfit::FilesLost(path).into()),
+            Stop::FilesLost(reason) => End::Unfit(reason.into()),
             Stop::Failed(reason) => End::Failed(reason),
         },
         end = refused => end,
