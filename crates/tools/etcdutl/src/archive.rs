@@ -16,7 +16,7 @@ use serde_json::json;
 use types::print;
 
 use crate::arguments::{ArchiveCommand, ArchiveSource};
-use crate::{Failure, print_before_failure};
+use crate::failure::{Failure, print_before_failure};
 
 pub fn run(command: ArchiveCommand, format: Format) -> Result<String, Failure> {
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {

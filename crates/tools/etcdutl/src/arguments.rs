@@ -291,7 +291,7 @@ pub struct Recover {
     pub data_dir: String,
     #[command(flatten)]
     pub bootstrap: Bootstrap,
-    /// Number by which revisions are increased. All earlier ones are marked as compacted.
+    /// Add this number to the revision, and mark all earlier revisions as compacted.
     #[arg(long, default_value = "1000000000")]
     pub bump_revision: u64,
 }

@@ -8,7 +8,8 @@ use data_dir::source::read_member;
 
 use crate::arguments::{Backup, Bootstrap, NewMember, Restore};
 use crate::database::scratch;
-use crate::{Failure, restore_backup};
+use crate::failure::Failure;
+use crate::restore::restore_backup;
 
 /// The name that etcdutl 3.5 gives to the only member of the new cluster.
 const NAME: &str = "etcdctl-v2-backup";

@@ -12,7 +12,7 @@ use data_dir::removal::NewDir;
 use data_dir::source::{Backup, RestoreSource};
 use disk::{Disk, RealDisk};
 
-use crate::Failure;
+use crate::failure::Failure;
 
 /// Compression programs, and the bytes with which their files begin. A database begins with zeros.
 const COMPRESSORS: [(&str, &[u8]); 6] = [

@@ -12,7 +12,8 @@ use serde_json::json;
 
 use crate::arguments::Recover;
 use crate::database::{check_no_stream, scratch, unused_log};
-use crate::{Failure, bootstrap_request, create_data_dir, print_before_failure};
+use crate::failure::{Failure, print_before_failure};
+use crate::restore::{bootstrap_request, create_data_dir};
 
 /// Shown because a recovered cluster cannot continue the old archive: the cluster has a new identity, and an
 /// archive accepts only clusters that were restored from that archive.

@@ -10,7 +10,7 @@ use data_dir::removal::NewDir;
 use disk::{Disk, IfTaken, RealDisk};
 use tls::{Derived, Port, Secrets};
 
-use crate::Failure;
+use crate::failure::Failure;
 
 #[derive(Debug, Subcommand)]
 pub enum TlsCommand {

@@ -11,7 +11,7 @@ use cli::progress::Steps;
 use disk::{Disk, IfTaken, RealDisk};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use crate::Failure;
+use crate::failure::Failure;
 
 /// Shows progress, and turns a signal into an error so that the incomplete files are cleaned up.
 pub struct Interruptible {

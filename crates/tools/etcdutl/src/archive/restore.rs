@@ -20,8 +20,9 @@ use super::interruptible::Interruptible;
 use super::{check_free, peers, report};
 use crate::arguments::{ArchiveRestore, ArchiveSource, NewMember};
 use crate::database::scratch;
+use crate::failure::{Failure, restore_failure};
 use crate::owner::KeepOwner;
-use crate::{Failure, restore_failure, restore_request};
+use crate::restore::restore_request;
 
 /// Default revision bumps are multiples of this number. As in `recover`, it exceeds the number of revisions
 /// that the old cluster can have created after the restored revision.

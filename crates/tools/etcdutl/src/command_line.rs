@@ -1,0 +1,74 @@
+//! Parses the command line, and words its errors as etcd's etcdutl does.
+
+use std::path::PathBuf;
+
+use clap::error::{ContextKind, ErrorKind};
+use clap::{CommandFactory, FromArgMatches};
+
+use crate::arguments::Arguments;
+use crate::failure::Failure;
+
+/// Commands that etcd's etcdutl lacks.
+const ADDED: [&str; 7] = ["archive", "backup", "convert", "man", "recover", "set-aside", "tls"];
+
+/// Reads the command line, and warns of arguments that are ignored.
+pub fn parse() -> Result<Arguments, clap::Error> {
+    let tree = cli::surplus::accept(cli::with_go_flags(Arguments::command()), &ADDED);
+    let matches = cli::matches(tree, &ADDED, std::env::args_os())?;
+    for warning in cli::surplus::warnings(&matches) {
+        eprintln!("etcdutl: {warning}");
+    }
+    Arguments::from_arg_matches(&matches)
+}
+
+/// Converts a command line error from clap into a failure. Messages that scripts may depend on are worded as
+/// in cobra, the parser of etcd's etcdutl.
+pub fn usage_failure(error: &clap::Error) -> Failure {
+    let value = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let text = match error.kind() {
+        ErrorKind::UnknownArgument => match value(ContextKind::InvalidArg) {
+            flag if flag.starts_with('-') => format!("unknown flag: {flag}"),
+            word => format!("unexpected argument: {word}"),
+        },
+        ErrorKind::InvalidSubcommand => {
+            let command = value(ContextKind::InvalidSubcommand);
+            let text = format!("unknown command {command:?} for \"etcdutl\"");
+            match &cli::suggestion::commands(&Arguments::command(), &command)[..] {
+                [] => text,
+                nearest => format!("{text}\n  Did you mean {}?", nearest.join(", ")),
+            }
+        }
+        _ => error.to_string().trim_start_matches("error: ").trim_end().to_owned(),
+    };
+    Failure::new(1, text).advice("etcdutl --help lists commands, and etcdutl <command> --help their options.")
+}
+
+pub fn one_file(mut files: Vec<PathBuf>, error: Failure) -> Result<PathBuf, Failure> {
+    match (files.pop(), files.is_empty()) {
+        (Some(file), true) => Ok(file),
+        _ => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn etcdutl_commands_and_flags_match_surface_table() {
+        let table = include_str!("../surface/etcdutl.txt");
+        let differences = testkit::surface::differences(&Arguments::command(), table);
+        assert!(differences.is_empty(), "{}", differences.join("\n"));
+    }
+
+    #[test]
+    fn added_commands_leave_the_abbreviations_of_etcd_unambiguous() {
+        let tree = cli::with_go_flags(Arguments::command());
+        let is_added = |it: &&clap::Command| it.get_about().unwrap().to_string().ends_with("(Keelson)");
+        for command in tree.get_subcommands().filter(is_added) {
+            assert!(ADDED.contains(&command.get_name()), "{}", command.get_name());
+        }
+        let matches = cli::matches(tree, &ADDED, ["etcdutl", "s", "status", "file"].map(Into::into)).unwrap();
+        assert_eq!(matches.subcommand_name(), Some("snapshot"));
+    }
+}
