@@ -217,11 +217,15 @@ fn own_fill(replica: &Replica) -> Option<Fill> {
 
 async fn observe_peers(replica: Arc<Replica>, fills: PeerFills, interval: Duration) {
     loop {
+        let compacted = replica.mvcc.compacted();
         tasks::next_period(interval).await;
         let members = if replica.status.raft().leads { replica.other_members() } else { Vec::new() };
         let requests = members.iter().map(async |member| Some((member.id, fill_of(&replica, member).await?)));
         let responses = tasks::join_all(requests).await;
-        *fills.lock() = responses.into_iter().flatten().collect();
+
+        // A member needs a moment to carry out a compaction, and still reports its earlier size meanwhile.
+        let has_compacted = replica.mvcc.compacted() != compacted;
+        *fills.lock() = if has_compacted { Vec::new() } else { responses.into_iter().flatten().collect() };
     }
 }
 
