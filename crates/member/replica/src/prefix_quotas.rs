@@ -19,6 +19,8 @@ use crate::shared_status::SharedStatus;
 
 /// A request counts for at most this many steps of [`Mvcc::group_sizes_in`], which is a few hundred keys.
 const REQUEST_STEPS_MAX: usize = 2;
+/// The count of a prefix pauses less often than other background work, because writes depend on its result.
+const STEPS_PER_PAUSE: usize = 8;
 /// At most this many prefixes wait for a count. Others ask again with their next new key.
 const QUEUED_MAX: usize = 1024;
 
@@ -29,7 +31,7 @@ const RECOUNT_PAUSE_MIN: Duration = Duration::from_millis(10);
 const RECOUNT_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// The pause after a survey is its duration times this factor, within the limits below.
-const SURVEY_PAUSE_FACTOR: u32 = 200;
+const SURVEY_PAUSE_FACTOR: u32 = 100;
 const SURVEY_PAUSE_MIN: Duration = Duration::from_secs(2);
 const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
 
@@ -124,7 +126,7 @@ impl PrefixQuotas {
         let range = keys_below(quota.prefix);
         let mut count = Count { bytes: 0, quota_bytes: quota.bytes, written };
         let mut cursor = Cursor::default();
-        for _ in 0..steps_max {
+        for step in 1..=steps_max {
             // Keys with a more specific rule count only toward that one.
             let groups = self.mvcc.group_sizes_in(&range, revision, &mut cursor, &|key| {
                 self.rules.find(key).map(|it| it.prefix).filter(|prefix| prefix.len() == quota.prefix.len())
@@ -134,7 +136,9 @@ impl PrefixQuotas {
                 self.counts.lock().insert(quota.prefix.to_vec(), count);
                 return Some(count);
             }
-            pause();
+            if step % STEPS_PER_PAUSE == 0 {
+                pause();
+            }
         }
         None
     }

@@ -105,13 +105,13 @@ pub(super) async fn prefix_quota_is_shown_only_to_those_with_permission(tools: &
     let server = start(tools, &[FLAG, "--bcrypt-cost=4"]).await?;
     let at = server.address();
     put(at, "/r/secret/1", 120_000).await?;
-    wait_until_full(at).await?;
     enable_auth(tools, at).await?;
 
     for (user, expected) in [("guest", "permission denied"), ("root", EXCEEDED)] {
         let error = run(tools, at, &format!("--user={user}:pw put /r/secret/2 v")).await.unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
+    wait_until_full(at).await?;
     for path in ["/metrics", "/keelson/insight"] {
         assert!(!get_text(at, path).await?.contains("/r/"), "{path}");
     }
