@@ -44,7 +44,7 @@ pub enum Port {
 /// The accept loops of a group of listeners that are stopped together.
 pub struct Acceptors {
     runtimes: Arc<ConnectionRuntimes>,
-    limits: Arc<Limits>,
+    limits: Limits,
     /// Becomes true when the server stops. Each connection holds a receiver until it ends.
     stopping: watch::Sender<bool>,
     client_loads: Option<ClientLoads>,
@@ -54,7 +54,7 @@ impl Acceptors {
     /// Connections will run on `runtimes`. If `client_loads` is given, connections to [`Port::Client`] count
     /// their requests and bytes in it.
     pub fn new(runtimes: Arc<ConnectionRuntimes>, limits: Limits, client_loads: Option<ClientLoads>) -> Self {
-        Acceptors { runtimes, limits: Arc::new(limits), stopping: watch::channel(false).0, client_loads }
+        Acceptors { runtimes, limits, stopping: watch::channel(false).0, client_loads }
     }
 
     /// Starts the accept loop of `listener`. `url` is used only in log messages.
@@ -66,9 +66,14 @@ impl Acceptors {
         service: Box<dyn Service>,
         connection_limit: ConnectionLimit,
     ) {
+        let mut limits = self.limits.clone();
+        if port == Port::Peer {
+            limits.request_head_timeout = limits.peer_idle_timeout;
+        }
+
         let acceptor = Acceptor {
             runtimes: Arc::clone(&self.runtimes),
-            limits: Arc::clone(&self.limits),
+            limits: Arc::new(limits),
             stopping: self.stopping.subscribe(),
             port,
             security: listener.security,
@@ -204,12 +209,20 @@ impl Acceptor {
         let (port, security) = (self.port, self.security.clone());
         let client_loads = self.client_loads.clone().filter(|_| port == Port::Client);
         let loan = self.connection_limit.loan();
+
+        // A member of etcd keeps up to 1,024 idle connections, which must not keep other members out. Closing
+        // idle ones would race with their reuse, so the number that may become idle is limited.
+        let reuse_permit = self.connection_limit.reuse_permit();
+        let is_single_use = port == Port::Peer && reuse_permit.is_none();
+
         let connection = async move {
+            let _reuse_permit = reuse_permit;
             let mut guard = ConnectionGuard {
                 _permits: Some(Arc::new(permits)),
                 stop: StopSignal(Some(stopping)),
                 revocations: None,
                 loan,
+                is_single_use,
             };
             let socket = match accepted.and_then(open) {
                 Ok(socket) => socket,

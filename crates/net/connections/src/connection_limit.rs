@@ -18,6 +18,9 @@ const BORROW_PAUSE: Duration = Duration::from_millis(100);
 pub struct ConnectionLimit {
     /// Each connection holds a permit. A new connection is accepted only when a permit is free.
     permits: Arc<Semaphore>,
+    /// On the peer port, only connections with one of these permits stay open after a request. There are half
+    /// as many as reserved files.
+    reuse_permits: Arc<Semaphore>,
     /// This many permits, the last to be taken, have no file reserved for them.
     unreserved: usize,
     pub(crate) spare_files: SpareFiles,
@@ -34,6 +37,7 @@ impl ConnectionLimit {
         let max = max.min(Semaphore::MAX_PERMITS);
         ConnectionLimit {
             permits: Arc::new(Semaphore::new(max)),
+            reuse_permits: Arc::new(Semaphore::new(reserved.min(max) / 2)),
             unreserved: max.saturating_sub(reserved),
             spare_files,
             address_limit: AddressLimit::new(max),
@@ -61,6 +65,10 @@ impl ConnectionLimit {
     /// The loan of the connection that was just accepted, unless a file is reserved for it.
     pub(crate) fn loan(&self) -> Option<Loan> {
         self.exceeds_reserve().then(|| self.spare_files.lend())
+    }
+
+    pub(crate) fn reuse_permit(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.reuse_permits).try_acquire_owned().ok()
     }
 
     fn exceeds_reserve(&self) -> bool {

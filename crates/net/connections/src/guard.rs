@@ -21,6 +21,8 @@ pub struct ConnectionGuard {
     pub(crate) stop: StopSignal,
     pub(crate) revocations: Option<RevocationWatch>,
     pub(crate) loan: Option<Loan>,
+    /// Whether the connection ends after one HTTP/1 request, so that it never holds its permit while idle.
+    pub(crate) is_single_use: bool,
 }
 
 /// Signals that the server is stopping. The server then waits briefly for all clones to be dropped. The

@@ -21,6 +21,10 @@ pub struct Limits {
     pub handshake_timeout: Duration,
     /// Timeout for the head of a request. On HTTP/1 connections, it includes the time between requests.
     pub request_head_timeout: Duration,
+    /// Replaces `request_head_timeout` on the peer port, where etcd's members never close idle connections.
+    pub peer_idle_timeout: Duration,
+    /// Time for the first byte of a connection that serves only one request, because its port is crowded.
+    pub single_use_timeout: Duration,
     /// Time for requests to finish when the server stops.
     pub shutdown_timeout: Duration,
     /// Interval for checking whether the certificates of connected clients have been revoked.
@@ -116,6 +120,10 @@ impl Limits {
             allows_unused_connections: false,
             handshake_timeout: Duration::from_secs(10),
             request_head_timeout: Duration::from_secs(5 * 60),
+            // Twice etcd's default. Members reuse a connection for up to 5 s, and their request must still
+            // arrive in time over a slow link.
+            peer_idle_timeout: Duration::from_secs(10),
+            single_use_timeout: Duration::from_millis(500),
             shutdown_timeout: Duration::from_secs(1),
             revocation_check_interval: Duration::from_secs(20),
             stall_timeout: Duration::from_secs(30),

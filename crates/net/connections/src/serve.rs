@@ -64,8 +64,11 @@ async fn serve(
         }
         Ok((is_http2, read))
     };
+    // A client's pool keeps a new connection unused if an older one has become free for the request.
+    let first_byte_deadline =
+        if guard.is_single_use { Instant::now() + limits.single_use_timeout } else { deadline };
     let detected = tokio::select! {
-        detected = timeout_at(deadline, detect) => detected,
+        detected = timeout_at(first_byte_deadline, detect) => detected,
         _ = guard.must_close() => return,
     };
     let (is_http2, read) = match detected {
@@ -73,6 +76,10 @@ async fn serve(
         Ok(Err(_disconnected_or_refused)) => return,
         Err(_) => return log_unused(client.address),
     };
+    if is_http2 && guard.is_single_use {
+        // Members use only HTTP/1, and this connection could stay idle for good.
+        return;
+    }
     if is_http2 {
         // If `may_stay_unused` is set, the first request has no deadline, because gRPC clients connect before
         // they have a call, and may keep spare connections.
@@ -130,7 +137,10 @@ async fn serve_http2(
 async fn serve_http1(socket: ClientSocket, service: ConnectionService, limits: &Limits, deadline: Instant) {
     let address = service.client.address;
     let (has_request, mut guard) = (Arc::clone(&service.has_request), service.guard.clone());
-    let connection = limits.http1_builder(&*service.service).serve_connection(TokioIo::new(socket), service);
+    let connection = limits
+        .http1_builder(&*service.service)
+        .keep_alive(!guard.is_single_use)
+        .serve_connection(TokioIo::new(socket), service);
     let mut connection = pin!(connection.with_upgrades());
     let close_timeout = limits.first_request_timeout / CLOSE_TIMEOUT_DIVISOR;
     let remaining_time = tokio::select! {

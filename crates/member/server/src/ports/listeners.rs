@@ -25,7 +25,7 @@ pub(crate) struct Listeners {
     pub client_connections_max: usize,
     /// This many of them have a file reserved. The others borrow one of `spare_files`.
     pub client_connections_reserved: usize,
-    pub peer_connections_max: usize,
+    pub peer_connections_reserved: usize,
     pub spare_files: SpareFiles,
 }
 
@@ -33,7 +33,7 @@ impl Listeners {
     pub(crate) fn bind(config: &Config) -> Result<Self, ListenError> {
         let files =
             if config.is_embedded { connections::file_limit() } else { connections::raise_file_limit() };
-        let peer_connections_max = open_files::peer_connections_max(files);
+        let peer_connections_reserved = open_files::peer_connections_reserved(files);
         let client_connections_max = open_files::client_connections_max(files);
         let client_connections_reserved = open_files::client_connections_reserved(
             files,
@@ -68,7 +68,7 @@ impl Listeners {
             metrics,
             client_connections_max,
             client_connections_reserved,
-            peer_connections_max,
+            peer_connections_reserved,
             spare_files: SpareFiles::default(),
         })
     }

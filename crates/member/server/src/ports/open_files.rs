@@ -20,9 +20,13 @@ const METRICS_CONNECTIONS: RangeInclusive<usize> = 64..=1024;
 const FILES_PER_METRICS_CONNECTION: usize = 16;
 
 /// The peer port gets an eighth of the files, within these bounds. Each member opens two streams, a few POST
-/// requests and a probe, and its old connections may not be closed yet.
-const PEER_CONNECTIONS: RangeInclusive<usize> = 64..=512;
+/// requests and a probe. Followers also forward calls about leases.
+const PEER_CONNECTIONS: RangeInclusive<usize> = 64..=4096;
 const FILES_PER_PEER_CONNECTION: usize = 8;
+
+/// With borrowed files, the peer port accepts this many times its share. A follower of etcd opens a
+/// connection for each lease renewal in progress, so hundreds arrive after a pause of the leader.
+pub(super) const PEER_BURST_FACTOR: usize = 4;
 
 /// If the limit is too low for all reserves, clients still get one in this many files. Most stores stay far
 /// below their quota, and the other ports far below their limits.
@@ -37,7 +41,7 @@ pub(super) fn client_connections_max(files: u64) -> usize {
 pub(super) fn client_connections_reserved(files: u64, runtimes: usize, quota_bytes: Option<u64>) -> usize {
     // A quota that is off, or was chosen never to be reached, must not take all files.
     let store = (quota_bytes.unwrap_or(u64::MAX) / STORE_BYTES_PER_FILE).min(files / 2);
-    let other_ports = peer_connections_max(files) + metrics_connections_max(files as usize);
+    let other_ports = peer_connections_reserved(files) + metrics_connections_max(files as usize);
     let reserved = store + runtimes as u64 * FILES_PER_RUNTIME + other_ports as u64;
 
     let available = files.saturating_sub(RESERVED_FILES);
@@ -49,7 +53,7 @@ pub(super) fn metrics_connections_max(client_connections_max: usize) -> usize {
     share.clamp(*METRICS_CONNECTIONS.start(), *METRICS_CONNECTIONS.end())
 }
 
-pub(super) fn peer_connections_max(files: u64) -> usize {
+pub(super) fn peer_connections_reserved(files: u64) -> usize {
     let share = files as usize / FILES_PER_PEER_CONNECTION;
     share.clamp(*PEER_CONNECTIONS.start(), *PEER_CONNECTIONS.end())
 }
@@ -66,7 +70,7 @@ mod tests {
             for runtimes in [1, 8, 32] {
                 let clients = client_connections_reserved(files, runtimes, Some(quota_gib * GIB));
                 let metrics = metrics_connections_max(client_connections_max(files));
-                let connections = clients + metrics + peer_connections_max(files);
+                let connections = clients + metrics + peer_connections_reserved(files);
                 let half_full_segments = quota_gib * 32;
                 let needed = RESERVED_FILES + 6 * runtimes as u64 + half_full_segments;
                 assert!(connections as u64 + needed <= files, "{files} files, {runtimes} runtimes");
@@ -77,8 +81,8 @@ mod tests {
     #[test]
     fn open_files_go_mostly_to_clients() {
         let clients = |files| client_connections_reserved(files, 8, Some(2 * GIB));
-        assert_eq!([150, 151, 1024, 65_536].map(clients), [0, 1, 506, 63_674]);
-        assert_eq!(client_connections_reserved(65_536, 8, None), 31_034);
+        assert_eq!([150, 151, 1024, 65_536].map(clients), [0, 1, 506, 60_090]);
+        assert_eq!(client_connections_reserved(65_536, 8, None), 27_450);
         assert!(clients(u64::MAX) > 1 << 30);
     }
 }

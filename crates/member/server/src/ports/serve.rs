@@ -43,8 +43,9 @@ impl Ports {
     }
 
     pub(crate) fn serve_peers(&self, listeners: &mut Listeners, router: &Router) {
-        let max = listeners.peer_connections_max;
-        let limit = ConnectionLimit::with_spare_files(max, max, listeners.spare_files.clone());
+        let reserved = listeners.peer_connections_reserved;
+        let max = reserved * open_files::PEER_BURST_FACTOR;
+        let limit = ConnectionLimit::with_spare_files(max, reserved, listeners.spare_files.clone());
         self.serve(Port::Peer, &mut listeners.peer, router, &limit);
     }
 
@@ -101,6 +102,7 @@ pub(crate) fn limits(config: &Config) -> Limits {
     };
     let settings::Keepalive { interval, timeout, ping_interval_min } = config.keepalive;
     let mut limits = Limits::new(streams_max, Keepalive { interval, timeout, ping_interval_min });
+    limits.peer_idle_timeout = limits.peer_idle_timeout.max(config.raft_read_timeout);
     if config.is_embedded {
         limits.shutdown_timeout = EMBEDDED_SHUTDOWN_TIMEOUT;
     }

@@ -23,6 +23,7 @@ mod half_closed;
 mod healthy_member;
 mod honest_clients;
 mod http2_calls;
+mod idle_peers;
 mod limits;
 mod revoked;
 mod simulated;
