@@ -8,9 +8,9 @@ use conformance::trial::{Trial, number};
 
 /// The seeds of an ordinary test run. They have a restored cluster, wiped members, a damaged log, a late
 /// mount, a partial restore, a new token, removed members that return together, a rollout without volumes,
-/// a cluster of one with a member's address, and clusters that are grown and shrunk by editing flags. None
-/// needs `faketime`.
-const SEEDS: &str = "7,15,68,75,170,304,331,361";
+/// a cluster of one with a member's address, clusters that are grown and shrunk by editing flags, and an
+/// interrupted first start. None needs `faketime`.
+const SEEDS: &str = "7,15,68,75,93,170,304,331,361";
 /// These have a forgotten member, Go members that differ, and a forced start after a restore by Go's
 /// `etcdutl`.
 const SEEDS_WITH_GO: &str = "38,41,230";
