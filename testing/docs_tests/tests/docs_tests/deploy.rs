@@ -2,6 +2,7 @@
 //! possible.
 
 mod archive;
+mod tls;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -40,12 +41,13 @@ const PLATFORMS: [Asked; 5] = [
     ("every_alert_is_raised_when_it_should", "promtool", alerts_are_raised),
 ];
 
-const PROCESSES: [Started; 9] = [
+const PROCESSES: [Started; 10] = [
     ("the_members_of_compose_make_a_cluster", &[], compose_runs),
     ("the_pods_of_kubernetes_make_a_cluster", &[], pods_run),
     ("a_fourth_pod_joins_as_the_manifest_says", &[], a_fourth_pod_joins),
     ("the_static_pod_serves_with_certificates", &[], static_pod_runs),
     ("the_members_of_compose_fill_an_archive", &[], archive::compose_archives),
+    ("the_members_of_compose_get_tls_from_a_secret", &[], tls::compose_has_tls),
     ("the_pods_of_kubernetes_fill_an_archive", &[], archive::pods_archive),
     ("the_procfile_makes_a_cluster", &[], procfile_runs),
     ("the_packages_settings_make_a_server_that_tells_systemd", &[], settings_run),
@@ -339,6 +341,7 @@ fn variables() -> Told {
         "deploy/compose/docker-compose.yml",
         "deploy/compose/archive.yml",
         "deploy/compose/non-root.yml",
+        "deploy/compose/tls.yml",
         "deploy/kubernetes/statefulset.yaml",
     ]);
     files.extend([
@@ -380,6 +383,20 @@ fn packages() -> Told {
 }
 
 // ---- processes ----
+
+/// The members of Compose with an overlay, which has to give each of them this secret.
+fn compose_with(overlay: &str, secret: &str) -> Result<Vec<Member>, Failed> {
+    let mut file = yaml(&read("deploy/compose/docker-compose.yml")?)?;
+    let addition = yaml(&read(overlay)?)?;
+    for (name, service) in addition["services"].as_object().ok_or("no services")? {
+        assert_eq!(words(&service["secrets"]), [secret]);
+        for (variable, value) in service["environment"].as_object().ok_or("no variables")? {
+            file["services"][name]["environment"][variable] = value.clone();
+        }
+    }
+    assert!(addition["secrets"][secret]["file"].is_string());
+    Ok(Member::of_compose(&file))
+}
 
 fn compose_runs(programs: &Programs) -> Told {
     let members = Member::of_compose(&yaml(&read("deploy/compose/docker-compose.yml")?)?);

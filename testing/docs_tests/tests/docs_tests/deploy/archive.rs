@@ -1,26 +1,18 @@
 //! The settings for an archive in the files of Compose and Kubernetes.
 
-use docs_tests::members::{Member, documents, start, text, words, yaml};
+use docs_tests::members::{Member, documents, start, text};
 use docs_tests::programs::Programs;
 use docs_tests::{read, sandbox};
 use serde_json::Value;
 
-use super::{Told, commands};
+use super::{Told, commands, compose_with};
 
 const KEY_FILE: &str = "ETCD_ARCHIVE_KEY_FILE";
 const URL: &str = "file:///proc/self/cwd/archive";
 
 pub(crate) fn compose_archives(programs: &Programs) -> Told {
-    let mut file = yaml(&read("deploy/compose/docker-compose.yml")?)?;
-    let addition = yaml(&read("deploy/compose/archive.yml")?)?;
-    for (name, service) in addition["services"].as_object().ok_or("no services")? {
-        assert_eq!(words(&service["secrets"]), ["archive-key"]);
-        for (variable, value) in service["environment"].as_object().ok_or("no variables")? {
-            file["services"][name]["environment"][variable] = value.clone();
-        }
-    }
-    assert!(addition["secrets"]["archive-key"]["file"].is_string());
-    fill_and_restore(programs, Member::of_compose(&file), "/run/secrets/archive-key")
+    let members = compose_with("deploy/compose/archive.yml", "archive-key")?;
+    fill_and_restore(programs, members, "/run/secrets/archive-key")
 }
 
 pub(crate) fn pods_archive(programs: &Programs) -> Told {
