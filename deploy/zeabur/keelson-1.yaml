@@ -2,7 +2,10 @@
 # Keelson on Zeabur, 1 member. A release replaces the image by the published one.
 #
 # * The health check is /livez, so that it still passes without a quorum after members have been added.
-# * The peer port is not declared, because it gives all data without a password.
+# * Port forwarding is off. It covers all TCP ports, and port 2379 has no TLS.
+# * Zeabur gives the variables that it asks for to every service below. Its own ${PASSWORD} can't be the TLS secret:
+#   that differs between services, and exposing one would give it to the whole project.
+# * Port 2382 takes only TLS, for the gateway. It is not advertised, because plain clients would switch to it.
 # * The password ends with a line break, which the server removes. So a new member refuses an empty password,
 #   whereas an empty variable would leave authentication off.
 apiVersion: zeabur.com/v1
@@ -21,7 +24,11 @@ spec:
     - key: ROOT_PASSWORD
       type: PASSWORD
       name: Password of user root
-      description: It is set at the first start. To change it later, run `etcdctl user passwd root`.
+      description: The password of user root is set at the first start. To change it later, run `etcdctl user passwd root`.
+    - key: KEELSON_TLS_SECRET
+      type: PASSWORD
+      name: TLS secret
+      description: The TLS secret needs at least 32 random characters. Use the output of `openssl rand -hex 32`.
   resourceRequirement:
     minConfig:
       cpu: 1
@@ -37,19 +44,19 @@ spec:
     | port | id | for |
     |---|---|---|
     | 2379 | client | applications: gRPC, and JSON under /v3/. It is TCP, because an HTTP proxy breaks gRPC |
-    | 2380 | peer | other members only |
+    | 2380 | peer | other members only, with mutual TLS |
     | 2381 | metrics | Prometheus, and the health check at /livez |
+    | 2382 | client-tls | the same as 2379, with TLS |
 
     Authentication is on from the first start. Within the project:
 
         etcdctl --endpoints=http://etcd1.zeabur.internal:2379 --user=root put mykey "myvalue"
 
-    For clients outside the project, turn on port forwarding. It publishes port 2379 without encryption.
+    **Keep port forwarding off: it would publish port 2379, which has no encryption.** For clients outside the
+    project, deploy keelson-gateway.yaml. It publishes only port 2382.
 
     Data is in the volume `data` of each member. To add a member, run `etcdctl member add`, and create a
-    service with the variables that it prints, such as `ETCD_INITIAL_CLUSTER_STATE=existing`.
-    Before that, **turn port forwarding off**, and declare the port `peer` (2380, TCP) of etcd1. That port
-    gives all data without a password.
+    service with the same `KEELSON_TLS_SECRET` and the variables that it prints, such as `ETCD_INITIAL_CLUSTER_STATE=existing`.
   services:
     - name: etcd1
       icon: https://raw.githubusercontent.com/cncf/artwork/master/projects/etcd/icon/color/etcd-icon-color.svg
@@ -61,9 +68,15 @@ spec:
           - id: client
             port: 2379
             type: TCP
+          - id: peer
+            port: 2380
+            type: TCP
           - id: metrics
             port: 2381
             type: HTTP
+          - id: client-tls
+            port: 2382
+            type: TCP
         portForwarding:
           enabled: false
         healthCheck:
@@ -95,22 +108,22 @@ spec:
           ETCD_DATA_DIR:
             default: /etcd-data
           ETCD_LISTEN_CLIENT_URLS:
-            default: http://0.0.0.0:2379
+            default: http://0.0.0.0:2379,https://0.0.0.0:2382
             readonly: true
           ETCD_ADVERTISE_CLIENT_URLS:
             default: http://etcd1.zeabur.internal:2379
             readonly: true
           ETCD_LISTEN_PEER_URLS:
-            default: http://0.0.0.0:2380
+            default: https://0.0.0.0:2380
             readonly: true
           ETCD_INITIAL_ADVERTISE_PEER_URLS:
-            default: http://etcd1.zeabur.internal:2380
+            default: https://etcd1.zeabur.internal:2380
             readonly: true
           ETCD_LISTEN_METRICS_URLS:
             default: http://0.0.0.0:2381
             readonly: true
           ETCD_INITIAL_CLUSTER:
-            default: etcd1=http://etcd1.zeabur.internal:2380
+            default: etcd1=https://etcd1.zeabur.internal:2380
           ETCD_INITIAL_CLUSTER_STATE:
             default: new
           ETCD_INITIAL_CLUSTER_TOKEN:
@@ -119,6 +132,8 @@ spec:
             default: periodic
           ETCD_AUTO_COMPACTION_RETENTION:
             default: 1h
+          ETCD_COMPACT_WHEN_FULL:
+            default: 5m
           ETCD_ROOT_PASSWORD:
             default: "${ROOT_PASSWORD}\n"
             readonly: true
@@ -144,6 +159,10 @@ localization:
         type: PASSWORD
         name: 使用者 root 的密碼
         description: 第一次啟動時設定。之後要變更，請執行 `etcdctl user passwd root`。
+      - key: KEELSON_TLS_SECRET
+        type: PASSWORD
+        name: TLS 密鑰
+        description: TLS 密鑰至少要有 32 個隨機字元。請使用 `openssl rand -hex 32` 的輸出。
     readme: |
       # Keelson
 
@@ -152,16 +171,16 @@ localization:
       | 連接埠 | id | 用途 |
       |---|---|---|
       | 2379 | client | 應用程式：gRPC，以及 /v3/ 底下的 JSON。類型為 TCP，因為 HTTP 代理會破壞 gRPC |
-      | 2380 | peer | 僅供其他成員使用 |
+      | 2380 | peer | 僅供其他成員使用，採雙向 TLS |
       | 2381 | metrics | Prometheus，以及健康檢查 /livez |
+      | 2382 | client-tls | 與 2379 相同，但使用 TLS |
 
       第一次啟動就會開啟驗證。在專案內：
 
           etcdctl --endpoints=http://etcd1.zeabur.internal:2379 --user=root put mykey "myvalue"
 
-      專案外的用戶端請開啟連接埠轉送。它會公開連接埠 2379，但沒有加密。
+      **請保持連接埠轉送關閉：它會公開沒有加密的連接埠 2379。**
+      專案外的用戶端請部署 keelson-gateway.yaml。它只公開連接埠 2382。
 
-      資料存放在各成員的 `data` 磁碟區。要新增成員，請執行 `etcdctl member add`，再以它印出的變數
+      資料存放在各成員的 `data` 磁碟區。要新增成員，請執行 `etcdctl member add`，再以相同的 `KEELSON_TLS_SECRET` 和它印出的變數
       （例如 `ETCD_INITIAL_CLUSTER_STATE=existing`）建立一個服務。
-      在此之前，請先**關閉連接埠轉送**，再為 etcd1 宣告連接埠 `peer`（2380，TCP）。
-      這個連接埠不需密碼就能讀取全部資料。

@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=https://schema.zeabur.app/template.json
-# Publishes the client port of the Keelson cluster in the same project. It is a service of its own, because
+# Publishes the TLS client port of the Keelson cluster in the same project. It is a service of its own, because
 # port forwarding covers all TCP ports of a service. A release replaces the image by the published one.
 apiVersion: zeabur.com/v1
 kind: Template
@@ -15,8 +15,11 @@ spec:
   readme: |
     # Keelson's gateway
 
-    Deploy it into a project with three or five members. It passes connections from the Internet to port 2379
-    of a member. Anyone can then read `/metrics` and try passwords. **Passwords and data are not encrypted.**
+    Deploy it into the project of the members. It passes connections from the Internet to port 2382 of a member,
+    which takes only TLS. Anyone can then read `/metrics` and try passwords.
+
+    Set `ETCD_TLS_EXTRA_NAMES` on each member to the gateway's public host, and restart them one by one. Clients
+    need the CA that `etcdutl tls ca` prints in a member. The steps are in `docs/operating/zeabur.md`.
   services:
     - name: gateway
       icon: https://raw.githubusercontent.com/cncf/artwork/master/projects/etcd/icon/color/etcd-icon-color.svg
@@ -30,7 +33,7 @@ spec:
             - start
             - --listen-addr=0.0.0.0:2379
             # Any quorum of five members also has one of these three.
-            - --endpoints=etcd1.zeabur.internal:2379,etcd2.zeabur.internal:2379,etcd3.zeabur.internal:2379
+            - --endpoints=etcd1.zeabur.internal:2382,etcd2.zeabur.internal:2382,etcd3.zeabur.internal:2382
             - --retry-delay=5s
         ports:
           - id: client
@@ -44,7 +47,7 @@ spec:
         instructions:
           - type: TEXT
             title: Endpoint outside the project
-            content: http://${PORT_FORWARDED_HOSTNAME}:${CLIENT_PORT_FORWARDED_PORT}
+            content: https://${PORT_FORWARDED_HOSTNAME}:${CLIENT_PORT_FORWARDED_PORT}
 localization:
   zh-TW:
     description: |
@@ -52,5 +55,8 @@ localization:
     readme: |
       # Keelson 閘道
 
-      請部署到有三個或五個成員的專案。它會把來自網際網路的連線轉給某個成員的連接埠 2379。
-      之後任何人都能讀取 `/metrics` 並嘗試密碼，而且**密碼與資料都沒有加密**。
+      請部署到成員所在的專案。它會把來自網際網路的連線轉給某個成員的連接埠 2382，該連接埠只接受 TLS。
+      之後任何人都能讀取 `/metrics` 並嘗試密碼。
+
+      請在每個成員上把 `ETCD_TLS_EXTRA_NAMES` 設為閘道的公開主機，再逐一重新啟動。
+      用戶端需要在成員中執行 `etcdutl tls ca` 所印出的 CA。步驟請見 `docs/operating/zeabur.md`。

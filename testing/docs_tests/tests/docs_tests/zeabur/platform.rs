@@ -2,7 +2,7 @@
 //! which `platform.sh` runs their services.
 //!
 //! It plays variables, configs, volumes, commands, dependencies, declared ports, health checks and private
-//! hostnames. Images, domains and the repetition of health checks are left out.
+//! hostnames. An image is only its command. Domains and the repetition of health checks are left out.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use docs_tests::members::{text, words};
 use regex::Regex;
 use serde_json::Value;
 
-/// The command of Keelson's image.
-const DEFAULT_COMMAND: &str = "etcd";
+/// What the user enters when a template asks for the TLS secret.
+pub(crate) const TLS_SECRET: &str = "6f1c0b8e5a2d47939be04c7d1a58f3e2c9b7604d8e1f25a3b0c6d9e47f82a1b5";
 
 /// References that are nested more deeply are taken for a cycle.
 const REFERENCE_DEPTH_MAX: usize = 8;
@@ -35,13 +35,16 @@ pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
 }
 
 impl Project {
-    /// Deploys the templates. The user enters `answer` for each variable that they ask for.
-    pub(crate) fn new(templates: &[Value], answer: &str) -> Self {
+    /// Deploys the templates. The user enters `password` for each variable that they ask for, except for the
+    /// TLS secret.
+    pub(crate) fn new(templates: &[Value], password: &str) -> Self {
+        let answer = |key: &Value| if key == "KEELSON_TLS_SECRET" { TLS_SECRET } else { password };
         let mut services = Vec::new();
         for template in templates {
             for service in items(&template["spec"]["services"]) {
                 let asked = items(&template["spec"]["variables"]);
-                let asked = asked.map(|variable| (text(&variable["key"]), answer.to_owned()));
+                let asked =
+                    asked.map(|variable| (text(&variable["key"]), answer(&variable["key"]).to_owned()));
                 let declared = service["spec"]["env"].as_object().into_iter().flatten();
                 let declared = declared.map(|(name, entry)| (name.clone(), text(&entry["default"])));
                 services.push(Service {
@@ -54,26 +57,6 @@ impl Project {
             }
         }
         Self { services }
-    }
-
-    /// Sets a variable in all services, as a user does in the dashboard.
-    pub(crate) fn with_variable(mut self, name: &str, value: &str) -> Self {
-        for service in &mut self.services {
-            service.variables.insert(name.to_owned(), value.to_owned());
-        }
-        self
-    }
-
-    /// Sets the start command of all services. Each has its own name in place of `etcd1`, except in lists.
-    pub(crate) fn with_command(mut self, command: &str) -> Self {
-        for service in &mut self.services {
-            let own = |word: &str| {
-                let name = if word.contains(',') { "etcd1" } else { &service.name };
-                word.replace("etcd1", name)
-            };
-            service.spec["source"]["command"] = command.split_whitespace().map(own).collect();
-        }
-        self
     }
 
     /// The ports that are reachable from the Internet, as `service:port`.
@@ -97,30 +80,32 @@ impl Project {
 
     /// The beginning of a script that runs this project.
     pub(crate) fn script(&self) -> Result<String, String> {
-        Ok(include_str!("platform.sh").to_owned() + &self.settings()?)
-    }
-
-    /// The part of the script that describes the services. Repeating it changes their next containers.
-    pub(crate) fn settings(&self) -> Result<String, String> {
-        let mut script = String::new();
+        let mut script = include_str!("platform.sh").to_owned();
         for service in &self.services {
             let Service { name, address, .. } = service;
             let ports: Vec<_> = service.ports().map(|port| text(&port["port"])).collect();
+            let mut variables = Vec::new();
+            for variable in service.variables.keys() {
+                variables.push(quoted(&format!("{variable}={}", self.variable(service, variable, 0)?)));
+            }
             script += &format!(
                 "address[{name}]={address} ports[{name}]='{}' dependencies[{name}]='{}'\n\
+                 variables_{name}=({}) read_only[{name}]='{}'\n\
                  check_{name}() {{ {}; }}\n\
                  container_{name}() {{\n{}\n}}\n",
                 ports.join(" "),
                 service.dependencies.join(" "),
+                variables.join(" "),
+                service.read_only_variables().join(" "),
                 service.check()?,
-                self.container(service)?,
+                Self::container(service),
             );
         }
         Ok(script)
     }
 
     /// The commands that prepare a container in the current directory, and become its process.
-    fn container(&self, service: &Service) -> Result<String, String> {
+    fn container(service: &Service) -> String {
         let mut lines = Vec::new();
         for volume in items(&service.spec["volumes"]) {
             let kept = format!("\"$HERE/work/volumes/{}/{}\"", service.name, text(&volume["id"]));
@@ -128,26 +113,21 @@ impl Project {
             lines.push(format!("mkdir -p {kept} \"$(dirname .{path})\"; ln -s {kept} .{path}"));
         }
         for config in items(&service.spec["configs"]) {
-            let (path, mut content) = (text(&config["path"]), text(&config["template"]));
-            if config["envsubst"] == true {
-                content = self.substitute(service, &content, 0)?;
-            }
-            lines.push(format!("mkdir -p \"$(dirname .{path})\"; printf %s {} >.{path}", quoted(&content)));
+            let path = text(&config["path"]);
+            let content = quoted(&text(&config["template"]));
+            let print = if config["envsubst"] == true {
+                &format!("substitute {}", service.name)
+            } else {
+                "printf %s"
+            };
+            lines.push(format!("mkdir -p \"$(dirname .{path})\"; {print} {content} >.{path}"));
         }
-        let mut arguments = Vec::new();
-        for name in service.variables.keys() {
-            arguments.push(format!("{name}={}", self.variable(service, name, 0)?));
-        }
+
         let source = &service.spec["source"];
-        match [words(&source["command"]), words(&source["args"])].concat() {
-            command if command.is_empty() => arguments.push(DEFAULT_COMMAND.to_owned()),
-            command => arguments.extend(command),
-        }
-        // All containers share one network and one file system, so each gets its own address and directory.
-        let own = |word: &String| quoted(&word.replace("0.0.0.0", &service.address).replace("=/", "=./"));
-        let arguments: Vec<_> = arguments.iter().map(own).collect();
-        lines.push(format!("exec env -i PATH=\"$PATH\" {}", arguments.join(" ")));
-        Ok(lines.join("\n"))
+        let command = [words(&source["command"]), words(&source["args"])].concat();
+        let command: Vec<_> = command.iter().map(|word| quoted(word)).collect();
+        lines.push(format!("enter {} {}", service.name, command.join(" ")));
+        lines.join("\n")
     }
 
     /// Replaces each `${NAME}`. Zeabur does not document what an unknown name becomes, so that is an error.
@@ -181,6 +161,11 @@ impl Project {
 impl Service {
     fn ports(&self) -> impl Iterator<Item = &Value> {
         items(&self.spec["ports"])
+    }
+
+    fn read_only_variables(&self) -> Vec<&str> {
+        let declared = self.spec["env"].as_object().into_iter().flatten();
+        declared.filter(|(_, entry)| entry["readonly"] == true).map(|(name, _)| name.as_str()).collect()
     }
 
     /// Forwarding is on by default, and covers all ports but those of type HTTP, which need a domain.

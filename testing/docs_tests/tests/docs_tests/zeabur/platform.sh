@@ -1,9 +1,10 @@
 # shellcheck shell=bash
-# Plays Zeabur in a sandbox. The script of a project adds `container_NAME`, `check_NAME` and the arrays below.
+# Plays Zeabur in a sandbox. The script of a project adds `container_NAME`, `check_NAME`, `variables_NAME` and
+# the arrays below. A scenario changes a service's image by setting `image_command`.
 #
 # Each service has its own address in 127.0.1.0/24. Routing rules make these addresses unreachable, except for
 # the health checks. A service's declared ports open when its check passes, and close when it is halted.
-declare -A address ports dependencies
+declare -A address ports dependencies read_only image_command
 checker=127.0.0.2
 ip rule add pref 100 lookup local
 ip rule del pref 0
@@ -18,6 +19,43 @@ probe() { curl --interface $checker -sS "$@"; }
 # accepts ADDRESS PORT: whether the port accepts the platform's connections.
 accepts() {
     python3 -c "import socket; socket.create_connection(('$1', $2), source_address=('$checker', 0))"
+}
+
+# enter NAME [COMMAND...]: becomes the command, or that of the image, with the service's variables.
+enter() {
+    local variables="variables_$1[@]" words=("${@:2}")
+    [ $# -gt 1 ] || read -ra words <<<"${image_command[$1]:-etcd}"
+    words=("${!variables}" "${words[@]}")
+    # All containers share one network and one file system, so each gets its own address and directory.
+    words=("${words[@]//0.0.0.0/${address[$1]}}")
+    exec env -i PATH="$PATH" ETCDCTL_ENDPOINTS="${address[$1]}:2379" "${words[@]//=\//=./}"
+}
+
+# substitute NAME TEXT: prints the text with the service's variables in place of each ${VARIABLE}.
+substitute() {
+    local text=$2 value
+    while [[ $text =~ \$\{([A-Z_]+)\} ]]; do
+        value=$(enter "$1" printenv "${BASH_REMATCH[1]}")
+        text=${text//"${BASH_REMATCH[0]}"/"$value"}
+    done
+    printf %s "$text"
+}
+
+# set_variables 'NAME...' VARIABLE=VALUE...: changes the next containers of the services, as the dashboard does.
+set_variables() {
+    local name assignment
+    for name in $1; do
+        for assignment in "${@:2}"; do
+            fails grep -w "${assignment%%=*}" <<<"${read_only[$name]}"
+            eval "variables_$name+=(\"\$assignment\")"
+        done
+    done
+}
+
+# zeabur service exec --name NAME -- COMMAND...: runs the command in a running container, without input.
+zeabur() {
+    [ "$1 $2 $3 $5" = 'service exec --name --' ] && is_running "$4" &&
+        (cd "containers/$4" && enter "$4" "${@:6}") </dev/null 2>&1
 }
 
 # launch NAME...: starts a new container for each service. Only its volumes are kept.
@@ -82,4 +120,14 @@ prints() {
 ready_members() {
     local name
     for name; do await "$name" curl -fsS "http://$name:2381/readyz"; done
+}
+
+# restart_members NAME...: restarts them one by one.
+restart_members() {
+    local name
+    for name; do
+        halt TERM "$name"
+        deploy "$name"
+        ready_members "$name"
+    done
 }
