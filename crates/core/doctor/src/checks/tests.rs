@@ -502,6 +502,19 @@ fn doctor_warns_of_dropped_audit_lines() {
 }
 
 #[test]
+fn doctor_reports_a_prefix_near_its_quota_once_for_all_members() {
+    let with = |bytes| {
+        let quota = crate::insight::PrefixQuota { prefix: "/a/".into(), bytes, quota_bytes: 100 };
+        let member = MemberFacts { prefix_quotas: vec![quota], ..MemberFacts::default() };
+        let facts = ClusterFacts { members: vec![member; 3], ..ClusterFacts::default() };
+        Vec::from_iter(super::prefixes::quotas(&facts).iter().map(|finding| finding.id))
+    };
+    assert!(with(79).is_empty());
+    assert_eq!(with(100), ["prefix-nearly-full"]);
+    assert_eq!(with(101), ["prefix-full"]);
+}
+
+#[test]
 fn doctor_warns_of_an_unused_root_password() {
     let findings = found(|facts, at| facts.members[at].is_root_password_unused = true);
     assert_eq!(findings, second("root-password-unused", Warning));
@@ -517,19 +530,6 @@ fn watcher_is_in_the_future_only_beyond_the_revision_of_all_members() {
     };
     assert_eq!(with(1_000_001), []);
     assert_eq!(with(1_000_002), second("future-watch", Warning));
-}
-
-#[test]
-fn doctor_reports_a_prefix_near_its_quota_once_for_all_members() {
-    let with = |bytes| {
-        let quota = crate::insight::PrefixQuota { prefix: "/a/".into(), bytes, quota_bytes: 100 };
-        let member = MemberFacts { prefix_quotas: vec![quota], ..MemberFacts::default() };
-        let facts = ClusterFacts { members: vec![member; 3], ..ClusterFacts::default() };
-        Vec::from_iter(super::prefixes::quotas(&facts).iter().map(|finding| finding.id))
-    };
-    assert!(with(79).is_empty());
-    assert_eq!(with(100), ["prefix-nearly-full"]);
-    assert_eq!(with(101), ["prefix-full"]);
 }
 
 #[test]
