@@ -8,6 +8,7 @@ use std::process::Command;
 use conformance::trial::{self, Trial};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use testkit::certificates::{self, Authority, Template};
+use testkit::eventually;
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
@@ -15,12 +16,14 @@ use testkit::tools::Tools;
 use self::listeners::Variant;
 
 mod client;
+mod expiry;
 mod listeners;
 mod own_files;
 mod rotation;
+mod secret;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let mut trials = Vec::new();
+    let mut trials = secret::trials();
     for (name, variant) in [
         ("listeners_accept_only_valid_certificates", Variant::Standard),
         ("listeners_check_allowed_names", Variant::AllowedNames),
@@ -42,6 +45,9 @@ pub(crate) fn trials() -> Vec<Trial> {
         }),
         Trial::new("failed_handshakes_are_logged_up_to_a_rate_limit", |tools| {
             trial::runtime()?.block_on(rotation::check_handshake_log(tools))
+        }),
+        Trial::new("certificate_expiry_is_announced", |tools| {
+            trial::runtime()?.block_on(expiry::check(tools))
         }),
         Trial::new("server_works_with_access_to_its_own_files_only", own_files::check),
     ]);
@@ -202,6 +208,26 @@ fn etcdctl_at(tools: &Tools, endpoint: &str, tls: &[String], words: &[&str]) -> 
     } else {
         Err(String::from_utf8_lossy(&output.stderr).into_owned())
     }
+}
+
+/// Waits for a line in the log that has all `parts`, and returns it.
+async fn wait_for_line(member: &Server, parts: &[&str]) -> Result<String, String> {
+    eventually(&format!("the log has {parts:?}"), async || {
+        let mut lines = member.log_lines().into_iter();
+        lines.find(|line| parts.iter().all(|part| line.contains(part))).ok_or_else(|| member.log_end())
+    })
+    .await
+}
+
+/// Waits until `etcdctl doctor` prints `part`.
+async fn shows_finding(tools: &Tools, member: &Server, part: &str) -> Result<(), String> {
+    eventually(&format!("doctor prints {part:?}"), async || {
+        let mut doctor = Command::new(tools.with_our_tools().etcdctl);
+        doctor.args(["doctor", "--write-out=json", "--endpoints", &member.endpoint()]);
+        let printed = String::from_utf8_lossy(&doctor.output().map_err(text)?.stdout).into_owned();
+        if printed.contains(part) { Ok(()) } else { Err(printed) }
+    })
+    .await
 }
 
 fn text(error: impl ToString) -> String {

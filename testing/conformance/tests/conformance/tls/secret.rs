@@ -1,0 +1,229 @@
+//! Clusters with a TLS secret: turning it on, changing it, mistakes on the way, and going back to etcd.
+
+use std::path::{Path, PathBuf};
+
+use conformance::command;
+use conformance::load::Load;
+use conformance::trial::{self, Trial};
+use testkit::certificates::write;
+use testkit::eventually;
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use testkit::tools::Tools;
+use tls::{Identity, SECRET_VARIABLE, Settings, Trust};
+
+use super::client::TlsClient;
+use super::{shows_finding, wait_for_line};
+
+const OLD: &str = "6f1c0e5b9a7d43c2b8e0f4a19d3c7b52";
+const NEW: &str = "d94b27e80c6f41a5937be1d0286ac4f3";
+
+pub(super) fn trials() -> Vec<Trial> {
+    vec![
+        Trial::new("tls_secret_is_turned_on_and_changed_under_load", |tools| {
+            trial::runtime()?.block_on(turn_on_and_change(tools))
+        }),
+        Trial::new("tls_secret_admits_only_members_to_the_peer_port", |tools| {
+            trial::runtime()?.block_on(admit_only_members(tools))
+        }),
+        Trial::new("tls_secret_that_differs_is_named", |tools| {
+            trial::runtime()?.block_on(name_other_secret(tools))
+        }),
+        Trial::new("tls_without_member_update_is_reported_at_the_first_restart", |tools| {
+            trial::runtime()?.block_on(skip_member_update(tools))
+        }),
+        Trial::new("tls_secret_exports_the_files_for_an_etcd_member", |tools| {
+            trial::runtime()?.block_on(mix_with_etcd(tools))
+        })
+        .with_etcd(),
+    ]
+}
+
+async fn turn_on_and_change(tools: &Tools) -> Result<(), String> {
+    let mut members = new_cluster(tools, 3, "http")?;
+    start(&mut members).await?;
+    let load = Load::start(&Vec::from_iter(members.iter().map(Server::address)), 1);
+
+    restart_each(&mut members, &load, |member| {
+        member.set_variable(SECRET_VARIABLE, OLD);
+        member.add_flag(format!("--listen-peer-urls={},{}", url("http", member), url("https", member)));
+    })
+    .await?;
+    for member in &members {
+        let urls = format!("--peer-urls={}", url("https", member));
+        let id = id_of(tools, member).await?;
+        let update = async || etcdctl(tools, member, &["member", "update", &id, &urls]).await;
+        eventually("the URL is updated", update).await?;
+    }
+    restart_each(&mut members, &load, |member| use_only("https", member)).await?;
+
+    for secrets in [format!("{OLD},{NEW}"), format!("{NEW},{OLD}"), NEW.to_owned()] {
+        restart_each(&mut members, &load, |member| member.set_variable(SECRET_VARIABLE, &secrets)).await?;
+    }
+
+    load.finish().await?;
+    for text in [OLD, NEW, "PRIVATE KEY", "secrets or CAs differ"] {
+        assert!(!members.iter().any(|member| member.has_logged(text)), "{text}");
+    }
+    Ok(())
+}
+
+async fn admit_only_members(tools: &Tools) -> Result<(), String> {
+    let mut members = new_cluster(tools, 1, "https")?;
+    let client_port = members[0].address();
+    members[0].add_flag(format!("--listen-client-urls=http://{client_port},https://{client_port}"));
+    start(&mut members).await?;
+    let member = &members[0];
+    let peer_port = member.ports.at(member.ports.peer);
+
+    let (right, _) = export(tools, member, OLD)?;
+    let (wrong, _) = export(tools, member, NEW)?;
+    let identity = |directory: &Path, name: &str| {
+        let file = directory.join(name);
+        Some(Identity { cert: file.with_extension("crt"), key: file.with_extension("key") })
+    };
+    let is_served = async |port, identity, authorities| {
+        let settings = Settings { identity, trust: Trust::Authorities(authorities), ..Settings::default() };
+        Ok::<_, String>(TlsClient::new(&settings)?.request_version(port).await.is_ok())
+    };
+
+    assert!(is_served(peer_port, identity(&right, "peer"), right.join("peer-ca.crt")).await?);
+    for refused in [None, identity(&wrong, "peer"), identity(&right, "server")] {
+        assert!(!is_served(peer_port, refused.clone(), right.join("peer-ca.crt")).await?, "{refused:?}");
+    }
+
+    assert!(is_served(client_port, None, right.join("ca.crt")).await?);
+    assert!(!is_served(client_port, None, wrong.join("ca.crt")).await?);
+    assert!(!is_served(client_port, None, right.join("peer-ca.crt")).await?);
+
+    let line = wait_for_line(member, &["clients verify this member with this CA"]).await?;
+    let line: serde_json::Value = serde_json::from_str(&line).map_err(super::text)?;
+    let logged = member.directory().join("logged.crt");
+    write(&logged, line["ca"].as_str().unwrap_or_default())?;
+    assert!(is_served(client_port, None, logged).await?);
+    Ok(())
+}
+
+async fn name_other_secret(tools: &Tools) -> Result<(), String> {
+    let mut members = new_cluster(tools, 3, "https")?;
+    start(&mut members).await?;
+    members[2].stop().await?;
+    members[2].set_variable(SECRET_VARIABLE, NEW);
+    members[2].spawn()?;
+
+    for member in &members {
+        wait_for_line(member, &["TLS fails between", "secrets or CAs differ"]).await?;
+    }
+    shows_finding(tools, &members[0], "secrets or CAs differ").await
+}
+
+async fn skip_member_update(tools: &Tools) -> Result<(), String> {
+    let mut members = new_cluster(tools, 3, "http")?;
+    start(&mut members).await?;
+    let member = &mut members[0];
+    let id = id_of(tools, member).await?;
+    member.stop().await?;
+    member.set_variable(SECRET_VARIABLE, OLD);
+    use_only("https", member);
+    member.launch().await?;
+
+    let command = format!("etcdctl member update {id} --peer-urls={}", url("https", member));
+    wait_for_line(member, &[&command]).await?;
+    shows_finding(tools, member, &command).await
+}
+
+/// The cluster has two members, so neither becomes healthy without the other.
+async fn mix_with_etcd(tools: &Tools) -> Result<(), String> {
+    let mut members = new_cluster(tools, 2, "https")?;
+    let (_, flags) = export(tools, &members[1], OLD)?;
+    members[1].set_binary(&tools.reference);
+    for flag in flags.lines() {
+        // This is the flag's name in etcd 3.5, which `Server` translates for later releases.
+        members[1].add_flag(flag.replace("--peer-skip", "--experimental-peer-skip"));
+    }
+    start(&mut members).await?;
+
+    // One direction would be enough for raft.
+    for member in &members {
+        wait_for_line(member, &["established TCP streaming connection", "stream-reader-type"]).await?;
+    }
+    assert!(!members[1].has_logged(OLD));
+    Ok(())
+}
+
+/// Returns members that have not started yet. With `https`, they have the secret [`OLD`].
+fn new_cluster(tools: &Tools, count: usize, scheme: &str) -> Result<Vec<Server>, String> {
+    let all: Vec<_> = (0..count).map(|number| (format!("m{number}"), Ports::free())).collect();
+    let entries = all.iter().map(|(name, ports)| format!("{name}={scheme}://{}", ports.at(ports.peer)));
+    let initial_cluster = Vec::from_iter(entries).join(",");
+
+    let mut members = Vec::new();
+    for (name, ports) in all {
+        let config = MemberConfig {
+            initial_cluster: initial_cluster.clone(),
+            ..MemberConfig::discovered(&name, ports)
+        };
+        let mut member = Server::new(&tools.ours, &[], ports, config)?;
+        use_only(scheme, &mut member);
+        if scheme == "https" {
+            member.set_variable(SECRET_VARIABLE, OLD);
+        }
+        members.push(member);
+    }
+    Ok(members)
+}
+
+async fn start(members: &mut [Server]) -> Result<(), String> {
+    members.iter_mut().try_for_each(Server::spawn)?;
+    for member in members {
+        member.ready().await?;
+    }
+    Ok(())
+}
+
+/// While a member is down, the other two must take writes, whatever settings each has by then.
+async fn restart_each(
+    members: &mut [Server],
+    load: &Load,
+    change: impl Fn(&mut Server),
+) -> Result<(), String> {
+    for member in members {
+        member.stop().await?;
+        load.wait_for_writes(10).await?;
+        change(member);
+        member.launch().await?;
+    }
+    Ok(())
+}
+
+fn url(scheme: &str, member: &Server) -> String {
+    format!("{scheme}://{}", member.ports.at(member.ports.peer))
+}
+
+fn use_only(scheme: &str, member: &mut Server) {
+    for flag in ["listen-peer-urls", "initial-advertise-peer-urls"] {
+        member.add_flag(format!("--{flag}={}", url(scheme, member)));
+    }
+}
+
+async fn etcdctl(tools: &Tools, member: &Server, arguments: &[&str]) -> Result<String, String> {
+    command::etcdctl(&tools.with_our_tools(), member.address(), arguments).await
+}
+
+async fn id_of(tools: &Tools, member: &Server) -> Result<String, String> {
+    let status = async || etcdctl(tools, member, &["endpoint", "status"]).await;
+    let status = eventually("the member reports its status", status).await?;
+    status.split(", ").nth(1).map(str::to_owned).ok_or(status)
+}
+
+/// Runs `etcdutl tls export`. Returns the directory of the files, and the printed flags.
+fn export(tools: &Tools, member: &Server, secret: &str) -> Result<(PathBuf, String), String> {
+    let file = member.directory().join("secret");
+    write(&file, secret)?;
+    let directory = member.directory().join(&secret[..4]);
+    let source = format!("--tls-secret-file={}", file.display());
+    let names = format!("--names={}", member.address().ip());
+    let target = directory.display().to_string();
+    let flags = command::run(&tools.with_our_tools().etcdutl, &["tls", "export", &target, &names, &source])?;
+    Ok((directory, flags))
+}
