@@ -389,6 +389,7 @@ async fn system_authorities_are_read_once_per_process() {
         let output = child.env(CHILD, &system).env("SSL_CERT_FILE", &system).output();
         let output = output.unwrap();
         assert!(output.status.success(), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "{output:?}");
         return;
     };
     let (ours, other) = (Authority::new("ours"), Authority::new("other"));
