@@ -10,8 +10,10 @@ ip rule add pref 100 lookup local
 ip rule del pref 0
 ip rule add pref 1 from $checker lookup local
 ip rule add pref 20 to 127.0.1.0/24 unreachable
-# A service has no hostname before its first start.
+# A service has no hostname before its first start, and the machine's name server is not asked for it.
 echo '127.0.0.1 localhost' >"$HERE/hosts"
+echo 'nameserver 127.0.0.1' >"$HERE/resolv.conf"
+[ ! -e /etc/resolv.conf ] || mount --bind "$HERE/resolv.conf" /etc/resolv.conf
 
 # probe URL [OPTION...]: requests the URL as the platform does, which needs no route.
 probe() { curl --interface $checker -sS "$@"; }
