@@ -45,9 +45,14 @@ auth:
     existingSecret: ""
     privateKey: jwt-token.pem
 
-# A certificate is used for both ends of a connection. It needs the names of the pods,
-# NAME-0.NAME-headless.NAMESPACE.svc.cluster.local and so on, and for clients also those of the service.
 tls:
+  # A secret whose key tls.secret is a file from `etcdutl tls keygen`. It turns on TLS between members, so it is chosen at the
+  # installation. With client.enabled, it also serves the client port, and needs the output of `etcdutl tls ca` as its key ca.crt.
+  sharedSecret: ""
+
+  # An enabled side that has an issuer or an existingSecret uses that certificate instead, for both ends of a connection. It needs
+  # the names of the pods, NAME-0.NAME-headless.NAMESPACE.svc.cluster.local and so on, and for clients also those of the service.
+  #
   # The issuer of cert-manager for each side that has no existingSecret, such as {name: my-ca, kind: ClusterIssuer}.
   issuerRef: {}
   client:

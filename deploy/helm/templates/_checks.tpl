@@ -13,8 +13,12 @@
 {{- end -}}
 {{- $_ := set .Release $selector $name -}}
 {{- range $side, $tls := pick .Values.tls "client" "peer" -}}
-  {{- if and $tls.enabled (not $tls.existingSecret) (not $.Values.tls.issuerRef.name) -}}
-    {{- fail (printf "tls.%s needs a certificate. Set its existingSecret, or tls.issuerRef.name." $side) -}}
+  {{- $source := include "keelson.tlsSource" (list $ $side) -}}
+  {{- if and $tls.enabled (not $source) -}}
+    {{- fail (printf "tls.%s needs a certificate. Set tls.sharedSecret, its existingSecret, or tls.issuerRef.name." $side) -}}
+  {{- end -}}
+  {{- if and (eq $side "client") (eq $source "derived") (or $tls.requireCertificates (not $tls.caFile)) -}}
+    {{- fail "With tls.sharedSecret, clients verify its CA and log in by password. Keep tls.client.caFile, and requireCertificates=false." -}}
   {{- end -}}
   {{- if and $tls.requireCertificates (not (and $tls.enabled $tls.caFile)) -}}
     {{- fail (printf "tls.%s.requireCertificates needs enabled=true and a caFile." $side) -}}
@@ -121,7 +125,7 @@ these checks only refuse, and nothing that is rendered depends on them.
 {{- $oldUrl := get $old "ETCD_INITIAL_ADVERTISE_PEER_URLS" | replace "MY_POD_NAME" "POD_NAME" | replace "$(POD_NAME)" (print .Name "-0") -}}
 {{- $peerUrl := include "keelson.url" (list .Top "peer" (print .Name "-0")) -}}
 {{- if ne $oldUrl $peerUrl -}}
-  {{- fail (printf "The members have addresses like %s, not %s. Keep tls.peer.enabled and clusterDomain as they were." $oldUrl $peerUrl) -}}
+  {{- fail (printf "The members have addresses like %s, not %s. Keep tls.peer.enabled, tls.sharedSecret and clusterDomain as they were." $oldUrl $peerUrl) -}}
 {{- end -}}
 {{- if and .Values.auth.existingSecret (not .Values.auth.enabledByHand) (not (pick $old "ETCD_ROOT_PASSWORD" "ETCD_ROOT_PASSWORD_FILE")) -}}
   {{- fail "auth.existingSecret enables authentication only in a new cluster. Run `etcdctl user add root` with its password and `etcdctl auth enable`, then set auth.enabledByHand=true." -}}

@@ -30,13 +30,13 @@
 {{- end }}
 
 {{- define "keelson.serviceUrl" -}}
-{{- ternary "https" "http" .Values.tls.client.enabled }}://{{ include "keelson.name" . }}.{{ include "keelson.domain" . }}:2379
+{{- include "keelson.scheme" (list . "client") }}://{{ include "keelson.name" . }}.{{ include "keelson.domain" . }}:2379
 {{- end }}
 
 {{/* Takes the context, "client" or "peer", and the name of a pod. */}}
 {{- define "keelson.url" -}}
 {{- $ := index . 0 }}{{ $side := index . 1 -}}
-{{- (get $.Values.tls $side).enabled | ternary "https" "http" }}://{{ index . 2 }}.{{ include "keelson.name" $ }}-headless.
+{{- include "keelson.scheme" (list $ $side) }}://{{ index . 2 }}.{{ include "keelson.name" $ }}-headless.
 {{- include "keelson.domain" $ }}:{{ eq $side "peer" | ternary 2380 2379 -}}
 {{- end }}
 

@@ -36,19 +36,21 @@ securityContext:
 terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}
 
-{{/* Takes the context, and "client" or "peer". */}}
-{{- define "keelson.tlsSecret" -}}
-{{- $ := index . 0 }}{{ $side := index . 1 -}}
-{{- (get $.Values.tls $side).existingSecret | default (print (include "keelson.name" $) "-" $side "-tls") -}}
-{{- end }}
-
-{{/* The names of the members' secrets by their directory in /etc/etcd, as JSON. */}}
+{{/* The members' volumes of secrets by their directory in /etc/etcd, as JSON. */}}
 {{- define "keelson.secrets" -}}
 {{- $secrets := dict -}}
-{{- with .Values.auth.existingSecret }}{{ $_ := set $secrets "root" . }}{{ end -}}
-{{- with .Values.auth.jwt.existingSecret }}{{ $_ := set $secrets "jwt" . }}{{ end -}}
+{{- with .Values.auth.existingSecret }}{{ $_ := set $secrets "root" (dict "secretName" .) }}{{ end -}}
+{{- with .Values.auth.jwt.existingSecret }}{{ $_ := set $secrets "jwt" (dict "secretName" .) }}{{ end -}}
+{{- with .Values.tls.sharedSecret }}{{ $_ := set $secrets "shared" (dict "secretName" .) }}{{ end -}}
 {{- range list "client" "peer" -}}
-  {{- if (get $.Values.tls .).enabled }}{{ $_ := set $secrets . (include "keelson.tlsSecret" (list $ .)) }}{{ end -}}
+  {{- if eq (include "keelson.tlsSource" (list $ .)) "files" -}}
+    {{- $_ := set $secrets . (dict "secretName" (include "keelson.tlsSecret" (list $ .))) -}}
+  {{- end -}}
+{{- end -}}
+{{- /* Pods that are no members mount this volume too, so it has only the CA. */ -}}
+{{- if eq (include "keelson.tlsSource" (list . "client")) "derived" -}}
+  {{- $ca := dict "key" .Values.tls.client.caFile "path" .Values.tls.client.caFile -}}
+  {{- $_ := set $secrets "client" (dict "secretName" .Values.tls.sharedSecret "items" (list $ca)) -}}
 {{- end -}}
 {{- toJson $secrets -}}
 {{- end }}
@@ -65,7 +67,7 @@ volumeMounts:
 volumes:
   - {name: tmp, emptyDir: {}}
   {{- range $volume, $secret := . }}
-  - {name: {{ $volume }}, secret: {secretName: {{ quote $secret }}}}
+  - {name: {{ $volume }}, secret: {{ toJson $secret }}}
   {{- end }}
 {{- end }}
 

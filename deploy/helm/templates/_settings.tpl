@@ -5,13 +5,13 @@
   "data-dir" "/var/lib/etcd/data"
   "advertise-client-urls" (include "keelson.url" (list . "client" "$(POD_NAME)"))
   "initial-advertise-peer-urls" (include "keelson.url" (list . "peer" "$(POD_NAME)"))
-  "listen-client-urls" (print (ternary "https" "http" .Values.tls.client.enabled) "://0.0.0.0:2379")
-  "listen-peer-urls" (print (ternary "https" "http" .Values.tls.peer.enabled) "://0.0.0.0:2380")
+  "listen-client-urls" (print (include "keelson.scheme" (list . "client")) "://0.0.0.0:2379")
+  "listen-peer-urls" (print (include "keelson.scheme" (list . "peer")) "://0.0.0.0:2380")
   "listen-metrics-urls" "http://0.0.0.0:2381"
   "initial-cluster-token" (include "keelson.name" .) -}}
 {{- range $side, $prefix := dict "client" "" "peer" "peer-" -}}
   {{- $tls := get $.Values.tls $side }}{{ $directory := print "/etc/etcd/" $side "/" -}}
-  {{- if $tls.enabled -}}
+  {{- if eq (include "keelson.tlsSource" (list $ $side)) "files" -}}
     {{- $_ := set $flags (print $prefix "cert-file") (print $directory $tls.certFile) -}}
     {{- $_ := set $flags (print $prefix "key-file") (print $directory $tls.keyFile) -}}
     {{- /* A port with a CA requires certificates, and members need the CA to verify each other. */ -}}
@@ -23,6 +23,7 @@
     {{- end -}}
   {{- end -}}
 {{- end -}}
+{{- if .Values.tls.sharedSecret }}{{ $_ := set $flags "tls-secret-file" "/etc/etcd/shared/tls.secret" }}{{ end -}}
 {{- with .Values.archive.url }}{{ $_ := set $flags "archive-url" . }}{{ end -}}
 {{- if .Values.archive.keySecret }}{{ $_ := set $flags "archive-key-file" "/etc/etcd/archive/archive.key" }}{{ end -}}
 {{- if .Values.auth.existingSecret }}{{ $_ := set $flags "root-password-file" (print "/etc/etcd/root/" .Values.auth.passwordKey) }}{{ end -}}
@@ -36,6 +37,9 @@
   {{- $_ := set $flags $flag (kindIs "string" $value | ternary $value (toJson $value) | replace "$" "$$") -}}
   {{- /* Helm removes a null only if values.yaml has the same key. */ -}}
   {{- if kindIs "invalid" $value }}{{ $_ := unset $flags $flag }}{{ end -}}
+{{- end -}}
+{{- if eq (include "keelson.tlsSource" (list . "client")) "derived" -}}
+  {{- $_ := set $flags "tls-extra-names" (list (include "keelson.serviceNames" .) (get $flags "tls-extra-names") | compact | join ",") -}}
 {{- end -}}
 {{- $variables := dict -}}
 {{- range $flag, $value := $flags }}{{ $_ := set $variables (include "keelson.variable" $flag) $value }}{{ end -}}

@@ -16,14 +16,11 @@ spec:
     - {{ $name }}-{{ . }}.{{ $name }}-headless.{{ include "keelson.domain" $ }}
     {{- end }}
     {{- if eq $side "client" }}
-    - {{ $name }}
-    - {{ $name }}.{{ $.Release.Namespace }}
-    - {{ $name }}.{{ $.Release.Namespace }}.svc
-    - {{ $name }}.{{ include "keelson.domain" $ }}
+    {{- include "keelson.serviceNames" $ | splitList "," | toYaml | nindent 4 }}
     {{- end }}
 {{- end }}
 {{- range $side, $tls := pick .Values.tls "client" "peer" }}
-{{- if and $tls.enabled (not $tls.existingSecret) }}
+{{- if and (eq (include "keelson.tlsSource" (list $ $side)) "files") (not $tls.existingSecret) }}
 ---
 {{ include "keelson.certificate" (list $ $side) | list $ "certificate" | include "keelson.object" }}
 {{- end }}

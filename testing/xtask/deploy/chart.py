@@ -152,6 +152,7 @@ class Chart(unittest.TestCase):
             ("extraEnv[0].name=ETCD_LOG_LEVEL", "Move the setting to config"),
             ("tls.peer.enabled=true", "tls.peer needs a certificate"),
             ("tls.peer.enabled=true,tls.issuerRef.kind=Issuer", "tls.issuerRef.name"),
+            ("tls.sharedSecret=s,tls.client.enabled=true,tls.client.requireCertificates=true", "log in by password"),
             ("restore.enabled=true", "needs archive.url"),
             (f"{ARCHIVE},restore.enabled=true,restore.at=10m ago", "at"),
             (f"{ARCHIVE},restore.enabled=true,existingCluster=true", "existingCluster=false"),
@@ -424,6 +425,30 @@ class Chart(unittest.TestCase):
         peers = "tls.peer.enabled=true,tls.peer.existingSecret=peer"
         self.assertEqual(settings(render(peers), 0)["ETCD_PEER_TRUSTED_CA_FILE"], "/etc/etcd/peer/ca.crt")
         self.assertNotIn("ETCD_PEER_CLIENT_CERT_AUTH", settings(render(f"{peers},tls.peer.caFile="), 0))
+
+    def test_shared_secret_alone_turns_on_tls_between_members(self) -> None:
+        objects = render("tls.sharedSecret=tls")
+        pod = fields(objects["StatefulSet/etcd"]["spec"]["template"]["spec"])
+        self.assertEqual(pod["/volumes/shared/secret/secretName"], "tls")
+        file = pod["/containers/etcd/volumeMounts/shared/mountPath"] + "/tls.secret"
+        plain = render("")
+        expected = {name: re.sub(r"http(://[^,]*:2380)", r"https\1", it) for name, it in settings(plain, 0).items()}
+        self.assertEqual(settings(objects, 0), expected | {"ETCD_TLS_SECRET_FILE": file})
+        self.assertIn("as they were", template_among(release(plain), "tls.sharedSecret=tls").stderr)
+
+    def test_shared_secret_serves_clients_and_stays_out_of_the_admin_pod(self) -> None:
+        objects = render("tls.sharedSecret=tls,tls.client.enabled=true,config.tls-extra-names=db.example")
+        names = "etcd,etcd.default,etcd.default.svc,etcd.default.svc.cluster.local,db.example"
+        self.assertEqual(settings(objects, 0)["ETCD_TLS_EXTRA_NAMES"], names)
+        self.assertNotIn("ETCD_CERT_FILE", settings(objects, 0))
+        self.assertNotIn("Certificate/etcd-client", objects)
+        volumes = objects["Deployment/etcd-admin"]["spec"]["template"]["spec"]["volumes"]
+        only_ca = {"secretName": "tls", "items": [{"key": "ca.crt", "path": "ca.crt"}]}
+        self.assertEqual([it["secret"] for it in volumes if "secret" in it], [only_ca])
+
+    def test_side_with_a_certificate_does_not_use_the_shared_secret(self) -> None:
+        found = settings(render("tls.sharedSecret=tls,tls.client.enabled=true,tls.issuerRef.name=ca"), 0)
+        self.assertEqual([name for name in found if name.endswith("CERT_FILE")], ["ETCD_CERT_FILE"])
 
     def test_peers_refuse_other_certificates_of_the_issuer(self) -> None:
         objects = render(EVERYTHING)

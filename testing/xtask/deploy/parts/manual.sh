@@ -1,10 +1,11 @@
 # shellcheck shell=bash
-# The commands of docs/operating/kubernetes.md, with an S3 server for the archive.
+# The commands of docs/operating/kubernetes.md, with an S3 server for the archive. Helm installs with the TLS secret, and
+# the rendered chart with certificates from files.
 # shellcheck source=../common.sh
 . "$(dirname "$0")/../common.sh"
 page() { manual kubernetes "$@"; }
 admin() { kubectl exec deploy/etcd-admin -- etcdctl "$@"; }
-use_password() { etcdctl_options=(--user="root:$1") writer_options=(--password="$1" --ca="$PWD/client-ca.crt"); }
+use_password() { etcdctl_options=(--user="root:$1") writer_options=(--password="$1" --ca="$PWD/ca.crt"); }
 write() { start_writer "https://etcd.$namespace.svc.cluster.local:2379"; }
 
 set_value() { # a line for values.yaml, which replaces that of the same key
@@ -32,8 +33,11 @@ step "install"
 enter_namespace "$PART"
 python3 -B "$HERE/manual.py" print "$REPOSITORY/docs/operating/kubernetes.md" Install | sed "s|/prod|/$namespace|" >values.yaml
 page Install 2
-page "Issue or renew certificates"
 if is_rendered; then
+    set_value "$(python3 -B "$HERE/manual.py" print "$REPOSITORY/docs/operating/kubernetes.md" "Use your own certificates")"
+    page "Use your own certificates" 2
+    page "Use your own certificates" 3
+    cp client-ca.crt ca.crt
     page "Argo CD and helm template"
     set_value "existingCluster: true"
     upgrade -f values.yaml
@@ -47,12 +51,20 @@ check_cluster 3
 refuses 'user name is empty' kubectl exec etcd-0 -- etcdctl get key
 pods=$(pod_ids etcd-{0,1,2})
 
-step "renew the certificates"
-page "Issue or renew certificates"
-for pod in 0 1 2; do
-    eventually presents_new_certificate $pod 2379 client
-    eventually presents_new_certificate $pod 2380 peer
-done
+if is_rendered; then
+    step "renew the certificates"
+    page "Use your own certificates" 3
+    for pod in 0 1 2; do
+        eventually presents_new_certificate $pod 2379 client
+        eventually presents_new_certificate $pod 2380 peer
+    done
+else
+    step "add a second TLS secret"
+    openssl rand -hex 32 >>tls.secret
+    page "Change the TLS secret"
+    check_cluster 3
+    pods=$(pod_ids etcd-{0,1,2})
+fi
 
 step "scale"
 set_value "replicaCount: 5"
