@@ -154,9 +154,14 @@ impl Contender {
         }
     }
 
-    /// Whether the next step is the transaction that may create the key. No other step does.
-    pub fn is_entering(&self) -> bool {
-        matches!(self.state, State::Entering)
+    /// Whether the next step is a transaction that writes the key if it succeeds.
+    pub fn is_writing(&self) -> bool {
+        matches!(self.state, State::Entering | State::Writing { .. } | State::TakingOver)
+    }
+
+    /// The create revision of the key, or 0 before the first response.
+    pub fn created(&self) -> i64 {
+        self.created
     }
 
     /// Processes the response to the transaction of the last step.

@@ -7,21 +7,23 @@
 //!   is confirmed or the session ends.
 //! * No claim is given out during a deletion. The new call could otherwise overtake the deletion at another
 //!   member, and be granted the lock through a key that is about to disappear.
-//! * A deletion compares the key's create revision, so an attempt that arrives late spares the next key.
+//! * A deletion compares a revision of the key, so an attempt that arrives late spares the next key.
+//! * Unless the lock was granted here, a deletion spares a key that has been written since. Another client
+//!   with the same lease has then taken it over; see crate `lock_queue`.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use lock_queue::resign;
 use parking_lot::Mutex;
+use proto::etcdserverpb::TxnRequest;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::warn;
 
 use crate::call::jittered;
-use crate::{Client, Error};
+use crate::{Client, Error, txn};
 
 /// The timeout of a request in the background. It is longer than a member waits for a commit.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -65,13 +67,38 @@ impl Drop for LeaseKeys {
 #[derive(Debug, Default)]
 struct KeyState {
     claims: usize,
-    /// The key's latest known create revision, until its deletion begins.
-    created: Option<i64>,
+    /// The key that this client has to delete, until its deletion begins.
+    adopted: Option<Adopted>,
     /// The create revision with which the key has won an election, until the leader resigns.
     elected: Option<i64>,
     deletion: Option<Deletion>,
-    /// Whether a task watches for a creation that is committed late.
+    /// Whether a task watches for a write that is committed late.
     is_watched: bool,
+}
+
+/// A key that this client is responsible for. Responses arrive in any order, and the greatest value counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Adopted {
+    created: i64,
+    stage: Stage,
+}
+
+/// How far a call has come with its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stage {
+    /// It has written the key at this revision.
+    Written(i64),
+    Granted,
+}
+
+impl Adopted {
+    fn deletion(self, key: &[u8]) -> TxnRequest {
+        let is_ours = match self.stage {
+            Stage::Written(revision) => txn::mod_revision(key, txn::Equal, revision),
+            Stage::Granted => txn::create_revision(key, txn::Equal, self.created),
+        };
+        TxnRequest { compare: vec![is_ours], success: vec![txn::delete(key)], failure: vec![] }
+    }
 }
 
 /// The outcome of a deletion in progress. After a refusal, it may still change to success.
@@ -105,8 +132,8 @@ impl QueueKey {
     }
 
     /// Takes responsibility for the key that was created at this revision. Without a claim, it is deleted.
-    pub(crate) fn adopt(&self, created: i64) {
-        self.update(|state| state.created = state.created.max(Some(created)));
+    pub(crate) fn adopt(&self, created: i64, stage: Stage) {
+        self.update(|state| state.adopted = state.adopted.max(Some(Adopted { created, stage })));
     }
 
     /// Keeps the key even without a claim, because dropping an `Office` does not resign.
@@ -137,14 +164,14 @@ impl QueueKey {
             return result;
         }
 
-        match state.created {
-            Some(created) if state.elected != Some(created) => {
+        match state.adopted {
+            Some(adopted) if state.elected != Some(adopted.created) => {
                 let (outcome, deletion) = watch::channel(None);
-                state.created = None;
+                state.adopted = None;
                 state.elected = None;
                 state.deletion = Some(deletion);
                 // A guard may be dropped on a thread that has no runtime.
-                tasks::spawn_on(&self.client.core.runtime, self.clone().delete(created, outcome));
+                tasks::spawn_on(&self.client.core.runtime, self.clone().delete(adopted, outcome));
             }
             None if !state.is_watched => drop(states.remove(&self.key)),
             _ => {}
@@ -152,10 +179,10 @@ impl QueueKey {
         result
     }
 
-    async fn delete(self, created: i64, outcome: watch::Sender<Option<Result<(), Error>>>) {
+    async fn delete(self, adopted: Adopted, outcome: watch::Sender<Option<Result<(), Error>>>) {
         let client = self.client.with_timeout(ATTEMPT_TIMEOUT);
         let result = loop {
-            let Err(error) = client.repeatable_txn(resign(self.key.clone(), created)).await else {
+            let Err(error) = client.repeatable_txn(adopted.deletion(&self.key)).await else {
                 break Ok(());
             };
             warn!(%error, "cannot leave the lock queue");

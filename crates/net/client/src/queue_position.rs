@@ -1,15 +1,17 @@
 //! Waits in the queue for a lock or an election. Crate `lock_queue` decides on each step, and this module
 //! carries out the steps with the client.
 //!
-//! A call may be dropped at any await. So every key that it may have created is reported to
+//! A call may be dropped at any await. So every key that it may have written is reported to
 //! [`crate::queue_keys`], which deletes those that nobody needs.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 
 use bytes::Bytes;
 use lock_queue::{Contender, Grant, LockStep, Queue};
+use parking_lot::Mutex;
 use proto::etcdserverpb::watch_create_request::FilterType;
-use proto::etcdserverpb::{TxnRequest, TxnResponse, WatchCreateRequest};
+use proto::etcdserverpb::{TxnRequest, WatchCreateRequest};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tracing::debug;
@@ -18,8 +20,8 @@ use types::ErrorKind;
 use crate::Error;
 use crate::call::jittered;
 use crate::keys::get;
-use crate::queue_keys::{ATTEMPT_TIMEOUT, Claim, QueueKey, RETRY_WAIT};
-use crate::session::{Session, ranges};
+use crate::queue_keys::{ATTEMPT_TIMEOUT, Claim, QueueKey, RETRY_WAIT, Stage};
+use crate::session::Session;
 
 /// Whether to wait or to fail if other sessions are ahead in the queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,8 +53,14 @@ impl Session {
                 Err(error) => Err(error),
             }
         };
-        self.during(Box::pin(work)).await
+        self.during(into_sync(work)).await
     }
+}
+
+/// Makes a future `Sync`, which callers may require of `lock` and `campaign`. The mutex is never locked.
+fn into_sync<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let mut future = Mutex::new(Box::pin(future));
+    poll_fn(move |context| future.get_mut().as_mut().poll(context))
 }
 
 /// Carries out the contender's steps until the session is first in the queue.
@@ -60,12 +68,12 @@ async fn contend(key: &QueueKey, mut contender: Contender, if_locked: IfLocked) 
     let client = &key.client;
     loop {
         match contender.step() {
-            LockStep::Txn(txn) if contender.is_entering() => {
+            LockStep::Txn(txn) if contender.is_writing() => {
                 // A task receives the response even if this call is dropped.
                 let (respond, response) = oneshot::channel();
                 let key = key.clone();
-                tasks::spawn(async move { drop(respond.send(create(&key, *txn).await)) });
-                contender.responded(response.await.unwrap_or(Err(Error::Closed))?);
+                tasks::spawn(async move { drop(respond.send(write(&key, contender, *txn).await)) });
+                contender = response.await.unwrap_or(Err(Error::Closed))?;
             }
             LockStep::Txn(txn) => match client.repeatable_txn(*txn).await {
                 Ok(response) => contender.responded(response),
@@ -81,7 +89,7 @@ async fn contend(key: &QueueKey, mut contender: Contender, if_locked: IfLocked) 
                 contender.woken();
             }
             LockStep::Granted(grant) => {
-                key.adopt(grant.created);
+                key.adopt(grant.created, Stage::Granted);
                 return Ok(grant);
             }
             LockStep::Lost | LockStep::GaveUp => return Err(Error::SessionExpired),
@@ -89,14 +97,15 @@ async fn contend(key: &QueueKey, mut contender: Contender, if_locked: IfLocked) 
     }
 }
 
-/// Carries out the transaction that creates the key unless it exists, and adopts the key.
-async fn create(key: &QueueKey, txn: TxnRequest) -> Result<TxnResponse, Error> {
+/// Carries out a step that may write the key, and adopts the key if it did. Returns the contender for its
+/// next step.
+async fn write(key: &QueueKey, mut contender: Contender, txn: TxnRequest) -> Result<Contender, Error> {
     // The first attempt is made alone, because a retry would hide that its outcome is unknown.
     let response = match key.client.txn(txn.clone()).await {
         Ok(response) => response,
         Err(error) if error.is_refusal() || error.is_unsent() => return Err(error),
         Err(error) => {
-            tasks::spawn(adopt_late_creations(key.clone()));
+            tasks::spawn(adopt_late_writes(key.clone()));
             if matches!(error, Error::Deadline(_)) {
                 return Err(error);
             }
@@ -104,24 +113,18 @@ async fn create(key: &QueueKey, txn: TxnRequest) -> Result<TxnResponse, Error> {
         }
     };
 
-    if response.succeeded {
-        key.adopt(response.header.unwrap_or_default().revision);
-        return Ok(response);
+    let is_written = response.succeeded;
+    let revision = response.header.unwrap_or_default().revision;
+    contender.responded(response);
+    if is_written {
+        key.adopt(contender.created(), Stage::Written(revision));
     }
-
-    // A key that was already first is left alone: another process with this lease may hold the lock.
-    let found: Vec<_> = ranges(response.clone()).flat_map(|range| range.kvs).collect();
-    if let [own, first] = &found[..]
-        && own.key != first.key
-    {
-        key.adopt(own.create_revision);
-    }
-    Ok(response)
+    Ok(contender)
 }
 
-/// Adopts the key whenever it appears, until the session ends. A write without a response may be committed
+/// Adopts the key whenever it is written, until the session ends. A write without a response may be committed
 /// at any later time, even after the lock was acquired and released again.
-async fn adopt_late_creations(key: QueueKey) {
+async fn adopt_late_writes(key: QueueKey) {
     let was_watched = key.set_watched(true);
     if was_watched {
         return;
@@ -129,7 +132,7 @@ async fn adopt_late_creations(key: QueueKey) {
 
     let watching = async {
         loop {
-            let Err(error) = watch_creations(&key).await;
+            let Err(error) = watch_writes(&key).await;
             debug!(%error, "cannot watch the key of a lock");
             sleep(jittered(RETRY_WAIT)).await;
         }
@@ -142,11 +145,11 @@ async fn adopt_late_creations(key: QueueKey) {
     key.set_watched(false);
 }
 
-async fn watch_creations(key: &QueueKey) -> Result<Infallible, Error> {
+async fn watch_writes(key: &QueueKey) -> Result<Infallible, Error> {
     let client = key.client.with_timeout(ATTEMPT_TIMEOUT).requiring_leader();
     let found = client.range(get(key.key.clone())).await?;
     if let Some(kv) = found.kvs.first() {
-        key.adopt(kv.create_revision);
+        key.adopt(kv.create_revision, Stage::Written(kv.mod_revision));
     }
 
     let request = WatchCreateRequest {
@@ -159,7 +162,7 @@ async fn watch_creations(key: &QueueKey) -> Result<Infallible, Error> {
     loop {
         let mut response = watcher.next().await.unwrap_or(Err(Error::Closed))?;
         if let Some(kv) = response.events.pop().and_then(|event| event.kv) {
-            key.adopt(kv.create_revision);
+            key.adopt(kv.create_revision, Stage::Written(kv.mod_revision));
         }
     }
 }

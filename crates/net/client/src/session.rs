@@ -57,8 +57,10 @@ impl Session {
         Self::of_lease(client, lease).await
     }
 
-    /// Starts a session with an existing lease. Sessions with one lease count as one holder of a lock. If
-    /// they belong to different clients, either one releases the lock for both.
+    /// Starts a session with an existing lease. Sessions with one lease count as one holder of a lock.
+    ///
+    /// Different clients should not use one lease for the same lock, because either one releases it for both.
+    /// A client whose request for that lock has had no response also releases it whenever the other takes it.
     pub async fn of_lease(client: &Client, lease: i64) -> Result<Self, Error> {
         let kept = client.keep_alive(lease).await?;
         let (ends, end) = watch::channel(None);

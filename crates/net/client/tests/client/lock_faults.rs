@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::path::Path;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ on_each_server! {
     lock_becomes_free_when_calls_are_canceled_under_faults,
     lock_becomes_free_after_a_failed_release_and_a_late_write,
     lock_is_held_until_its_last_guard_is_gone,
+    lock_call_that_is_canceled_spares_another_client_with_its_lease,
     election_is_kept_until_the_leader_resigns,
 }
 
@@ -235,6 +236,53 @@ async fn lock_is_held_until_its_last_guard_is_gone(program: &Path) {
     // This thread has no runtime.
     std::thread::spawn(|| drop(lock)).join().unwrap();
     becomes_free(&client).await;
+}
+
+async fn lock_call_that_is_canceled_spares_another_client_with_its_lease(program: &Path) {
+    let (server, client) = start(program).await;
+    let other = Session::new(&client, TTL_SECS).await.unwrap();
+    let first = Session::new(&client, TTL_SECS).await.unwrap();
+    let second_client = Client::connect(Config::new([server.endpoint()])).await.unwrap();
+    let second = Session::of_lease(&second_client, first.lease()).await.unwrap();
+    let key = format!("{NAME}/{:x}", first.lease());
+    let held = other.lock(NAME).await.unwrap();
+
+    // If both give up, the one that wrote last deletes the key.
+    let earlier = run_until_version(first.lock(NAME), &client, &key, 1).await;
+    let later = run_until_version(second.lock(NAME), &client, &key, 2).await;
+    drop((earlier, later));
+    reaches_version(&client, &key, 0).await;
+
+    let earlier = run_until_version(first.lock(NAME), &client, &key, 1).await;
+    let later = run_until_version(second.lock(NAME), &client, &key, 2).await;
+    held.unlock().await.unwrap();
+    let lock = later.await.unwrap();
+    drop(earlier);
+
+    // This call waits for the deletion that the canceled one has begun.
+    let _same_lock = first.lock(NAME).await.unwrap();
+    let check = TxnRequest { compare: vec![lock.is_owner()], ..TxnRequest::default() };
+    assert!(client.txn(check).await.unwrap().succeeded, "the key of a held lock was deleted");
+}
+
+/// Returns `call`, unfinished, once `key` has this version. The bounds check the auto traits of its future.
+async fn run_until_version<F>(call: F, client: &Client, key: &str, version: i64) -> Pin<Box<F>>
+where
+    F: Future + Send + Sync,
+{
+    let mut call = Box::pin(call);
+    tokio::select! {
+        _ = &mut call => panic!("the call did not wait"),
+        () = reaches_version(client, key, version) => call,
+    }
+}
+
+async fn reaches_version(client: &Client, key: &str, version: i64) {
+    let has_version = async || {
+        let found = client.kv().get(key).await.unwrap().map_or(0, |kv| kv.version);
+        if found == version { Ok(()) } else { Err(format!("{found} instead of {version}")) }
+    };
+    eventually("the key has its version", has_version).await.unwrap();
 }
 
 async fn election_is_kept_until_the_leader_resigns(program: &Path) {
