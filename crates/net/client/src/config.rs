@@ -37,7 +37,8 @@ pub struct Config {
     /// the wait for the first connection.
     pub call_timeout: Option<Duration>,
     /// How long a connection may be silent before the client sends a ping. The default and the minimum are
-    /// ten seconds. With `None`, no pings are sent, and a watch stays with a member that hangs.
+    /// ten seconds, and it doubles whenever a server closes a connection for too many pings. With `None`, no
+    /// pings are sent, and a watch stays with a member that hangs.
     pub keep_alive_interval: Option<Duration>,
     /// How long the response to a ping may take before the connection counts as lost. Zero means the default.
     /// On Linux, a client that sends pings also gives TCP this long to deliver any data.

@@ -20,9 +20,10 @@ use tokio::time::timeout;
 use tonic::body::Body;
 
 use crate::HttpProxy;
-use crate::config::{KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT};
+use crate::config::KEEP_ALIVE_TIMEOUT;
 use crate::endpoint::{Address, Endpoint};
 use crate::error::{Cause, PROXY_FAILURE, SILENT_SERVER};
+use crate::pings::{PingInterval, is_too_many_pings};
 
 pub(crate) type SendRequest = http2::SendRequest<Body>;
 
@@ -39,7 +40,7 @@ pub(crate) struct Dialer {
     pub http_proxy: HttpProxy,
     /// The time after which an attempt to connect is reported as failed. Zero means no limit.
     pub timeout: Duration,
-    pub keep_alive_interval: Option<Duration>,
+    pub ping_interval: Option<PingInterval>,
     pub keep_alive_timeout: Duration,
     pub keep_alive_while_idle: bool,
     /// Whether connections carry the [`OPERATOR_MARK`], so that a member accepts them even while it is out of
@@ -127,13 +128,15 @@ impl Dialer {
         let (first_byte, mut first_byte_read) = oneshot::channel();
         let last_error = Arc::new(Mutex::new(None));
         let socket = ObservedSocket { socket, first_byte: Some(first_byte), last_error: last_error.clone() };
+        let ping_interval = self.ping_interval.clone();
+        let used_interval = ping_interval.as_ref().map(PingInterval::get);
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
             .max_concurrent_streams(self.is_operator.then_some(OPERATOR_MARK))
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
-            .keep_alive_interval(self.keep_alive_interval.map(|time| time.max(KEEP_ALIVE_INTERVAL)))
+            .keep_alive_interval(used_interval)
             .keep_alive_timeout(self.ping_timeout())
             .keep_alive_while_idle(self.keep_alive_while_idle);
         let (sender, mut connection) = builder
@@ -158,6 +161,12 @@ impl Dialer {
         let (ends, ended) = oneshot::channel();
         tasks::spawn(async move {
             let end = connection.await.err().map(|error| last_source(&error));
+            if end.as_deref().is_some_and(is_too_many_pings)
+                && let (Some(interval), Some(used)) = (ping_interval, used_interval)
+            {
+                interval.back_off(used);
+            }
+
             let last_error = last_error.lock().take().or(end);
             let cause = last_error.unwrap_or_else(|| "the server closed the connection".to_owned());
             // Ignore the error: the receiver may have been dropped.
@@ -280,7 +289,7 @@ impl Dialer {
         // As in grpc-go, a request to a machine that has vanished fails without waiting for the next ping.
         // Where the system refuses the option, the ping still ends the connection.
         #[cfg(target_os = "linux")]
-        if self.keep_alive_interval.is_some() {
+        if self.ping_interval.is_some() {
             let _ = socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(self.ping_timeout()));
         }
         Ok(Box::new(socket))

@@ -51,6 +51,7 @@ mod local_copy;
 mod lock;
 mod login;
 mod namespace;
+mod pings;
 mod queue_keys;
 mod queue_position;
 mod renewal_stream;
@@ -99,6 +100,7 @@ use crate::endpoint::Endpoint;
 use crate::error::INVALID_ENDPOINT;
 use crate::login::Login;
 use crate::namespace::Namespace;
+use crate::pings::PingInterval;
 use crate::queue_keys::KeysByLease;
 
 /// A client of one cluster. Cheap to clone; all clones share their connections.
@@ -332,7 +334,7 @@ fn dialer(http_proxy: HttpProxy, config: &Config, endpoints: &[Endpoint]) -> Res
         has_identity: settings.client_identity.is_some() || settings.identity.is_some(),
         timeout: config.dial_timeout,
         http_proxy,
-        keep_alive_interval: config.keep_alive_interval,
+        ping_interval: config.keep_alive_interval.map(PingInterval::new),
         keep_alive_timeout: config.keep_alive_timeout,
         keep_alive_while_idle: config.keep_alive_while_idle,
         is_operator: false,
