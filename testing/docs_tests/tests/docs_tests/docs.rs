@@ -37,7 +37,10 @@ pub(crate) fn trials(
         Trial::test("code_on_the_pages_is_from_tested_programs", program_code),
     ];
     for page in pages()? {
-        let name = format!("the_commands_of {}", shown(&page));
+        let Some(name) = trial_name(&page)? else {
+            continue;
+        };
+
         if FOR_ANY_TOOL.contains(&&*shown(&page)) {
             let (name, page) = (format!("{name} with etcd's own tools"), page.clone());
             let run = move || run(others.as_ref().map_err(Failed::from)?, &page);
@@ -52,6 +55,20 @@ pub(crate) fn trials(
         });
     }
     Ok(trials)
+}
+
+/// The name of the trial that runs a page's commands, or `None` if none can run here. The name counts the
+/// blocks that are left out, so that "ok" claims no more than was run.
+fn trial_name(page: &Path) -> Result<Option<String>, String> {
+    let name = format!("the_commands_of {}", shown(page));
+    let blocks = page_blocks(page).map_err(|error| format!("{name}: {error}"))?;
+    let left_out = blocks.iter().filter(|block| block.kind == Kind::Elsewhere).count();
+
+    Ok(match left_out {
+        _ if left_out == blocks.len() => None,
+        0 => Some(name),
+        _ => Some(format!("{name} except {left_out} of {} blocks", blocks.len())),
+    })
 }
 
 /// Every page for users.
@@ -103,10 +120,7 @@ pub(crate) fn page_blocks(page: &Path) -> Result<Vec<Block>, String> {
 
 fn run(programs: &Programs, page: &Path) -> Told {
     let blocks = page_blocks(page)?;
-    let is_here = |block: &Block| block.kind != Kind::Elsewhere;
-    if !blocks.iter().any(is_here) {
-        return Ok(());
-    }
+
     // The page about ports is about the members of Compose.
     let prelude = if page.ends_with("ports.md") {
         start(&Member::of_compose(&yaml(&read("deploy/compose/docker-compose.yml")?)?))
@@ -234,6 +248,8 @@ fn explained_messages() -> Told {
     let mut unknown = Vec::new();
     for page in TROUBLESHOOTING {
         let text = read(page)?;
+        assert!(text.contains("\n\n| msg |"), "{page}: the tables were not found");
+
         let tables = text.split("\n\n").filter(|part| part.starts_with("| msg |"));
         let cells = tables.flat_map(|table| table.lines().skip(2).filter_map(|row| row.split(" | ").next()));
         for found in cells.flat_map(|cell| quoted.captures_iter(cell)) {
