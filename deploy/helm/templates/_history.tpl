@@ -46,12 +46,13 @@ on to the next revision until the release is uninstalled. Only they and NAME-ser
 
 {{/*
 Is not empty if the pods read NAME-served. Pods that read only NAME-members are not restarted for it, since a rollback to their
-installation would remove it from them anyway.
+installation would remove it from them anyway. Neither are those of `helm template`, which never renders that object.
 */}}
 {{- define "keelson.podsReadServed" -}}
 {{- $name := include "keelson.name" . -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "template" "spec" "containers" list | toJson -}}
-{{- if or (contains (print $name "-served" | quote) $running) (not (contains (print $name "-members" | quote) $running)) }}true{{ end -}}
+{{- $wouldRestart := and (contains (print $name "-members" | quote) $running) (not (contains (print $name "-served" | quote) $running)) -}}
+{{- if and (include "keelson.seesKubernetes" .) (not $wouldRestart) }}true{{ end -}}
 {{- end }}
 
 {{/* Is not empty if any of the pods would get an existing volume. */}}

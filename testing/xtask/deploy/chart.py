@@ -178,9 +178,9 @@ class Chart(unittest.TestCase):
     def test_objects_do_not_depend_on_a_cluster_that_has_not_served(self) -> None:
         running = {"StatefulSet/etcd": render("replicaCount=3")["StatefulSet/etcd"]}
         claim: dict[str, Any] = {"PersistentVolumeClaim/data-etcd-0": {"metadata": {}}}
-        for objects in [claim, claim | running]:
-            for values in ["replicaCount=1", "replicaCount=5", "existingCluster=true"]:
-                self.assertEqual(template_among(objects, values).stdout, template(values).stdout)
+        for values in ["replicaCount=1", "replicaCount=5", "existingCluster=true"]:
+            self.assertEqual(template_among(claim, values).stdout, template_among({}, values).stdout)
+            self.assertEqual(template_among(claim | running, values).stdout, template(values).stdout)
 
     def test_cluster_that_has_served_is_not_bootstrapped_again(self) -> None:
         installed = render("")
@@ -192,7 +192,7 @@ class Chart(unittest.TestCase):
         self.assertEqual(by_kind_and_name(template("", CHART, "--is-upgrade").stdout), without_hook)
 
     def test_rollback_to_the_installation_does_not_permit_another_bootstrap(self) -> None:
-        installed = render("")
+        installed = by_kind_and_name(template_among({}, "").stdout)
         installed["ConfigMap/etcd-members"]["metadata"]["uid"] = "1234"
         hook = render("", release(installed))["ConfigMap/etcd-served"]
         self.assertIn("pre-upgrade", hook["metadata"]["annotations"]["helm.sh/hook"])
@@ -208,10 +208,10 @@ class Chart(unittest.TestCase):
         self.assertNotIn("data", reinstalled["ConfigMap/etcd-served"])
         self.assertEqual(state(reinstalled), "new")
 
-    def test_pods_of_an_older_chart_are_not_restarted_for_the_rollback_protection(self) -> None:
+    def test_rollback_protection_restarts_no_pods_of_helm_template_or_an_older_chart(self) -> None:
         old = render("")
         pod = old["StatefulSet/etcd"]["spec"]["template"]
-        pod["spec"]["containers"][0]["envFrom"].pop()
+        self.assertEqual(pod["spec"]["containers"][0]["envFrom"], [{"configMapRef": {"name": "etcd-members"}}])
         self.assertEqual(render("", release(old))["StatefulSet/etcd"]["spec"]["template"], pod)
 
     def test_restore_in_an_upgrade_is_rendered_or_refused(self) -> None:

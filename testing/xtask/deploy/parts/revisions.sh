@@ -24,9 +24,13 @@ runs_version 0.4.0
 upgrade
 check_cluster 3
 
-step "the chart renders the same with and without the cluster, except for its note on the old image"
-equal "$(helm get manifest etcd | grep -v keelson/image-of-0.4.0 | grep .)" \
-    "$(helm template etcd "$CHART" -n revisions --is-upgrade --skip-tests "${values[@]}" | grep .)"
+step "the chart renders the same with and without the cluster, except for its note on the old image and the rollback protection"
+comparable() {
+    sed -z 's/ *- configMapRef:\n *name: etcd-served\n *optional: true\n//g' |
+        grep -v -e keelson/image-of-0.4.0 -e keelson/pod-checksum -e '^$'
+}
+equal "$(helm get manifest etcd | comparable)" \
+    "$(helm template etcd "$CHART" -n revisions --is-upgrade --skip-tests "${values[@]}" | comparable)"
 
 step "rollbacks change the size"
 upgrade --set replicaCount=1
