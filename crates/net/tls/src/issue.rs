@@ -6,7 +6,7 @@ use std::ops::Range;
 use KeyUsagePurpose::{CrlSign, DigitalSignature, KeyCertSign, KeyEncipherment};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, SanType,
+    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::PrivateKeyDer;
@@ -91,7 +91,8 @@ impl<'a> NewCertificate<'a> {
     /// Generates a key pair and a certificate for it, signed by `issuer`, or self-signed if `issuer` is
     /// `None`.
     pub fn issue(&self, issuer: Option<&IssuedCertificate>) -> Result<IssuedCertificate, IssueError> {
-        self.issue_for(KeyPair::generate()?, issuer)
+        // The curve is named, because rcgen's default is one that some clients do not offer.
+        self.issue_for(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?, issuer)
     }
 
     /// Like [`Self::issue`], for an existing key.
@@ -197,6 +198,12 @@ mod tests {
         assert!(check(&authority, Purpose::Client, 999).is_err());
         let other = NewCertificate::authority("ca", validity).issue(None).unwrap();
         assert!(check(&other, Purpose::Client, 2_000_000_000).is_err());
+    }
+
+    #[test]
+    fn issued_certificates_have_p256_keys() {
+        let issued = NewCertificate::member("m1", &[], 0..1).issue(None).unwrap();
+        assert_eq!(KeyPair::from_pem(&issued.key_pem()).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);
     }
 
     #[test]
