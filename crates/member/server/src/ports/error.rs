@@ -8,6 +8,11 @@ use thiserror::Error;
 /// the connections that it opens itself.
 pub(crate) const RESERVED_FILES: u64 = 150;
 
+/// Follows etcd's text for a missing certificate. It also fits if a leftover flag keeps the port from using
+/// the secret.
+const SECRET_CURE: &str =
+    "or set KEELSON_TLS_SECRET or --tls-secret-file, and remove this port's certificate flags";
+
 #[derive(Debug, Error)]
 pub enum ListenError {
     /// The message begins like etcd's, because scripts search for that text.
@@ -15,13 +20,20 @@ pub enum ListenError {
     Bind { address: String, kind: std::io::ErrorKind, problem: String, flag: &'static str, advice: String },
     #[error("listen tcp: {error} ({flag})")]
     Lookup { error: NameError, flag: &'static str },
-    #[error("TLS key/cert (--cert-file, --key-file) must be provided for client url {0} with HTTPS scheme")]
+    #[error(
+        "TLS key/cert (--cert-file, --key-file) must be provided for client url {0} with HTTPS scheme; \
+         {SECRET_CURE}, such as --client-cert-auth and --trusted-ca-file"
+    )]
     ClientTls(Url),
     /// The metrics port uses the TLS settings of clients.
-    #[error("client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url {0}")]
+    #[error(
+        "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url {0}; \
+         {SECRET_CURE}, such as --client-cert-auth and --trusted-ca-file"
+    )]
     MetricsTls(Url),
     #[error(
-        "TLS key/cert (--peer-cert-file, --peer-key-file) must be provided for peer url {0} with HTTPS scheme"
+        "TLS key/cert (--peer-cert-file, --peer-key-file) must be provided for peer url {0} with HTTPS \
+         scheme; {SECRET_CURE}, such as --peer-trusted-ca-file"
     )]
     PeerTls(Url),
     #[error(transparent)]

@@ -367,18 +367,21 @@ fn listen_errors_name_url_and_flag() {
     assert_eq!(
         clients,
         "TLS key/cert (--cert-file, --key-file) must be provided for client url https://127.0.0.1:0 with \
-         HTTPS scheme"
+         HTTPS scheme; or set KEELSON_TLS_SECRET or --tls-secret-file, and remove this port's \
+         certificate flags, such as --client-cert-auth and --trusted-ca-file"
     );
     let metrics = refusal(|config| config.listen_metrics_urls = urls("https://127.0.0.1:0"));
     assert_eq!(
         metrics,
         "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url \
-         https://127.0.0.1:0"
+         https://127.0.0.1:0; or set KEELSON_TLS_SECRET or --tls-secret-file, and remove this port's \
+         certificate flags, such as --client-cert-auth and --trusted-ca-file"
     );
     let peers = refusal(|config| config.listen_peer_urls = urls("https://127.0.0.1:0"));
     assert!(
         peers.starts_with("TLS key/cert (--peer-cert-file, --peer-key-file) must be provided for peer url")
     );
+    assert!(peers.contains("KEELSON_TLS_SECRET"), "{peers}");
     let same = refusal(|config| config.listen_client_http_urls = config.listen_client_urls.clone());
     assert_eq!(
         same,

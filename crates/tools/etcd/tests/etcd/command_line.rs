@@ -324,7 +324,8 @@ fn check_config_finds_the_errors_of_a_start() {
         (
             &["--listen-metrics-urls=https://127.0.0.1:1"],
             "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url \
-             https://127.0.0.1:1",
+             https://127.0.0.1:1; or set KEELSON_TLS_SECRET or --tls-secret-file, and remove this port's \
+             certificate flags, such as --client-cert-auth and --trusted-ca-file",
         ),
         (
             &["--listen-client-http-urls=http://localhost:2379"],
