@@ -26,6 +26,11 @@ pub fn apply(flags: &Flags, config: &mut Config) -> Result<(), String> {
         hosts.push(certificate_host(name).map_err(|error| format!("--tls-extra-names: {error}"))?);
     }
 
+    if config.peer_tls.auto && config.peer_tls.settings.identity.is_none() {
+        let reason = "it overrides the TLS secret, and admits any caller to the peer port";
+        warn_adjusted("peer-auto-tls", reason);
+    }
+
     for (port, tls) in [(Port::Peer, &mut config.peer_tls), (Port::Client, &mut config.client_tls)] {
         if has_certificate_flags(port, tls) {
             info!(port = port.name(), "this port has certificate flags, and does not use the TLS secret");
