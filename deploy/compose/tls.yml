@@ -6,7 +6,11 @@
 #   docker exec etcd1 etcdutl tls ca >ca.crt
 #   etcdctl --endpoints=https://127.0.0.1:2379 --cacert=ca.crt endpoint health
 #
-# A cluster stores its peer URLs. If yours already runs without TLS, first change them as that page describes.
+# If your cluster already runs without TLS, those commands would stop it, because it has stored its http peer URLs. Instead:
+#   1. Add http://0.0.0.0:2380 to ETCD_LISTEN_PEER_URLS below, and run `up -d etcdN` for one member at a time.
+#   2. For each member, run `etcdctl member update ID --peer-urls=https://etcdN:2380`.
+#   3. Remove the added URL, and run `up -d etcdN` for one member at a time again.
+#
 # The members have no capability to read another user's file, so the directory protects the secret, not its mode.
 x-settings: &settings
   ETCD_TLS_SECRET_FILE: /run/secrets/tls-secret
@@ -16,6 +20,8 @@ x-settings: &settings
   ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379,https://0.0.0.0:2379
   ETCD_LISTEN_PEER_URLS: https://0.0.0.0:2380
   ETCD_INITIAL_CLUSTER: etcd1=https://etcd1:2380,etcd2=https://etcd2:2380,etcd3=https://etcd3:2380
+  # With this, a member that has lost its volume is also replaced in a cluster that began with http URLs.
+  ETCD_JOIN_TIMEOUT: 1h
 
 services:
   etcd1:

@@ -41,13 +41,14 @@ const PLATFORMS: [Asked; 5] = [
     ("every_alert_is_raised_when_it_should", "promtool", alerts_are_raised),
 ];
 
-const PROCESSES: [Started; 10] = [
+const PROCESSES: [Started; 11] = [
     ("the_members_of_compose_make_a_cluster", &[], compose_runs),
     ("the_pods_of_kubernetes_make_a_cluster", &[], pods_run),
     ("a_fourth_pod_joins_as_the_manifest_says", &[], a_fourth_pod_joins),
     ("the_static_pod_serves_with_certificates", &[], static_pod_runs),
     ("the_members_of_compose_fill_an_archive", &[], archive::compose_archives),
     ("the_members_of_compose_get_tls_from_a_secret", &[], tls::compose_has_tls),
+    ("compose_replaces_a_member_after_the_switch_to_tls", &[], tls::compose_replaces_after_switch),
     ("the_pods_of_kubernetes_fill_an_archive", &[], archive::pods_archive),
     ("the_procfile_makes_a_cluster", &[], procfile_runs),
     ("the_packages_settings_make_a_server_that_tells_systemd", &[], settings_run),

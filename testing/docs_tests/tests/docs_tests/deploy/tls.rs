@@ -25,3 +25,41 @@ pub(crate) fn compose_has_tls(programs: &Programs) -> Told {
     ";
     Ok(sandbox::run(programs, &prelude, &commands(script))?)
 }
+
+/// The IDs of this cluster come from its http URLs, so the overlay's URLs describe another one.
+pub(crate) fn compose_replaces_after_switch(programs: &Programs) -> Told {
+    let mut members = compose_with("deploy/compose/tls.yml", "tls-secret")?;
+    for member in &mut members {
+        member.env.insert("ETCD_TLS_SECRET_FILE".into(), "tls.secret".into());
+        member.env.insert("ETCD_AUTO_REPLACE_DELAY".into(), "1s".into());
+    }
+    let with_overlay = members[2].start();
+
+    let mut prelude = "etcdutl tls keygen tls.secret\n".to_owned();
+    for member in &mut members {
+        for value in member.env.values_mut() {
+            *value = value.replace("https://etcd", "http://etcd");
+        }
+        member.env.insert("ETCD_LISTEN_PEER_URLS".into(), "http://0.0.0.0:2380,https://0.0.0.0:2380".into());
+        let host = &member.host;
+        prelude += &format!("{{ {} }} >{host}.log 2>&1\necho $! >\"$HERE/{host}.pid\"\n", member.start());
+    }
+
+    let script = format!(
+        "
+        export ETCDCTL_ENDPOINTS=http://etcd3:2379
+        for host in etcd1 etcd2 etcd3; do
+            ETCDCTL_ENDPOINTS=http://$host:2379 eventually etcdctl put key value
+        done
+        etcdctl member list >listed
+        for host in etcd1 etcd2 etcd3; do
+            eventually etcdctl member update $(grep $host listed | cut -d, -f1) --peer-urls=https://$host:2380
+        done
+        stop etcd3
+        rm -r etcd3-etcd-data
+        {{ {with_overlay} }} >etcd3.log 2>&1
+        eventually etcdctl put key again
+        "
+    );
+    Ok(sandbox::run(programs, &prelude, &commands(&script))?)
+}
