@@ -148,8 +148,8 @@ impl Compactor {
 }
 
 fn is_worth_compacting(facts: &Facts) -> bool {
-    let Fill { in_use_bytes, quota_bytes, .. } = facts.fullest;
-    let room = if facts.has_alarm { 0 } else { quota_bytes.saturating_sub(in_use_bytes) };
+    let Fill { bytes, quota_bytes, .. } = facts.fullest;
+    let room = if facts.has_alarm { 0 } else { quota_bytes.saturating_sub(bytes) };
     facts.history_bytes >= (room / ROOM_DIVISOR).max(quota_bytes / QUOTA_DIVISOR)
 }
 
@@ -224,6 +224,10 @@ mod tests {
         assert_eq!(with(1000, 2, true), Blocked(Obstacle::LiveKeys));
         assert_eq!(with(950, 20, false), Compact(900));
         assert_eq!(with(910, 20, true), Compact(900), "this is enough to clear the alarm");
+
+        // The quota applies to the files, and a rewrite leaves some compacted records in them.
+        let fullest = fill(980, 940);
+        assert_eq!(decision(|it| *it = Facts { fullest, history_bytes: 10, ..*it }), Compact(900));
     }
 
     #[test]

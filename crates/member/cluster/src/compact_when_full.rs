@@ -71,8 +71,8 @@ struct Driver {
 #[derive(Clone, Copy)]
 struct HistorySize {
     bytes: u64,
-    /// The size of the store at that time.
-    store_bytes: u64,
+    /// The part of the store that was in use at that time.
+    in_use_bytes: u64,
     next_at: Instant,
 }
 
@@ -129,26 +129,26 @@ impl Driver {
         stores.into_iter().max_by_key(|(_, fill)| fill.in_use_percent())
     }
 
-    /// Returns the uncompressed size of all changes but the live keys. `None` if the keys can't be counted
-    /// now, as when a compaction interferes.
+    /// Returns the uncompressed size of the changes that a compaction could drop. `None` if the keys can't be
+    /// counted now, as when a compaction interferes.
     async fn measure_history(&mut self) -> Option<u64> {
         let began = Instant::now();
-        let store_bytes = self.replica.store.size();
-        if let Some(last) = self.history.filter(|it| began < it.next_at || it.store_bytes == store_bytes) {
-            return Some(last.bytes);
+        let in_use_bytes = self.replica.store.size_in_use();
+        if let Some(last) = self.history.filter(|it| began < it.next_at || it.in_use_bytes == in_use_bytes) {
+            let freed_since = last.in_use_bytes.saturating_sub(in_use_bytes);
+            return Some(last.bytes.saturating_sub(freed_since));
         }
 
         let replica = self.replica.clone();
         let measure = move || {
             let Replica { prefix_counts, mvcc, status, store, .. } = &*replica;
             prefix_counts.take_census(mvcc, &Pacer::new(status), replica.now_ms()).ok()?;
-            let all_bytes = store.backlog().bytes + store.plain_bytes();
-            Some(all_bytes.saturating_sub(live_record_bytes(&replica)))
+            Some(store.plain_bytes_in_use().saturating_sub(live_record_bytes(&replica)))
         };
         let bytes = tasks::run_blocking(measure).await.ok()??;
 
         let next_at = Instant::now() + began.elapsed() * COUNT_PAUSE_FACTOR;
-        self.history = Some(HistorySize { bytes, store_bytes, next_at });
+        self.history = Some(HistorySize { bytes, in_use_bytes, next_at });
         Some(bytes)
     }
 

@@ -236,6 +236,16 @@ impl Segment {
         self.liveness.lock().live_bytes
     }
 
+    /// Bytes that the live changes would have without compression.
+    pub(crate) fn live_plain_bytes(&self) -> u64 {
+        if self.file.dictionary.is_empty() {
+            return self.live_bytes();
+        }
+        let dead = self.liveness.lock().dead.clone();
+        let live = (0..self.revisions.len()).filter(|i| !dead.contains(*i));
+        live.map(|i| HEADER_LEN as u64 + u64::from(self.revisions.kv_len(i))).sum()
+    }
+
     /// The dead (compacted) changes, or `None` if there are none.
     pub(crate) fn dead_changes(&self) -> Option<DeadChanges> {
         let liveness = self.liveness.lock();

@@ -185,6 +185,17 @@ impl Store {
         sealed.sum::<u64>() + state.open.plain_bytes
     }
 
+    /// Bytes that the changes which are not compacted would have without compression. This visits each change
+    /// of the compressed segments.
+    pub fn plain_bytes_in_use(&self) -> u64 {
+        let state = self.state.read();
+        let unsealed = state.open.live_plain_bytes() + state.tail.unsynced_live_bytes();
+        let sealed = Arc::clone(&state.sealed);
+        drop(state);
+
+        unsealed + sealed.iter().map(|segment| segment.live_plain_bytes()).sum::<u64>()
+    }
+
     /// Bytes of the segments that begin at or before `revision` and are still waiting to be compressed.
     pub fn uncompressed_bytes(&self, revision: i64) -> u64 {
         if !self.options.compression {

@@ -138,6 +138,7 @@ impl Model {
             let live: u64 = all.iter().map(|change| u64::from(change.len())).sum();
             let segment_head = 32;
             assert!(store.size_in_use() <= segment_head + live);
+            assert_eq!(store.plain_bytes_in_use(), live);
         }
         store.check();
     }
