@@ -14,9 +14,8 @@ mod write_bytes;
 pub mod write_coalescing;
 mod write_limit;
 
-use std::time::Duration;
-
 use large_reads::LargeReads;
+use replica::Replica;
 use response_memory::ResponseMemory;
 use write_limit::WriteLimit;
 
@@ -28,12 +27,12 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// A write waits for its turn for at most `write_timeout`.
-    pub fn new(large_reads: LargeReads, write_timeout: Duration, responses_bytes: u64) -> Self {
+    /// A write waits for its turn for at most the request timeout.
+    pub fn new(large_reads: LargeReads, replica: &Replica) -> Self {
         Admission {
-            response_memory: ResponseMemory::new(responses_bytes),
+            response_memory: ResponseMemory::new(replica.config.memory_limit.responses_bytes()),
             large_reads,
-            writes: WriteLimit::new(write_timeout),
+            writes: WriteLimit::new(replica.request_timeout(), replica.status.small_writes_elsewhere.clone()),
         }
     }
 }

@@ -3,6 +3,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+/// Far more IDs than a member issues while one of its proposals is in progress.
+const RECENT_IDS: u64 = 1 << 32;
+
 /// Counts up from a random number, which is chosen when the process starts.
 ///
 /// Two processes share an ID only if their 64-bit starting numbers happen to be close. With 1,000 starts that
@@ -21,6 +24,12 @@ impl RequestIds {
             id => id,
         }
     }
+
+    /// Whether this process has recently issued `id`.
+    pub(crate) fn has_issued(&self, id: u64) -> bool {
+        let age = self.0.load(Ordering::Relaxed).wrapping_sub(id);
+        (1..=RECENT_IDS).contains(&age)
+    }
 }
 
 /// A random number, or the time if the system has no random numbers.
@@ -37,5 +46,13 @@ mod tests {
     fn request_ids_skip_zero_when_they_wrap() {
         let ids = RequestIds::new(u64::MAX - 1);
         assert_eq!([(); 4].map(|()| ids.next()), [u64::MAX - 1, u64::MAX, 1, 2]);
+    }
+
+    #[test]
+    fn request_ids_of_other_members_are_told_apart() {
+        let ids = RequestIds::new(u64::MAX);
+        let own = [ids.next(), ids.next()];
+        assert_eq!(own.map(|id| ids.has_issued(id)), [true, true]);
+        assert_eq!([2, 1 << 63].map(|id| ids.has_issued(id)), [false, false]);
     }
 }

@@ -59,11 +59,7 @@ impl MemberParts {
             grpc_api::HandlerParts {
                 replica: replica.clone(),
                 access: access.clone(),
-                admission: Arc::new(Admission::new(
-                    large_reads,
-                    replica.request_timeout(),
-                    replica.config.memory_limit.responses_bytes(),
-                )),
+                admission: Arc::new(Admission::new(large_reads, &replica)),
                 slow_requests: insight.slow_requests.clone(),
                 times: times.clone(),
                 archiver: archiver.clone(),

@@ -3,7 +3,11 @@
 //! A write waits for all earlier entries of the log. So while several callers write, only a few megabytes may
 //! be in progress, and further writes wait here, where other callers can overtake them. A lone writer is not
 //! limited, because it delays no other writer, and is faster with more bytes in progress.
+//!
+//! All members share the log, so a small write through another member counts as a second caller. A large one
+//! does not, because a lone client may spread its writes over the members.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -33,14 +37,16 @@ static BYTES: logging::Limit = logging::Limit::new("bytes of writes in progress 
 pub(super) struct WriteBytes {
     /// The bytes of the counted writes that are in progress or waiting.
     pending: AtomicU64,
+    small_writes_elsewhere: Arc<AtomicU64>,
     writers: Mutex<RecentWriters>,
     shared: FairPool,
 }
 
 impl WriteBytes {
-    pub(super) fn new(places: usize, timeout: Duration) -> Self {
+    pub(super) fn new(places: usize, timeout: Duration, small_writes_elsewhere: Arc<AtomicU64>) -> Self {
         WriteBytes {
             pending: AtomicU64::new(0),
+            small_writes_elsewhere,
             writers: Mutex::default(),
             shared: FairPool::new(&BYTES, SHARED_BYTES_MAX, places, timeout),
         }
@@ -69,7 +75,8 @@ impl WriteBytes {
         bytes: u64,
     ) -> Result<Option<Permit>, ErrorKind> {
         // Small writes are recorded too, because their callers are the ones to protect.
-        let has_others = self.writers.lock().record(&requester.caller, Instant::now());
+        let elsewhere = self.small_writes_elsewhere.load(Relaxed);
+        let has_others = self.writers.lock().record(&requester.caller, elsewhere, Instant::now());
         if !has_others || bytes < COUNTED_BYTES_MIN {
             return Ok(None);
         }
@@ -91,19 +98,23 @@ impl Drop for PendingBytes<'_> {
 #[derive(Default)]
 struct RecentWriters {
     last: Option<(CallerId, Instant)>,
+    /// The number of small writes through other members at the time of the last write.
+    elsewhere: u64,
     /// The time of the latest write by a caller other than the last one.
     other_at: Option<Instant>,
 }
 
 impl RecentWriters {
     /// Records a write. Returns whether another caller counts as a writer.
-    fn record(&mut self, caller: &CallerId, now: Instant) -> bool {
+    fn record(&mut self, caller: &CallerId, elsewhere: u64, now: Instant) -> bool {
         let previous = self.last.replace((caller.clone(), now));
         if let Some((previous, at)) = previous
-            && previous != *caller
+            && (previous != *caller || elsewhere != self.elsewhere)
         {
             self.other_at = Some(at);
         }
+        self.elsewhere = elsewhere;
+
         self.other_at.is_some_and(|at| now < at + WRITER_LIFETIME)
     }
 }

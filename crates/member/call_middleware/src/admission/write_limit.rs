@@ -4,6 +4,7 @@
 //! others. So once half of the limit is in use, further writes are counted per caller. At the limit, writes
 //! wait for their [turn](crate::admission::fair_pool). Requests that free space have a separate limit.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -45,11 +46,11 @@ struct Limit {
 
 impl WriteLimit {
     /// `timeout` is the longest time that a write waits.
-    pub fn new(timeout: Duration) -> Self {
+    pub fn new(timeout: Duration, small_writes_elsewhere: Arc<AtomicU64>) -> Self {
         WriteLimit {
             ordinary: Limit::new(WRITES_MAX, timeout),
             urgent: Limit::new(URGENT_WRITES_MAX, timeout),
-            bytes: WriteBytes::new(PLACES, timeout),
+            bytes: WriteBytes::new(PLACES, timeout, small_writes_elsewhere),
         }
     }
 
@@ -148,7 +149,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn write_limit_keeps_room_for_deletions_and_other_callers() {
-        let limit = WriteLimit::new(Duration::from_secs(7));
+        let limit = WriteLimit::new(Duration::from_secs(7), Arc::default());
         let writes = fill(&limit, false, "a", TurnKind::Put);
         // The uncounted half, and three quarters of the other one.
         assert_eq!(writes.len(), 2500 + 1875);
@@ -175,7 +176,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn write_bytes_are_limited_only_while_another_caller_writes() {
-        let limit = WriteLimit::new(Duration::from_secs(7));
+        let limit = WriteLimit::new(Duration::from_secs(7), Arc::default());
         let writes = flood(&limit, "noisy");
         assert_eq!(writes.len(), 40);
         assert!(try_put(&limit, "quiet", 300).is_some());
@@ -192,8 +193,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn write_bytes_are_limited_while_a_caller_writes_through_another_member() {
+        let elsewhere = Arc::new(AtomicU64::new(5));
+        let limit = WriteLimit::new(Duration::from_secs(7), elsewhere.clone());
+        assert_eq!(flood(&limit, "noisy").len(), 40, "earlier writes do not count");
+
+        elsewhere.fetch_add(1, Relaxed);
+        assert_eq!(flood(&limit, "noisy").len(), 3);
+
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert_eq!(flood(&limit, "noisy").len(), 40);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn write_bytes_let_another_caller_overtake_waiting_writes() {
-        let limit = WriteLimit::new(Duration::from_secs(7));
+        let limit = WriteLimit::new(Duration::from_secs(7), Arc::default());
         let _uncounted = [try_put(&limit, "noisy", MEGABYTE), try_put(&limit, "quiet", 300)];
         let mut writes = flood(&limit, "noisy");
 

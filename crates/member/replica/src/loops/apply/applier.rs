@@ -36,6 +36,9 @@ const SNAPSHOT_BYTES: u64 = 256 << 20;
 /// Raft learns the size of the store whenever it has changed by this much.
 const STORE_BYTES_STEP: u64 = 1 << 20;
 
+/// An entry below this size counts as a small write.
+const SMALL_WRITE_BYTES: usize = 2 << 10;
+
 pub(super) enum ApplyError {
     Entry(String),
     Snapshot(String),
@@ -255,6 +258,7 @@ impl Applier {
             let applied = self.apply(entry, began)?;
             now = Instant::now();
             self.record_duration(entry, &applied, now - began);
+            self.count_small_write_elsewhere(entry, &applied);
 
             batch.digests.push((entry.index, applied.digest));
             batch.is_compared = matches!(applied.outcome, Ok(Outcome::Alarm(_)))
@@ -274,6 +278,18 @@ impl Applier {
             }
         }
         Ok(batch)
+    }
+
+    /// Lets admission know that the large writes of this member's clients would delay somebody.
+    fn count_small_write_elsewhere(&self, entry: &Entry, applied: &Applied) {
+        let is_by_client = matches!(
+            applied.outcome,
+            Ok(Outcome::Put(_) | Outcome::Txn(_) | Outcome::DeleteRange(_) | Outcome::LeaseGrant(_))
+        );
+        let is_small = entry.data().len() < SMALL_WRITE_BYTES;
+        if is_by_client && is_small && !self.replica.proposals().ids.has_issued(applied.request_id) {
+            self.replica.status.small_writes_elsewhere.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     /// As in etcd, a raft snapshot is due once more than `--snapshot-count` entries have been applied since
