@@ -42,10 +42,6 @@ const HELD_BYTES_MAX: u64 = 1 << 30;
 /// Once its store or disk has been nearly full for this long, a member drops the compacted changes that are
 /// not archived yet.
 const HOLD_WHILE_FULL: Duration = Duration::from_secs(3);
-/// `--compact-when-full` stops waiting for the archive when uploads have failed for this long.
-const FAILING_SECS_MAX: i64 = 10;
-/// It waits longer for an upload without an error, which may only be large.
-const HANGING_SECS_MAX: i64 = 300;
 /// How long a request to check or read the archive waits for an election, an upload or the first base (full
 /// copy).
 const READY_WAIT: Duration = Duration::from_secs(20);
@@ -142,9 +138,7 @@ impl Archiver {
     /// storage must not fill the store.
     pub fn revision_if_working(&self) -> Option<i64> {
         let revision = self.revision();
-        let state = self.state.lock();
-        let lag_secs_max = if state.error().is_some() { FAILING_SECS_MAX } else { HANGING_SECS_MAX };
-        (state.lag_secs() < lag_secs_max).then_some(revision)
+        self.state.lock().uploads_work().then_some(revision)
     }
 
     /// Passes the responses of the call `Archive.Read` to `send`, which returns false if the receiver is

@@ -15,6 +15,10 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// A failure that lasts is logged at this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// `--compact-when-full` stops waiting for the archive when uploads have failed for this long.
+const FAILING_SECS_MAX: i64 = 10;
+/// It waits longer for an upload without an error, which may only be large.
+const HANGING_SECS_MAX: i64 = 300;
 
 #[derive(Default)]
 pub(crate) struct SharedState {
@@ -126,6 +130,14 @@ impl ArchiverState {
         self.behind_since.map_or(0, |since| since.elapsed().as_secs() as i64)
     }
 
+    /// Whether uploads are worth waiting for. An error of the upkeep, such as a forbidden deletion, does not
+    /// stop them.
+    pub(crate) fn uploads_work(&self) -> bool {
+        let is_failing = self.has_panicked || self.upload_error.is_some();
+        let lag_secs_max = if is_failing { FAILING_SECS_MAX } else { HANGING_SECS_MAX };
+        self.lag_secs() < lag_secs_max
+    }
+
     /// Returns the last status, with `problem` as the reason why no newer one could be computed.
     pub(crate) fn status_with(&self, problem: Error) -> ArchiveStatus {
         ArchiveStatus { problem: Some(problem), ..self.status.clone() }
@@ -155,6 +167,19 @@ mod tests {
         state.end_upload(Ok(()), true);
         assert_eq!(state.lock().error(), Some(Error::Panicked));
         assert!(!state.wait(Duration::from_secs(3600)));
+    }
+
+    #[test]
+    fn slow_upload_counts_as_working_although_the_upkeep_fails() {
+        let mut state = ArchiverState {
+            behind_since: Some(Instant::now() - Duration::from_secs(FAILING_SECS_MAX as u64)),
+            upkeep_error: Some(Error::NoResponse),
+            ..ArchiverState::default()
+        };
+        assert!(state.uploads_work());
+
+        state.upload_error = Some(Error::NoResponse);
+        assert!(!state.uploads_work());
     }
 
     #[test]
