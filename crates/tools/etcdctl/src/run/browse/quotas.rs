@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use client::Client;
 use futures_util::StreamExt;
@@ -10,6 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use prefix_usage::quota::Rules;
 use prost::Message;
 use proto::mvccpb::KeyValue;
+use tokio::time::timeout;
 
 use crate::key_tree::{QuotaUse, printable};
 use crate::notes;
@@ -19,6 +21,10 @@ use crate::run::http;
 /// A prefix without a line of its own gets a note if it uses this much of its quota.
 const NOTE_PERCENT: u64 = 80;
 const NOTES_MAX: usize = 10;
+
+/// Once an endpoint has given no report, the next one gets only this long. Probably none has a report for
+/// this user, and a member that hangs must not delay the command.
+const NEXT_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct Quotas {
     rules: Rules,
@@ -60,10 +66,10 @@ async fn request_rules(context: &Context, client: &Client) -> Option<Rules> {
     let token = client.current_token();
     let mut reports: FuturesUnordered<_> =
         endpoints.iter().map(|endpoint| http::report(context, endpoint, token.as_deref())).collect();
-    while let Some(report) = reports.next().await {
-        if let Some(report) = report {
-            return Rules::parse(report.flags?.get("prefix-quota")?).ok();
-        }
+
+    let mut report = reports.next().await?;
+    while report.is_none() {
+        report = timeout(NEXT_REPORT_TIMEOUT, reports.next()).await.ok()??;
     }
-    None
+    Rules::parse(report?.flags?.get("prefix-quota")?).ok()
 }
