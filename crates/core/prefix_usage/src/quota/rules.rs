@@ -104,6 +104,10 @@ impl Rule {
         if pattern.contains(|it: char| it == '=' || it.is_whitespace()) {
             return Err(format!("the prefix {pattern:?} has a space or `=`; separate quotas with commas"));
         }
+        // Quotes that were meant for a shell arrive here from a manifest or a file of variables.
+        if pattern.starts_with(['"', '\'']) {
+            return Err(format!("the prefix {pattern:?} begins with a quote; remove the quotes"));
+        }
         if pattern.split_inclusive('/').any(|level| level.contains('*') && level != "*/") {
             return Err(format!("in {pattern:?}, `*` must stand for a whole directory, as in /registry/*/"));
         }
@@ -175,7 +179,8 @@ mod tests {
 
     #[test]
     fn malformed_prefix_quotas_are_refused_with_their_cause() {
-        let cases: [(&str, &[&str]); 5] = [
+        let cases: [(&str, &[&str]); 6] = [
+            ("remove the quotes", &["'/a/*/'=1GiB", "\"/a/=1GiB\""]),
             ("PREFIX=SIZE", &["/a/", "=1GiB", "1GiB", "/a/=1,5GiB"]),
             ("commas", &["/a/=1GiB /b/=1GiB", "/a/=1GiB;/b/=1GiB", "/a/ =1GiB"]),
             ("whole directory", &["/a/*=1", "/a*/=1", "/**/=1"]),

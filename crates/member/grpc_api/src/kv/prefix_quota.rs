@@ -56,7 +56,7 @@ pub(super) fn refusal(quotas: &PrefixQuotas, put: &PutRequest) -> Option<String>
     }
     let (prefix, count) = quotas.refusal(&put.key)?;
     Some(format!(
-        "{EXCEEDED}: {} has {}, and may have {}; delete keys below it, or raise --prefix-quota",
+        "{EXCEEDED}: {} has {}, over its quota of {}; delete keys below it, or raise --prefix-quota",
         quoted(prefix),
         size(count.bytes),
         size(count.quota_bytes)

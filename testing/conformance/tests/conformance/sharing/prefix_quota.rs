@@ -52,7 +52,7 @@ pub(super) async fn prefix_quota_refuses_only_new_keys_of_the_full_directory(too
     }
     let refusal = put(at, "/r/a/3", 1).await.unwrap_err();
     assert_eq!(refusal.code(), Code::ResourceExhausted);
-    assert!(refusal.message().contains(r#""/r/a/" has 120 kB, and may have 100 kB; delete"#), "{refusal}");
+    assert!(refusal.message().contains(r#""/r/a/" has 120 kB, over its quota of 100 kB;"#), "{refusal}");
 
     assert_eq!(nested(at, vec![put_op("x"), put_op("/r/a/3")], vec![]).await, Err(Code::ResourceExhausted));
     assert_eq!(run(tools, at, "get x").await?, "");
