@@ -10,16 +10,18 @@ use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::command::etcdctl;
 use conformance::grpc_client::channel;
+use conformance::login::User;
 use conformance::trial::{self, Trial};
 use grpc::etcdserverpb::kv_client::KvClient;
-use proto::etcdserverpb::PutRequest;
+use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
+use proto::etcdserverpb::{PutRequest, StatusRequest};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::Value;
 use testkit::eventually;
 use testkit::server::Server;
 use testkit::tools::Tools;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use compaction::*;
 use prefix_quota::*;
@@ -40,12 +42,15 @@ pub(crate) fn trials() -> Vec<Trial> {
         trial!(compact_when_full_acts_for_an_etcd_member).with_etcd(),
         trial!(compact_when_full_ends_the_alarm_although_most_of_each_file_is_live),
         trial!(compact_when_full_pauses_for_live_keys_and_names_their_prefix),
+        trial!(compact_when_full_does_not_take_compacted_records_for_history),
         trial!(compact_when_full_waits_for_the_archive),
         trial!(prefix_quota_refuses_only_new_keys_of_the_full_directory),
         trial!(prefix_quota_of_many_keys_follows_restarts_deletions_and_an_undo),
+        trial!(du_does_not_wait_for_the_quotas_of_a_silent_endpoint).with_etcd(),
         trial!(prefix_quota_is_shown_only_to_those_with_permission),
         trial!(prefix_quota_counts_the_writes_that_etcd_members_let_pass).with_etcd(),
         trial!(slow_requests_are_logged_with_address_and_user),
+        trial!(large_forbidden_put_is_refused_before_the_log),
     ]
 }
 
@@ -114,5 +119,37 @@ async fn slow_requests_are_logged_with_address_and_user(tools: &Tools) -> Outcom
         assert!(remote.ip().is_loopback() && remote.port() != 0, "{line}");
         assert_eq!(line["user"], "root", "{line}");
     }
+    Ok(())
+}
+
+async fn large_forbidden_put_is_refused_before_the_log(tools: &Tools) -> Outcome {
+    let server = start(tools, &["--bcrypt-cost=4"]).await?;
+    let at = server.address();
+    enable_auth(tools, at).await?;
+    for command in ["role add r", "role grant-permission r write own", "user grant-role guest r"] {
+        run(tools, at, &format!("--user=root:pw {command}")).await?;
+    }
+
+    // Log in only once, because a login adds an entry.
+    let guest = User::new("guest", "pw");
+    guest.log_in(channel(at)).await?;
+    let root = User::root();
+    root.log_in(channel(at)).await?;
+
+    let put_as_guest =
+        async |key: &str| KvClient::new(channel(at)).put(guest.request(put_request(key, 16 << 10))).await;
+    let raft_index = async || {
+        let status = MaintenanceClient::new(channel(at)).status(root.request(StatusRequest {})).await;
+        status.map(|status| status.into_inner().raft_index)
+    };
+
+    let before = raft_index().await?;
+    let refusal = put_as_guest("other").await.unwrap_err();
+    assert_eq!(refusal.code(), Code::PermissionDenied);
+    assert_eq!(refusal.message(), "etcdserver: permission denied");
+    assert_eq!(raft_index().await?, before);
+
+    put_as_guest("own").await?;
+    assert_eq!(raft_index().await?, before + 1);
     Ok(())
 }

@@ -78,6 +78,25 @@ pub(super) async fn compact_when_full_pauses_for_live_keys_and_names_their_prefi
     Ok(())
 }
 
+pub(super) async fn compact_when_full_does_not_take_compacted_records_for_history(tools: &Tools) -> Outcome {
+    // Too little of each file is compacted for a rewrite.
+    let mut server = start(tools, &[QUOTA]).await?;
+    let at = server.address();
+    for number in 0..75 {
+        let key = if number % 6 == 0 { "k".to_owned() } else { format!("/live/{number}") };
+        put(at, &key, VALUE_BYTES).await?;
+    }
+    run(tools, at, "compaction 76 --physical").await?;
+    put(at, "heartbeat", 1).await?;
+
+    server.stop().await?;
+    server.add_flag(FLAG.to_owned());
+    server.launch().await?;
+    logged(&server, &[PAUSES, "live keys fill the store"]).await?;
+    run(tools, at, "get heartbeat --rev=76").await?;
+    Ok(())
+}
+
 pub(super) async fn compact_when_full_waits_for_the_archive(tools: &Tools) -> Outcome {
     let archive = tempfile::tempdir()?;
     let url = format!("--archive-url=file://{}", archive.path().display());

@@ -1,13 +1,16 @@
 //! `--prefix-quota`.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
+use std::time::Duration;
 
 use conformance::grpc_client::channel;
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{RequestOp, TxnRequest};
+use testkit::server::Server;
 use testkit::tools::Tools;
 use testkit::{eventually, http};
+use tokio::time::timeout;
 use tonic::Code;
 
 use super::{Outcome, enable_auth, put, put_eventually, put_request, run, start, start_cluster};
@@ -15,6 +18,8 @@ use crate::damage::expect;
 
 const FLAG: &str = "--prefix-quota=/r/*/=100kB";
 const EXCEEDED: &str = "prefix quota exceeded";
+/// Turns a command that hangs into a failure.
+const HANG_TIMEOUT: Duration = Duration::from_secs(180);
 
 fn put_op(key: &str) -> RequestOp {
     RequestOp { request: Some(Request::RequestPut(put_request(key, 100))) }
@@ -128,4 +133,15 @@ pub(super) async fn prefix_quota_counts_the_writes_that_etcd_members_let_pass(to
     cluster.wait_for_equal_hashes().await?;
     assert!(put(cluster.address(0), "/r/a/4", 1).await.unwrap_err().message().contains(EXCEEDED));
     Ok(put(cluster.address(0), "/r/a/3", 1).await?)
+}
+
+pub(super) async fn du_does_not_wait_for_the_quotas_of_a_silent_endpoint(tools: &Tools) -> Outcome {
+    let server = Server::start(&tools.reference, &[]).await?;
+    put(server.address(), "/r/a", 1).await?;
+
+    let silent = TcpListener::bind("127.0.0.1:0")?;
+    let command = format!("du --endpoints={} --command-timeout=24h", silent.local_addr()?);
+    let usage = timeout(HANG_TIMEOUT, run(tools, server.address(), &command)).await??;
+    assert!(usage.contains("/r/"), "{usage}");
+    Ok(())
 }
