@@ -159,6 +159,11 @@ impl Contender {
         matches!(self.state, State::Entering | State::Writing { .. } | State::TakingOver)
     }
 
+    /// The value of the new key, if the next step is the transaction that creates it.
+    pub fn creating(&self) -> Option<&Bytes> {
+        matches!(self.state, State::Entering).then_some(&self.value)
+    }
+
     /// The create revision of the key, or 0 before the first response.
     pub fn created(&self) -> i64 {
         self.created

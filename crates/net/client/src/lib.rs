@@ -45,6 +45,7 @@ mod endpoint;
 mod error;
 mod keys;
 mod kv;
+mod late_writes;
 mod lease;
 pub mod leasing;
 mod local_copy;

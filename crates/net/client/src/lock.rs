@@ -35,7 +35,7 @@ impl Session {
     }
 
     async fn acquire(&self, name: &[u8], if_locked: IfLocked) -> Result<Lock, Error> {
-        let (claim, grant) = self.enter_queue(name, Bytes::new(), if_locked).await?;
+        let (claim, grant) = self.enter_queue(name, self.lock_value(), if_locked).await?;
         Ok(Lock { claim, grant })
     }
 }

@@ -18,11 +18,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::etcdserverpb::TxnRequest;
+use proto::mvccpb::KeyValue;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::warn;
 
 use crate::call::jittered;
+use crate::late_writes::{LateWrites, Write};
 use crate::{Client, Error, txn};
 
 /// The timeout of a request in the background. It is longer than a member waits for a commit.
@@ -35,12 +37,14 @@ pub(crate) const RETRY_WAIT: Duration = Duration::from_millis(500);
 pub(crate) struct KeysByLease(Arc<Mutex<HashMap<i64, Weak<LeaseKeys>>>>);
 
 impl KeysByLease {
-    pub(crate) fn of(&self, lease: i64) -> Arc<LeaseKeys> {
+    /// Returns the keys of a lease. `lock_value` is ignored if the lease is in use already.
+    pub(crate) fn of(&self, lease: i64, lock_value: Bytes) -> Arc<LeaseKeys> {
         let mut leases = self.0.lock();
         if let Some(keys) = leases.get(&lease).and_then(Weak::upgrade) {
             return keys;
         }
-        let keys = Arc::new(LeaseKeys { lease, states: Mutex::default(), listed_in: self.clone() });
+        let keys =
+            Arc::new(LeaseKeys { lease, lock_value, states: Mutex::default(), listed_in: self.clone() });
         leases.insert(lease, Arc::downgrade(&keys));
         keys
     }
@@ -50,6 +54,8 @@ impl KeysByLease {
 #[derive(Debug)]
 pub(crate) struct LeaseKeys {
     lease: i64,
+    /// The value of the keys of locks. It differs between clients that share the lease.
+    pub lock_value: Bytes,
     states: Mutex<HashMap<Bytes, KeyState>>,
     listed_in: KeysByLease,
 }
@@ -72,8 +78,20 @@ struct KeyState {
     /// The create revision with which the key has won an election, until the leader resigns.
     elected: Option<i64>,
     deletion: Option<Deletion>,
-    /// Whether a task watches for a write that is committed late.
-    is_watched: bool,
+    /// A task watches the key unless this is empty.
+    late_writes: LateWrites,
+}
+
+impl KeyState {
+    fn adopt(&mut self, created: i64, stage: Stage) {
+        self.adopted = self.adopted.max(Some(Adopted { created, stage }));
+    }
+
+    fn adopt_late_write(&mut self) {
+        if let Some(kv) = self.late_writes.take_own() {
+            self.adopt(kv.create_revision, Stage::Written(kv.mod_revision));
+        }
+    }
 }
 
 /// A key that this client is responsible for. Responses arrive in any order, and the greatest value counts.
@@ -133,7 +151,7 @@ impl QueueKey {
 
     /// Takes responsibility for the key that was created at this revision. Without a claim, it is deleted.
     pub(crate) fn adopt(&self, created: i64, stage: Stage) {
-        self.update(|state| state.adopted = state.adopted.max(Some(Adopted { created, stage })));
+        self.update(|state| state.adopt(created, stage));
     }
 
     /// Keeps the key even without a claim, because dropping an `Office` does not resign.
@@ -150,9 +168,27 @@ impl QueueKey {
         Claim(self)
     }
 
-    /// Records whether a task watches the key, and returns whether one did before.
-    pub(crate) fn set_watched(&self, is_watched: bool) -> bool {
-        self.update(|state| std::mem::replace(&mut state.is_watched, is_watched))
+    /// Records a write that has had no response. Returns whether the caller has to begin watching the key.
+    pub(crate) fn expect_late_write(&self, write: Write) -> bool {
+        self.update(|state| {
+            let is_first = state.late_writes.is_empty();
+            state.late_writes.add(write);
+            state.adopt_late_write();
+            is_first
+        })
+    }
+
+    /// Adopts the key if a late write of this client may have left it like this.
+    pub(crate) fn observe(&self, kv: KeyValue) {
+        self.update(|state| {
+            state.late_writes.observe(kv);
+            state.adopt_late_write();
+        });
+    }
+
+    /// Records that the key is no longer watched.
+    pub(crate) fn forget_late_writes(&self) {
+        self.update(|state| state.late_writes = LateWrites::default());
     }
 
     /// Changes the key's state, and begins its deletion if nobody needs the key afterwards.
@@ -173,7 +209,7 @@ impl QueueKey {
                 // A guard may be dropped on a thread that has no runtime.
                 tasks::spawn_on(&self.client.core.runtime, self.clone().delete(adopted, outcome));
             }
-            None if !state.is_watched => drop(states.remove(&self.key)),
+            None if state.late_writes.is_empty() => drop(states.remove(&self.key)),
             _ => {}
         }
         result

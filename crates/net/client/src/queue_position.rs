@@ -20,6 +20,7 @@ use types::ErrorKind;
 use crate::Error;
 use crate::call::jittered;
 use crate::keys::get;
+use crate::late_writes::Write;
 use crate::queue_keys::{ATTEMPT_TIMEOUT, Claim, QueueKey, RETRY_WAIT, Stage};
 use crate::session::Session;
 
@@ -105,7 +106,11 @@ async fn write(key: &QueueKey, mut contender: Contender, txn: TxnRequest) -> Res
         Ok(response) => response,
         Err(error) if error.is_refusal() || error.is_unsent() => return Err(error),
         Err(error) => {
-            tasks::spawn(adopt_late_writes(key.clone()));
+            let unanswered = match contender.creating() {
+                Some(value) => Write::Create(value.clone()),
+                None => Write::Update(contender.created()),
+            };
+            tasks::spawn(adopt_late_writes(key.clone(), unanswered));
             if matches!(error, Error::Deadline(_)) {
                 return Err(error);
             }
@@ -122,11 +127,11 @@ async fn write(key: &QueueKey, mut contender: Contender, txn: TxnRequest) -> Res
     Ok(contender)
 }
 
-/// Adopts the key whenever it is written, until the session ends. A write without a response may be committed
-/// at any later time, even after the lock was acquired and released again.
-async fn adopt_late_writes(key: QueueKey) {
-    let was_watched = key.set_watched(true);
-    if was_watched {
+/// Watches for a write without a response until the session ends. It may be committed at any later time, even
+/// after the lock was acquired and released again.
+async fn adopt_late_writes(key: QueueKey, unanswered: Write) {
+    let must_watch = key.expect_late_write(unanswered);
+    if !must_watch {
         return;
     }
 
@@ -142,14 +147,14 @@ async fn adopt_late_writes(key: QueueKey) {
         () = watching => {}
         _ = session_end.wait_for(Option::is_some) => {}
     }
-    key.set_watched(false);
+    key.forget_late_writes();
 }
 
 async fn watch_writes(key: &QueueKey) -> Result<Infallible, Error> {
     let client = key.client.with_timeout(ATTEMPT_TIMEOUT).requiring_leader();
-    let found = client.range(get(key.key.clone())).await?;
-    if let Some(kv) = found.kvs.first() {
-        key.adopt(kv.create_revision, Stage::Written(kv.mod_revision));
+    let mut found = client.range(get(key.key.clone())).await?;
+    if let Some(kv) = found.kvs.pop() {
+        key.observe(kv);
     }
 
     let request = WatchCreateRequest {
@@ -162,7 +167,7 @@ async fn watch_writes(key: &QueueKey) -> Result<Infallible, Error> {
     loop {
         let mut response = watcher.next().await.unwrap_or(Err(Error::Closed))?;
         if let Some(kv) = response.events.pop().and_then(|event| event.kv) {
-            key.adopt(kv.create_revision, Stage::Written(kv.mod_revision));
+            key.observe(kv);
         }
     }
 }

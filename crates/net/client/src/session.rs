@@ -54,14 +54,21 @@ impl Session {
     pub async fn new(client: &Client, ttl_secs: i64) -> Result<Self, Error> {
         let grant = LeaseGrantRequest { ttl: ttl_secs, id: 0 };
         let lease = client.lease_grant(grant).await?.id;
-        Self::of_lease(client, lease).await
+        Self::start(client, lease, Bytes::new()).await
     }
 
     /// Starts a session with an existing lease. Sessions with one lease count as one holder of a lock.
     ///
-    /// Different clients should not use one lease for the same lock, because either one releases it for both.
-    /// A client whose request for that lock has had no response also releases it whenever the other takes it.
+    /// Clients with one lease should not use the same lock at the same time, because either one releases it
+    /// for both, even by a call that fails or is canceled. In an election, give them different values: after
+    /// a request without a response, a client recognizes the key that it has to delete by its value.
     pub async fn of_lease(client: &Client, lease: i64) -> Result<Self, Error> {
+        // Only the client that created the lease leaves the keys of its locks empty, as etcd's clients do.
+        let lock_value = format!("{:016x}", fastrand::u64(..));
+        Self::start(client, lease, lock_value.into()).await
+    }
+
+    async fn start(client: &Client, lease: i64, lock_value: Bytes) -> Result<Self, Error> {
         let kept = client.keep_alive(lease).await?;
         let (ends, end) = watch::channel(None);
         let until = Arc::default();
@@ -71,7 +78,7 @@ impl Session {
             end,
             until: Arc::clone(&until),
             keeper: tasks::spawn(keep(kept, ends, until)),
-            queue_keys: client.core.queue_keys.of(lease),
+            queue_keys: client.core.queue_keys.of(lease, lock_value),
         })
     }
 
@@ -99,6 +106,11 @@ impl Session {
     pub async fn close(self) -> Result<(), Error> {
         let revoke = LeaseRevokeRequest { id: self.lease };
         self.client.lease_revoke(revoke).await.map(drop)
+    }
+
+    /// The value of the session's key in the queue of a lock.
+    pub(crate) fn lock_value(&self) -> Bytes {
+        self.queue_keys.lock_value.clone()
     }
 
     /// The session's key in the queue of the lock or the election `name`.

@@ -28,6 +28,7 @@ on_each_server! {
     lock_becomes_free_after_a_failed_release_and_a_late_write,
     lock_is_held_until_its_last_guard_is_gone,
     lock_call_that_is_canceled_spares_another_client_with_its_lease,
+    lock_call_without_a_response_spares_another_client_with_its_lease,
     election_is_kept_until_the_leader_resigns,
 }
 
@@ -200,6 +201,7 @@ async fn lock_becomes_free_after_a_failed_release_and_a_late_write(program: &Pat
     let lock = eventually("it locks", async || session.lock(NAME).await.map_err(|error| error.to_string()));
     let lock = lock.await.unwrap();
     let key = lock.key().clone();
+    let value = direct.kv().get(&key).await.unwrap().unwrap().value;
     link.set(Traffic::Breaks);
     lock.unlock().await.unwrap_err();
     for _ in 0..2 {
@@ -217,7 +219,7 @@ async fn lock_becomes_free_after_a_failed_release_and_a_late_write(program: &Pat
     patient.lock(NAME).await.unwrap().unlock().await.unwrap();
 
     // The put stands for the write of the failed call, which a slow member may propose at any time.
-    direct.put(PutRequest { key, lease, ..put("", "") }).await.unwrap();
+    direct.put(PutRequest { key, value, lease, ..put("", "") }).await.unwrap();
     becomes_free(&direct).await;
 }
 
@@ -263,6 +265,30 @@ async fn lock_call_that_is_canceled_spares_another_client_with_its_lease(program
     let _same_lock = first.lock(NAME).await.unwrap();
     let check = TxnRequest { compare: vec![lock.is_owner()], ..TxnRequest::default() };
     assert!(client.txn(check).await.unwrap().succeeded, "the key of a held lock was deleted");
+}
+
+async fn lock_call_without_a_response_spares_another_client_with_its_lease(program: &Path) {
+    let (server, direct) = start(program).await;
+    let link = Link::to(&server).await;
+    let client = Client::connect(Config::new([&link.endpoint])).await.unwrap();
+    let owner = Session::new(&client, TTL_SECS).await.unwrap();
+    let lease = owner.lease();
+    let impatient = Session::of_lease(&client.with_timeout(Duration::from_secs(1)), lease).await.unwrap();
+    let second = Session::of_lease(&direct, lease).await.unwrap();
+
+    link.set(Traffic::Stalls);
+    impatient.lock(NAME).await.unwrap_err();
+    link.set(Traffic::Flows);
+
+    // The put stands for the write of the failed call. Its deletion shows that the key is being watched.
+    direct.kv().with_lease(lease).create(format!("{NAME}/{lease:x}"), "").await.unwrap().ok();
+    becomes_free(&direct).await;
+
+    let lock = second.lock(NAME).await.unwrap();
+    let judge = Judge { client, is_held: Cell::new(false), grants: Cell::new(0) };
+    for _ in 0..TURNS {
+        judge.hold(lock.is_owner()).await;
+    }
 }
 
 /// Returns `call`, unfinished, once `key` has this version. The bounds check the auto traits of its future.
