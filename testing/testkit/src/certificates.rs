@@ -84,7 +84,7 @@ impl Pair {
 impl Authority {
     /// Creates a root authority.
     pub fn new(name: &str) -> Result<Self, String> {
-        let key = KeyPair::generate().map_err(text)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(text)?;
         let issuer = CertifiedIssuer::self_signed(authority(name, 1), key).map_err(text)?;
         let chain = String::new();
         Ok(Self { issuer, chain })
@@ -92,7 +92,7 @@ impl Authority {
 
     /// Creates an intermediate authority, whose certificate this one signs.
     pub fn intermediate(&self, name: &str, serial: u64) -> Result<Self, String> {
-        let key = KeyPair::generate().map_err(text)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(text)?;
         let issuer = CertifiedIssuer::signed_by(authority(name, serial), key, &self.issuer).map_err(text)?;
         let chain = format!("{}{}", issuer.pem(), self.chain);
         Ok(Self { issuer, chain })
@@ -105,7 +105,7 @@ impl Authority {
 
     /// Creates a key and signs a certificate for it.
     pub fn sign(&self, template: &Template) -> Result<Pair, String> {
-        let key = KeyPair::generate().map_err(text)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(text)?;
         let issuer: &Issuer<'static, KeyPair> = &self.issuer;
         let cert = template.params()?.signed_by(&key, issuer).map_err(text)?;
         Ok(Pair { cert: format!("{}{}", cert.pem(), self.chain), key: key.serialize_pem() })
@@ -144,7 +144,7 @@ fn authority(name: &str, serial: u64) -> CertificateParams {
 
 /// Creates a self-signed certificate that is no authority.
 pub fn self_signed(template: &Template) -> Result<Pair, String> {
-    let key = KeyPair::generate().map_err(text)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(text)?;
     let cert = template.params()?.self_signed(&key).map_err(text)?;
     Ok(Pair { cert: cert.pem(), key: key.serialize_pem() })
 }

@@ -276,7 +276,7 @@ impl Files {
     fn new() -> Result<Self, String> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().map_err(|error| error.to_string())?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|error| error.to_string())?;
         let files = Files {
             directory: tempfile::tempdir().map_err(|error| error.to_string())?,
             issuer: CertifiedIssuer::self_signed(params, key).map_err(|error| error.to_string())?,
@@ -298,7 +298,7 @@ impl Files {
     /// Writes a certificate for a host, and its key.
     fn identity(&self, host: &str) -> Result<(PathBuf, PathBuf), String> {
         let make = || {
-            let key = KeyPair::generate()?;
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
             let cert = CertificateParams::new([host.to_owned()])?.signed_by(&key, &self.issuer)?;
             Ok((cert.pem(), key.serialize_pem()))
         };

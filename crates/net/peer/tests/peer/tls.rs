@@ -24,7 +24,11 @@ impl Authority {
     fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let issuer = CertifiedIssuer::self_signed(
+            params,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        )
+        .unwrap();
         let authority = Authority { issuer, dir: tempfile::tempdir().unwrap() };
         authority.write("ca.pem", &authority.issuer.pem());
         authority
@@ -41,7 +45,7 @@ impl Authority {
     }
 
     fn identity(&self, host: &str) -> Identity {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let params = CertificateParams::new([host.to_owned()]).unwrap();
         let cert = params.signed_by(&key, &self.issuer).unwrap();
         Identity {

@@ -27,7 +27,7 @@ fn params(name: &str) -> CertificateParams {
 fn authority(name: &str) -> Issuer {
     let mut params = params(name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    Issuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    Issuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap()
 }
 
 /// A certificate and its key.
@@ -39,7 +39,7 @@ struct Pair {
 fn sign(authority: &Issuer, name: &str, change: impl FnOnce(&mut CertificateParams)) -> Pair {
     let mut params = params(name);
     change(&mut params);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     Pair { cert: params.signed_by(&key, authority).unwrap().pem(), key: key.serialize_pem() }
 }
 
@@ -197,7 +197,7 @@ async fn certificate_chain_accepts_authorities_with_small_rsa_keys() {
     let root = CertifiedIssuer::self_signed(root, SmallRsaKey::new()).unwrap();
     let trust = dir.path().join("ca.pem");
     std::fs::write(&trust, root.pem()).unwrap();
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let pair = Pair { cert: params("a").signed_by(&key, &root).unwrap().pem(), key: key.serialize_pem() };
     let identity = write(dir.path(), "a", &pair);
     let outcome = handshake(&identity, &identity, &trust, Version::Tls13).await;
@@ -219,7 +219,9 @@ async fn certificate_chain_rejects_trusted_issuers_that_are_no_authority() {
         let mut alice = params("alice");
         alice.is_ca = is_ca;
         alice.key_usages = usages;
-        let alice = Issuer::self_signed(alice, KeyPair::generate().unwrap()).unwrap();
+        let alice =
+            Issuer::self_signed(alice, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+                .unwrap();
         std::fs::write(&trust, ours.pem() + &alice.pem()).unwrap();
         let own = Pair { cert: alice.pem(), key: alice.key().serialize_pem() };
         let own = write(dir.path(), "alice", &own);
