@@ -206,13 +206,12 @@ impl ErrorKind {
         self.parts().1
     }
 
-    /// Returns the error whose text is exactly `text`. As the only exceptions, details may follow the texts
-    /// of [`ErrorKind::TooManyRequests`] and [`ErrorKind::LogStalled`].
+    /// Returns the error whose text is exactly `text`. As the only exception, details may follow the text of
+    /// [`ErrorKind::TooManyRequests`].
     pub fn from_text(text: &str) -> Option<Self> {
-        for kind in [ErrorKind::TooManyRequests, ErrorKind::LogStalled] {
-            if text.strip_prefix(kind.text()).is_some_and(|details| details.starts_with(": ")) {
-                return Some(kind);
-            }
+        let details = text.strip_prefix(ErrorKind::TooManyRequests.text());
+        if details.is_some_and(|details| details.starts_with(": ")) {
+            return Some(ErrorKind::TooManyRequests);
         }
         KINDS.iter().copied().find(|kind| kind.text() == text)
     }
@@ -237,8 +236,6 @@ mod tests {
         }
         let detailed = ErrorKind::from_text("etcdserver: too many requests: wrong passwords");
         assert_eq!(detailed, Some(ErrorKind::TooManyRequests));
-        let detailed = format!("{}: its files are gone", ErrorKind::LogStalled);
-        assert_eq!(ErrorKind::from_text(&detailed), Some(ErrorKind::LogStalled));
         for unknown in ["", "etcdserver: no leader today", "key etcdserver: no leader"] {
             assert_eq!(ErrorKind::from_text(unknown), None);
         }

@@ -16,14 +16,7 @@ pub fn status(error: ErrorKind) -> Status {
         REQUEST.reached(None);
     }
     let (code, text) = error.parts();
-    let code = Code::from(code as i32);
-
-    // A call gets this error only if files are gone. A disk that hangs makes it time out.
-    if error == ErrorKind::LogStalled {
-        let cure = "run `etcdctl snapshot save` at this member before a restart";
-        return Status::new(code, format!("{text}: its files are gone; {cure}"));
-    }
-    Status::new(code, text)
+    Status::new(Code::from(code as i32), text)
 }
 
 /// Converts a name to text. Bytes that are not valid UTF-8 become `\xNN`. A backslash before an `x` is

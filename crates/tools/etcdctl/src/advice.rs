@@ -186,9 +186,10 @@ fn advice_for_server_error(kind: ErrorKind) -> Option<&'static str> {
              and then clear the alarm with `etcdctl alarm disarm`. Until then, writes are refused. Without \
              an alarm, a record of this member is damaged: use another member, and see this one's log."
         }
+        // A call gets this error only if files are gone. A disk that hangs makes it time out.
         ErrorKind::LogStalled => {
-            "Its disk hangs, or its files are gone; `etcdctl doctor` says which. Do not restart the member \
-             yet: its process may have the only copy of the data. Save that with `etcdctl snapshot save`."
+            "Files of this member are gone: they were deleted or moved while it ran. Do not restart it yet: \
+             its process may have the only copy of the data. Save that with `etcdctl snapshot save`."
         }
         ErrorKind::LogsContradict => {
             "One of the two has lost acknowledged writes; see the member's log for details. Use other \

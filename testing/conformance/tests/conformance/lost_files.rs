@@ -272,10 +272,9 @@ async fn wait_until_noticed(server: &Server) -> Result<(), String> {
 /// Checks that a put is refused, and that a backup has the one key from before the loss.
 async fn check_refusal_and_backup(tools: &Tools, server: &Server, flags: &[&str]) -> Result<(), String> {
     let put = etcdctl(tools, server.address(), &[&["put", "late", "1"], flags].concat()).await;
-    expect(
-        put.as_ref().is_err_and(|error| error.contains("raft log: its files are gone")),
-        &format!("{put:?}"),
-    )?;
+    // Clients recognize the error by its exact text, so only etcdctl's advice names the cause.
+    let refusal = "writing the raft log\n  Files of this member are gone";
+    expect(put.as_ref().is_err_and(|error| error.contains(refusal)), &format!("{put:?}"))?;
 
     let backup = server.directory().join("backup.db").display().to_string();
     etcdctl(tools, server.address(), &[&["snapshot", "save", &backup], flags].concat()).await?;
