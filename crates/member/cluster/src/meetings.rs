@@ -1,6 +1,7 @@
 //! Reacts to *meetings*: calls from members of another lineage or cluster. [`cluster_policy::meeting`] has
 //! the rule.
 
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::PeerReport;
@@ -9,6 +10,7 @@ use cluster_policy::meeting::{Called, Reaction, reaction_to_refused};
 use futures_util::future::LocalBoxFuture;
 use replica::Replica;
 use replica::lineages::{Contact, Meeting};
+use settings::{Config, Url};
 use tasks::join_all;
 use types::MemberId;
 
@@ -31,6 +33,18 @@ const CHOICES: &str = "Stop the members of the unwanted one, and move their data
     it with the printed settings. If the chosen history has no quorum, \
     stop all members and run `etcdutl recover DIRECTORY --data-dir=NEW` with its data. To keep this member's \
     history while the other runs, run `etcdctl endpoint keep` at this member";
+
+/// Whether [`listen_for_callers`] is worth its delay. An embedded member has no peer port to call. A member
+/// that does not sync, and that no other machine can call, serves tests, which start many.
+pub fn expects_callers(config: &Config) -> bool {
+    let is_for_tests = !config.fsync && config.initial_advertise_peer_urls.iter().all(is_loopback);
+    !config.is_embedded && !is_for_tests
+}
+
+fn is_loopback(url: &Url) -> bool {
+    let host = url.host();
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
 
 /// Delays a member that bootstraps alone, so that a running cluster that lists this member can call before
 /// clients are served.
@@ -266,9 +280,23 @@ fn describe(summary: Option<&Summary>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use settings::Config;
-
     use super::*;
+
+    #[test]
+    fn lone_bootstrap_without_syncs_waits_if_other_machines_can_call() {
+        let waits = |fsync, url: &str| {
+            let initial_advertise_peer_urls = vec![Url::parse(url).unwrap()];
+            expects_callers(&Config { fsync, initial_advertise_peer_urls, ..Config::default() })
+        };
+
+        for url in ["http://10.0.0.1:2380", "https://etcd-0:2380"] {
+            assert!(waits(false, url), "{url}");
+        }
+        for url in ["http://localhost:2380", "http://127.0.0.1:2380", "http://[::1]:2380"] {
+            assert!(!waits(false, url), "{url}");
+            assert!(waits(true, url), "{url}");
+        }
+    }
 
     #[tokio::test]
     async fn raft_messages_of_a_member_whose_state_was_refused_are_dropped() {

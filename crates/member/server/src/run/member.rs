@@ -402,9 +402,8 @@ async fn get_ready(
     ready: &mut Option<Ready<'_>>,
 ) -> Infallible {
     // A member that bootstraps alone may really belong to a running cluster, and have lost its data. Give
-    // that cluster time to call now: after the first write, the member could no longer give up its own. An
-    // embedded member has no peer port to call, and one that does not sync serves tests, which start many.
-    if !parts.replica.config.is_embedded && parts.replica.config.fsync {
+    // that cluster time to call now: after the first write, the member could no longer give up its own.
+    if meetings::expects_callers(&parts.replica.config) {
         meetings::listen_for_callers(&parts.replica).await;
     }
 
