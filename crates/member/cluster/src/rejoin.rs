@@ -510,3 +510,44 @@ fn observe(replica: &Replica) -> Observation {
         ..Observation::default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    /// The next step of a member without data whose ID an operator has removed `waited` ago.
+    async fn step_after_removal(
+        waited: Duration,
+        join_timeout: Option<Duration>,
+    ) -> Result<ReplacementStep, BootstrapError> {
+        let context = Context {
+            config: Arc::new(Config { join_timeout, ..Config::default() }),
+            client: peer::Client::new(None, REQUEST_TIMEOUT),
+            waiting: Default::default(),
+            audit: Arc::new(|_| {}),
+        };
+        let mut driver = Driver {
+            context: &context,
+            affiliation: Affiliation::default(),
+            lost_since: None,
+            removed_since: Some(Instant::now() - waited),
+            probe_at: Instant::now(),
+            additions: 0,
+        };
+        driver.add(&PeerReport::default(), &[]).await
+    }
+
+    #[tokio::test]
+    async fn removed_member_without_data_waits_until_the_join_timeout() {
+        let waited = 2 * OPERATOR_ADDS_WITHIN;
+        let step = step_after_removal(waited, Some(Duration::from_secs(3600))).await;
+        assert_eq!(step.unwrap(), ReplacementStep::Wait(Obstacle::Delay));
+
+        for join_timeout in [None, Some(waited)] {
+            let error = step_after_removal(waited, join_timeout).await.unwrap_err().to_string();
+            assert!(error.contains("etcdctl member add"), "{error}");
+        }
+    }
+}
