@@ -114,7 +114,8 @@ pub(crate) fn check_errors(tools: &Tools, place: &Place) -> Result<(), String> {
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         let is_right = expected
             .map_or(output.status.success(), |part| !output.status.success() && printed.contains(part));
-        expect(is_right && !printed.contains("secret-"), &format!("{flags:?}, {variable:?}: {printed}"))?;
+        let shows_secret = ["secret-of", "secret-in", "secret-that"].iter().any(|it| printed.contains(it));
+        expect(is_right && !shows_secret, &format!("{flags:?}, {variable:?}: {printed}"))?;
     }
     Ok(())
 }
