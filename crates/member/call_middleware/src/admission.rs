@@ -32,7 +32,10 @@ impl Admission {
         Admission {
             response_memory: ResponseMemory::new(replica.config.memory_limit.responses_bytes()),
             large_reads,
-            writes: WriteLimit::new(replica.request_timeout(), replica.status.small_writes_elsewhere.clone()),
+            writes: WriteLimit::new(
+                replica.request_timeout(),
+                replica.status.smallest_write_elsewhere.clone(),
+            ),
         }
     }
 }

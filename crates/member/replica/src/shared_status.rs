@@ -45,8 +45,8 @@ pub struct SharedStatus {
     replicated_changed: Notify,
     /// Entries up to this index are a backlog: they were committed long before they reached this member.
     pub backlog_index: AtomicU64,
-    /// The number of small writes that clients have made through other members.
-    pub small_writes_elsewhere: Arc<AtomicU64>,
+    /// The bytes of the smallest write through another member since admission last set this to `u64::MAX`.
+    pub smallest_write_elsewhere: Arc<AtomicU64>,
     /// The time that the loops have worked on requests.
     pub loop_times: LoopTimes,
     pub file_loss: FileLoss,

@@ -4,8 +4,8 @@
 //! be in progress, and further writes wait here, where other callers can overtake them. A lone writer is not
 //! limited, because it delays no other writer, and is faster with more bytes in progress.
 //!
-//! All members share the log, so a small write through another member counts as a second caller. A large one
-//! does not, because a lone client may spread its writes over the members.
+//! All members share the log, so a much smaller write through another member counts as a second caller. One
+//! of similar size does not, because a lone client may spread its writes over the members.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -28,6 +28,9 @@ const BUSY_BYTES: u64 = 512 << 10;
 /// that one can be applied while the other is written.
 const SHARED_BYTES_MAX: u64 = 3 << 20;
 
+/// A write through another member is taken for that of another caller if it is this many times smaller.
+const SMALLER_FACTOR: u64 = 8;
+
 /// A caller counts as a writer for this long after its last write. That is longer than the usual intervals of
 /// heartbeats.
 const WRITER_LIFETIME: Duration = Duration::from_secs(60);
@@ -37,16 +40,16 @@ static BYTES: logging::Limit = logging::Limit::new("bytes of writes in progress 
 pub(super) struct WriteBytes {
     /// The bytes of the counted writes that are in progress or waiting.
     pending: AtomicU64,
-    small_writes_elsewhere: Arc<AtomicU64>,
+    smallest_write_elsewhere: Arc<AtomicU64>,
     writers: Mutex<RecentWriters>,
     shared: FairPool,
 }
 
 impl WriteBytes {
-    pub(super) fn new(places: usize, timeout: Duration, small_writes_elsewhere: Arc<AtomicU64>) -> Self {
+    pub(super) fn new(places: usize, timeout: Duration, smallest_write_elsewhere: Arc<AtomicU64>) -> Self {
         WriteBytes {
             pending: AtomicU64::new(0),
-            small_writes_elsewhere,
+            smallest_write_elsewhere,
             writers: Mutex::default(),
             shared: FairPool::new(&BYTES, SHARED_BYTES_MAX, places, timeout),
         }
@@ -74,9 +77,11 @@ impl WriteBytes {
         requester: Requester,
         bytes: u64,
     ) -> Result<Option<Permit>, ErrorKind> {
+        let smallest = self.smallest_write_elsewhere.swap(u64::MAX, Relaxed);
+        let has_other_elsewhere = smallest < COUNTED_BYTES_MIN.max(bytes / SMALLER_FACTOR);
+
         // Small writes are recorded too, because their callers are the ones to protect.
-        let elsewhere = self.small_writes_elsewhere.load(Relaxed);
-        let has_others = self.writers.lock().record(&requester.caller, elsewhere, Instant::now());
+        let has_others = self.writers.lock().record(&requester.caller, has_other_elsewhere, Instant::now());
         if !has_others || bytes < COUNTED_BYTES_MIN {
             return Ok(None);
         }
@@ -98,23 +103,19 @@ impl Drop for PendingBytes<'_> {
 #[derive(Default)]
 struct RecentWriters {
     last: Option<(CallerId, Instant)>,
-    /// The number of small writes through other members at the time of the last write.
-    elsewhere: u64,
     /// The time of the latest write by a caller other than the last one.
     other_at: Option<Instant>,
 }
 
 impl RecentWriters {
     /// Records a write. Returns whether another caller counts as a writer.
-    fn record(&mut self, caller: &CallerId, elsewhere: u64, now: Instant) -> bool {
+    fn record(&mut self, caller: &CallerId, has_other_elsewhere: bool, now: Instant) -> bool {
         let previous = self.last.replace((caller.clone(), now));
         if let Some((previous, at)) = previous
-            && (previous != *caller || elsewhere != self.elsewhere)
+            && (previous != *caller || has_other_elsewhere)
         {
             self.other_at = Some(at);
         }
-        self.elsewhere = elsewhere;
-
         self.other_at.is_some_and(|at| now < at + WRITER_LIFETIME)
     }
 }

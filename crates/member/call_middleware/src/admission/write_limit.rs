@@ -46,11 +46,11 @@ struct Limit {
 
 impl WriteLimit {
     /// `timeout` is the longest time that a write waits.
-    pub fn new(timeout: Duration, small_writes_elsewhere: Arc<AtomicU64>) -> Self {
+    pub fn new(timeout: Duration, smallest_write_elsewhere: Arc<AtomicU64>) -> Self {
         WriteLimit {
             ordinary: Limit::new(WRITES_MAX, timeout),
             urgent: Limit::new(URGENT_WRITES_MAX, timeout),
-            bytes: WriteBytes::new(PLACES, timeout, small_writes_elsewhere),
+            bytes: WriteBytes::new(PLACES, timeout, smallest_write_elsewhere),
         }
     }
 
@@ -198,11 +198,13 @@ mod tests {
         let limit = WriteLimit::new(Duration::from_secs(7), elsewhere.clone());
         assert_eq!(flood(&limit, "noisy").len(), 40, "earlier writes do not count");
 
-        elsewhere.fetch_add(1, Relaxed);
-        assert_eq!(flood(&limit, "noisy").len(), 3);
+        for (bytes, admitted) in [(300, 3), (6000, 3), (100_000, 3), (500_000, 40), (1_000_000, 40)] {
+            elsewhere.fetch_min(bytes, Relaxed);
+            assert_eq!(flood(&limit, "noisy").len(), admitted, "beside a write of {bytes} bytes");
 
-        tokio::time::advance(Duration::from_secs(60)).await;
-        assert_eq!(flood(&limit, "noisy").len(), 40);
+            tokio::time::advance(Duration::from_secs(60)).await;
+            assert_eq!(flood(&limit, "noisy").len(), 40);
+        }
     }
 
     #[tokio::test(start_paused = true)]

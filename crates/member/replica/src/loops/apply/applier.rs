@@ -36,9 +36,6 @@ const SNAPSHOT_BYTES: u64 = 256 << 20;
 /// Raft learns the size of the store whenever it has changed by this much.
 const STORE_BYTES_STEP: u64 = 1 << 20;
 
-/// An entry below this size counts as a small write.
-const SMALL_WRITE_BYTES: usize = 2 << 10;
-
 pub(super) enum ApplyError {
     Entry(String),
     Snapshot(String),
@@ -258,7 +255,7 @@ impl Applier {
             let applied = self.apply(entry, began)?;
             now = Instant::now();
             self.record_duration(entry, &applied, now - began);
-            self.count_small_write_elsewhere(entry, &applied);
+            self.record_write_elsewhere(entry, &applied);
 
             batch.digests.push((entry.index, applied.digest));
             batch.is_compared = matches!(applied.outcome, Ok(Outcome::Alarm(_)))
@@ -281,14 +278,14 @@ impl Applier {
     }
 
     /// Lets admission know that the large writes of this member's clients would delay somebody.
-    fn count_small_write_elsewhere(&self, entry: &Entry, applied: &Applied) {
+    fn record_write_elsewhere(&self, entry: &Entry, applied: &Applied) {
         let is_by_client = matches!(
             applied.outcome,
             Ok(Outcome::Put(_) | Outcome::Txn(_) | Outcome::DeleteRange(_) | Outcome::LeaseGrant(_))
         );
-        let is_small = entry.data().len() < SMALL_WRITE_BYTES;
-        if is_by_client && is_small && !self.replica.proposals().ids.has_issued(applied.request_id) {
-            self.replica.status.small_writes_elsewhere.fetch_add(1, Ordering::Relaxed);
+        let bytes = entry.data().len() as u64;
+        if is_by_client && !self.replica.proposals().ids.has_issued(applied.request_id) {
+            self.replica.status.smallest_write_elsewhere.fetch_min(bytes, Ordering::Relaxed);
         }
     }
 
