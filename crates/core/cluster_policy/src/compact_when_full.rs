@@ -32,7 +32,7 @@ const SAMPLES_MAX: u64 = 300;
 /// long. Otherwise each sample that grows old would cause one.
 const PAUSE_MAX_MS: u64 = 10_000;
 
-/// How full the store of one member is.
+/// The size of one member's store, and its quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fill {
     pub bytes: u64,
@@ -62,7 +62,7 @@ impl Fill {
     }
 }
 
-/// What the leader knows when a store [is nearly full](Fill::is_nearly_full), or alarm NOSPACE is active.
+/// The inputs of a decision when a store [is nearly full](Fill::is_nearly_full), or alarm NOSPACE is active.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts {
     pub now_ms: u64,

@@ -78,7 +78,7 @@ pub struct UnconfirmedMember {
     pub peer_urls: Vec<String>,
     pub data: LocalData,
     pub progress: Participation,
-    /// Who has confirmed the ID to earlier processes with this log.
+    /// The processes and lineages that have confirmed the ID to earlier processes with this log.
     pub witnesses: Witnesses,
 }
 

@@ -1,4 +1,4 @@
-//! What a Keelson member reports about its own TLS.
+//! A Keelson member's report on its own TLS.
 
 use std::collections::BTreeMap;
 

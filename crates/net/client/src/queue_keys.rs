@@ -101,7 +101,7 @@ struct Adopted {
     stage: Stage,
 }
 
-/// How far a call has come with its key.
+/// The state of a call's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
     /// It has written the key at this revision.

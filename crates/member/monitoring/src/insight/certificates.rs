@@ -28,7 +28,7 @@ pub struct CertificateUsers {
 impl CertificateUsers {
     /// The expiry of each file in use, by the name of its flag.
     async fn expiries(&self, config: &Config) -> Vec<(&'static str, Expiry)> {
-        // Nobody verifies a certificate of auto TLS, so its end has no effect.
+        // A certificate of auto TLS is never verified, so its expiry has no effect.
         let is_verified = |tls: &Tls| tls.settings.trust != Trust::Anyone;
         let ports = [
             (&self.client_port, &config.client_tls, "cert-file", "trusted-ca-file"),
