@@ -55,7 +55,7 @@ impl Office {
         &self.header
     }
 
-    /// A compare that holds only while the session is the leader.
+    /// A compare that holds only while the session is the leader. See [`crate::Lock::is_owner`].
     pub fn is_owner(&self) -> Compare {
         is_created_at(self.key().clone(), self.revision)
     }

@@ -53,6 +53,9 @@ impl Lock {
 
     /// A compare that holds only while the lock is held. Include it in transactions that must not be carried
     /// out without the lock.
+    ///
+    /// To only check the lock, add a get to the transaction. etcd evaluates a transaction without operations
+    /// on one member's own data, which may be out of date.
     pub fn is_owner(&self) -> Compare {
         is_created_at(self.grant.key.clone(), self.grant.created)
     }

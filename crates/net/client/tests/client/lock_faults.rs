@@ -7,7 +7,7 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
-use client::{Client, Config, Error, Session};
+use client::{Client, Config, Error, Session, txn};
 use fastrand::Rng;
 use futures_util::future::join_all;
 use proto::etcdserverpb::*;
@@ -162,7 +162,8 @@ impl Judge {
     async fn hold(&self, is_owner: Compare) {
         assert!(!self.is_held.replace(true), "the lock has two holders");
         self.grants.set(self.grants.get() + 1);
-        let check = TxnRequest { compare: vec![is_owner], ..TxnRequest::default() };
+        // Without an operation, etcd would compare on one member's own data, which may not have the key yet.
+        let check = TxnRequest { compare: vec![is_owner], success: vec![txn::get(NAME)], failure: vec![] };
         for _ in 0..4 {
             if let Ok(response) = self.client.txn(check.clone()).await {
                 assert!(response.succeeded, "the key of a held lock was deleted");
