@@ -5,6 +5,7 @@
 
 mod layout;
 mod reader;
+mod window;
 mod writer;
 
 pub use reader::{ReadError, Reader};

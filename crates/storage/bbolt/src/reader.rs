@@ -1,8 +1,8 @@
 //! Reads a bucket of a bbolt file in key order.
 //!
 //! Files may be damaged, so nothing in them is trusted: page numbers, positions and sizes are checked against
-//! the file before use, and no page may be its own ancestor. Reading needs memory for one page per level of
-//! the tree.
+//! the file before use, and no page may be its own ancestor. Reading needs memory for one page or one
+//! read-ahead window per level of the tree.
 
 use std::sync::Arc;
 use std::{io, iter};
@@ -14,6 +14,7 @@ use thiserror::Error;
 use crate::layout::{
     BUCKET_FLAG, BUCKET_VALUE, ELEMENT, LABEL, MAGIC, PAGE_HEADER, PageKind, VERSION, fnv1a,
 };
+use crate::window::Window;
 
 /// The page sizes that bbolt may use.
 const PAGE_SIZES: std::ops::RangeInclusive<u64> = 1024..=16 << 20;
@@ -39,6 +40,7 @@ pub enum ReadError {
 
 pub struct Reader {
     file: Arc<dyn File>,
+    file_len: u64,
     page_size: u64,
     root: u64,
     /// Page numbers at or above this value are invalid.
@@ -72,7 +74,14 @@ impl Reader {
             parse_meta(&page[PAGE_HEADER..]).filter(|meta| offset == 0 || offset == meta.page_size)
         });
         let newest = metas.max_by_key(|meta| meta.txid).ok_or(ReadError::NoMeta)?;
-        Ok(Reader { file, page_size: newest.page_size, root: newest.root, high_water: newest.high_water })
+        let file_len = file.len()?;
+        Ok(Reader {
+            file,
+            file_len,
+            page_size: newest.page_size,
+            root: newest.root,
+            high_water: newest.high_water,
+        })
     }
 
     /// The size of the database. The file may be longer, because bbolt grows it in advance.
@@ -94,7 +103,7 @@ impl Reader {
     /// Names of all buckets, in byte order.
     pub fn buckets(&self) -> Result<Vec<Bytes>, ReadError> {
         let mut names = Vec::new();
-        for element in self.walk(self.page(self.root)?) {
+        for element in self.walk(self.page(self.root, &mut Window::default())?) {
             let element = element?;
             if element.is_bucket {
                 names.push(element.key);
@@ -117,7 +126,7 @@ impl Reader {
         name: &str,
         start: &[u8],
     ) -> Result<impl Iterator<Item = Result<(Bytes, Bytes), ReadError>> + use<'_>, ReadError> {
-        for element in self.walk(self.page(self.root)?) {
+        for element in self.walk(self.page(self.root, &mut Window::default())?) {
             let element = element?;
             if element.is_bucket && element.key == name.as_bytes() {
                 let mut rows = self.walk(self.bucket_root(&element.value)?);
@@ -135,17 +144,25 @@ impl Reader {
         match u64::from_le_bytes(*root) {
             0 if value.len() >= BUCKET_VALUE + PAGE_HEADER => Page::parse(value.slice(BUCKET_VALUE..)),
             0 => Err(damaged("an inline bucket without its page")),
-            root => self.page(root),
+            root => self.page(root, &mut Window::default()),
         }
     }
 
-    fn page(&self, id: u64) -> Result<Page, ReadError> {
+    fn page(&self, id: u64, window: &mut Window) -> Result<Page, ReadError> {
         let damaged = |what| ReadError::Damaged { page: id, what };
         if id >= self.high_water {
             return Err(damaged("past the end of the file"));
         }
         let offset = id.checked_mul(self.page_size).ok_or(damaged("past the end of the file"))?;
-        let header = read(&*self.file, offset, PAGE_HEADER)?;
+        let mut read = |len: usize| {
+            // A damaged size must not cause a huge allocation.
+            if offset.saturating_add(len as u64) > self.file_len {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            window.get(offset, len, |len| self.file.read_to_vec_at(len, offset))
+        };
+
+        let header = read(self.page_size as usize)?;
         if u64_at(&header, 0) != id {
             return Err(damaged("has the number of another page"));
         }
@@ -154,11 +171,11 @@ impl Reader {
             return Err(damaged("extends past the end of the file"));
         }
         let size = usize::try_from(pages * self.page_size).map_err(|_| damaged("too large"))?;
-        Page::parse(read(&*self.file, offset, size)?)
+        Page::parse(read(size)?)
     }
 
     fn walk(&self, root: Page) -> Walk<'_> {
-        Walk { reader: self, path: vec![(root, 0)] }
+        Walk { reader: self, path: vec![(root, 0)], window: Window::default() }
     }
 }
 
@@ -225,6 +242,7 @@ impl Page {
 struct Walk<'a> {
     reader: &'a Reader,
     path: Vec<(Page, usize)>,
+    window: Window,
 }
 
 impl Iterator for Walk<'_> {
@@ -279,7 +297,7 @@ impl Walk<'_> {
         if self.path.iter().any(|(page, _)| page.id == child) {
             return damaged("is its own ancestor");
         }
-        self.path.push((self.reader.page(child)?, 0));
+        self.path.push((self.reader.page(child, &mut self.window)?, 0));
         Ok(())
     }
 }
@@ -306,12 +324,8 @@ fn parse_meta(bytes: &[u8]) -> Option<Meta> {
     })
 }
 
-/// Reads exactly `len` bytes. Checks the file's length first, so that a damaged size cannot cause a huge
-/// allocation.
+/// Reads exactly `len` bytes of a meta page.
 fn read(file: &dyn File, offset: u64, len: usize) -> Result<Bytes, ReadError> {
-    if offset.saturating_add(len as u64) > file.len()? {
-        return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
-    }
     let mut bytes = vec![0; len];
     file.read_exact_at(&mut bytes, offset)?;
     Ok(bytes.into())
