@@ -108,6 +108,11 @@ impl Batch {
         self.change(rev, true, |arena| record::encode_change(arena, rev, true, &kv));
     }
 
+    /// Makes room for `bytes` further bytes of records, so that they are not copied as the batch grows.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.arena.reserve(bytes);
+    }
+
     /// Appends a change whose `KeyValue` is already encoded. Revisions must ascend from change to change.
     pub fn copy(&mut self, rev: Revision, tombstone: bool, kv: &[u8]) {
         self.may_name_leases = true;

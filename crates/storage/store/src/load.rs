@@ -123,7 +123,10 @@ impl Load<'_> {
         let is_full = self.pending.len() as u64 >= self.files.store.options.segment_bytes_min
             && self.pending.count() >= BATCH_CHANGES_MIN;
         if rev.main > self.last.main && is_full {
+            // The next batch will have about the same size.
+            let bytes = self.pending.len();
             self.flush()?;
+            self.pending.reserve(bytes + bytes / 4);
         }
         self.pending.copy(rev, tombstone, kv);
         self.last = rev;

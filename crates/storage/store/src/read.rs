@@ -196,12 +196,12 @@ impl Plan {
 
     fn take_segment(&mut self, segment: &Segment, before: Option<Revision>) {
         for i in segment.revisions.seek(self.next)..segment.revisions.len() {
-            let rev = segment.revisions.revision(i);
-            let len = HEADER_LEN as u64 + u64::from(segment.revisions.kv_len(i));
-            if before.is_some_and(|before| rev >= before) || !self.take(rev, len) {
+            let location = segment.location(i);
+            let len = HEADER_LEN as u64 + u64::from(location.kv_len);
+            if before.is_some_and(|before| location.rev >= before) || !self.take(location.rev, len) {
                 return;
             }
-            self.locations.push(segment.location(i));
+            self.locations.push(location);
         }
     }
 }

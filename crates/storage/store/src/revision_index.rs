@@ -281,6 +281,13 @@ impl RevisionIndex {
         self.lengths.get(i).copied().unwrap_or_else(stored)
     }
 
+    /// Returns [`bytes`](Self::bytes) and [`kv_len`](Self::kv_len) with only one search for a gap.
+    pub(crate) fn bytes_and_kv_len(&self, i: usize) -> (Range<u64>, u32) {
+        let bytes = self.bytes(i);
+        let stored = (bytes.end - bytes.start) as u32 - HEADER_LEN as u32;
+        (bytes, self.lengths.get(i).copied().unwrap_or(stored))
+    }
+
     /// Total size of the records without compression. If there are gaps, the result may include them and is
     /// an upper bound.
     pub(crate) fn plain_bytes(&self) -> u64 {

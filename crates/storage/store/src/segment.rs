@@ -207,10 +207,11 @@ impl Segment {
     }
 
     pub(crate) fn location(&self, i: usize) -> RecordLocation {
+        let (bytes, kv_len) = self.revisions.bytes_and_kv_len(i);
         RecordLocation {
             file: self.file.clone(),
-            bytes: self.revisions.bytes(i),
-            kv_len: self.revisions.kv_len(i),
+            bytes,
+            kv_len,
             rev: self.revisions.revision(i),
             tombstone: self.revisions.tombstone(i),
             has_lease: self.revisions.has_lease(i),
