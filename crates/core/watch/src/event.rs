@@ -99,32 +99,48 @@ impl Event {
     }
 
     /// The event as one entry of `WatchResponse.events`, including its tag and length.
-    ///
-    /// A stored tombstone has only its key. Clients also get the revision of the deletion, so that field is
-    /// added after the stored bytes.
     pub(crate) fn encode(&self, prev_kv: Option<&[u8]>) -> Bytes {
-        let deleted_at = (self.kind == EventKind::Delete).then_some(self.revision as u64);
-        let kv_len = self.kv.len() + deleted_at.map_or(0, |at| 1 + encoded_len_varint(at));
-        let type_len = if deleted_at.is_some() { 2 } else { 0 };
-        let len = type_len + field_len(kv_len) + prev_kv.map_or(0, |prev| field_len(prev.len()));
+        let mut out = BytesMut::with_capacity(self.encoded_len(prev_kv));
+        self.encode_into(prev_kv, &mut out);
+        out.freeze()
+    }
 
-        let mut out = BytesMut::with_capacity(field_len(len));
-        put_field(EVENTS, len, &mut out);
+    pub(crate) fn encoded_len(&self, prev_kv: Option<&[u8]>) -> usize {
+        field_len(self.message_len(prev_kv))
+    }
+
+    pub(crate) fn encode_into(&self, prev_kv: Option<&[u8]>, out: &mut BytesMut) {
+        let deleted_at = self.deleted_at();
+        put_field(EVENTS, self.message_len(prev_kv), out);
         if deleted_at.is_some() {
-            encode_key(TYPE, WireType::Varint, &mut out);
-            encode_varint(DELETE, &mut out);
+            encode_key(TYPE, WireType::Varint, out);
+            encode_varint(DELETE, out);
         }
-        put_field(KV, kv_len, &mut out);
+        put_field(KV, self.kv_len(), out);
         out.put_slice(&self.kv);
         if let Some(at) = deleted_at {
-            encode_key(MOD_REVISION, WireType::Varint, &mut out);
-            encode_varint(at, &mut out);
+            encode_key(MOD_REVISION, WireType::Varint, out);
+            encode_varint(at, out);
         }
         if let Some(prev) = prev_kv {
-            put_field(PREV_KV, prev.len(), &mut out);
+            put_field(PREV_KV, prev.len(), out);
             out.put_slice(prev);
         }
-        out.freeze()
+    }
+
+    /// A stored tombstone has only its key. Clients also get the revision of the deletion, so that field is
+    /// added after the stored bytes.
+    fn deleted_at(&self) -> Option<u64> {
+        (self.kind == EventKind::Delete).then_some(self.revision as u64)
+    }
+
+    fn kv_len(&self) -> usize {
+        self.kv.len() + self.deleted_at().map_or(0, |at| 1 + encoded_len_varint(at))
+    }
+
+    fn message_len(&self, prev_kv: Option<&[u8]>) -> usize {
+        let type_len = if self.kind == EventKind::Delete { 2 } else { 0 };
+        type_len + field_len(self.kv_len()) + prev_kv.map_or(0, |prev| field_len(prev.len()))
     }
 }
 

@@ -1,8 +1,7 @@
 //! Builds the responses that deliver events to watchers.
 //!
-//! Each event is encoded once, or twice if some watchers also want the previous value. A *body* is the
-//! encoded events of one response, and watchers with the same body share its bytes. Two watchers of a range
-//! have different bodies only if their filters, `prev_kv` or start revisions differ.
+//! A *body* is the encoded events of one response, and watchers with the same body share its bytes. Two
+//! watchers of a range have different bodies only if their filters, `prev_kv` or start revisions differ.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -242,9 +241,26 @@ impl<'a, 'p> Bodies<'a, 'p> {
         if let Some(bytes) = self.joined.get(&id) {
             return Ok(bytes.clone());
         }
-        let mut parts = Vec::with_capacity(id.1.len());
-        for &event in &id.1 {
-            parts.push(self.encode(event, with_prev)?);
+        let whole = if with_prev { self.join_with_prev(&id.1)? } else { self.join_without_prev(&id.1)? };
+        Ok(self.joined.entry(id).or_insert(whole.freeze()).clone())
+    }
+
+    /// Encodes the events directly into the body, so that each value is copied only once.
+    fn join_without_prev(&mut self, list: &[usize]) -> Result<BytesMut, NotEncoded> {
+        let len = list.iter().map(|&event| self.events[event].encoded_len(None)).sum();
+        self.take_room(len)?;
+        let mut whole = BytesMut::with_capacity(len);
+        for &event in list {
+            self.events[event].encode_into(None, &mut whole);
+        }
+        Ok(whole)
+    }
+
+    /// Joins the cached single events, so that each previous value is looked up only once.
+    fn join_with_prev(&mut self, list: &[usize]) -> Result<BytesMut, NotEncoded> {
+        let mut parts = Vec::with_capacity(list.len());
+        for &event in list {
+            parts.push(self.encode(event, true)?);
         }
         let len = parts.iter().map(Bytes::len).sum();
         self.take_room(len)?;
@@ -252,7 +268,7 @@ impl<'a, 'p> Bodies<'a, 'p> {
         for part in &parts {
             whole.extend_from_slice(part);
         }
-        Ok(self.joined.entry(id).or_insert(whole.freeze()).clone())
+        Ok(whole)
     }
 
     fn encode(&mut self, event: usize, with_prev: bool) -> Result<Bytes, NotEncoded> {
