@@ -15,6 +15,7 @@
 //! * [`passwords`] hashes and verifies passwords, and [`login_limit`] limits the rate of wrong ones.
 //! * [`jwt`] creates and verifies JSON Web Tokens. Simple tokens are in crate `auth`.
 
+mod equal_logins;
 pub mod jwt;
 pub mod login_limit;
 pub mod passwords;

@@ -2,9 +2,10 @@
 //!
 //! bcrypt is slow on purpose: one hash takes some 50 ms of a core. Only half of the cores hash at a time,
 //! so clients that try many passwords delay other logins, but not reads and writes. Addresses take turns, and
-//! [`crate::access::login_limit`] limits failed logins.
+//! [`crate::access::login_limit`] limits failed logins. Equal logins that wait together share verifications.
 
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 use std::time::Duration;
 
 use auth::password::{self, Salt};
@@ -16,6 +17,7 @@ use tokio::time::sleep;
 use tonic::Status;
 use types::ErrorKind;
 
+use crate::access::equal_logins::{EqualLogins, Login};
 use crate::access::login_limit::{Fingerprint, LoginAttempt, LoginLimit, OverLimit};
 use crate::admission::fair_pool::{CallerId, FairPool, Permit, Requester, TurnKind};
 use crate::status;
@@ -66,7 +68,8 @@ impl LoginError {
 pub struct Passwords {
     cost: u32,
     cores: FairPool,
-    login_limit: Mutex<LoginLimit>,
+    login_limit: Arc<Mutex<LoginLimit>>,
+    equal_logins: EqualLogins,
     /// The random key of the fingerprints, which keeps a client from computing them. Only the fingerprints of
     /// wrong passwords are stored.
     fingerprints: RandomState,
@@ -79,7 +82,8 @@ impl Passwords {
         Passwords {
             cost,
             cores: FairPool::new(&HASHING, (cores as u64 / 2).max(1), WAITING_MAX, WAIT_TIMEOUT),
-            login_limit: Mutex::default(),
+            login_limit: Arc::default(),
+            equal_logins: EqualLogins::default(),
             fingerprints: RandomState::new(),
             delayed_refusals: Semaphore::new(DELAYED_REFUSALS_MAX),
         }
@@ -117,6 +121,9 @@ impl Passwords {
         let hash = hash.unwrap_or_else(|| format!("$2a${:02}${DUMMY_HASH}", self.cost).into());
         // The fingerprint includes the hash, because a wrong password may become the right one.
         let fingerprint = Fingerprint(self.fingerprints.hash_one((attempt, &password, &hash)));
+        let password = Bytes::from(password);
+        let login = self.equal_logins.join(&password, &hash);
+
         let core = self.acquire(CallerId::Address(attempt.network())).await?;
         // The limit is checked after the wait, because attempts that were ahead in the queue may have failed.
         self.check_limit(attempt, now_ms())?;
@@ -125,12 +132,32 @@ impl Passwords {
             self.delay_refusal().await;
             return Ok(false);
         }
-        let (fits, _core) = run(core, move || password::verify(password.as_bytes(), &hash)).await?;
-        if fits && exists {
+        if login.as_ref().is_some_and(Login::take_pass) {
             self.login_limit.lock().record_success(attempt);
             return Ok(true);
         }
-        self.login_limit.lock().record_failure(attempt, fingerprint, now_ms());
+
+        // A failure is recorded even if the client leaves before the response. The delay alone can tell it
+        // that its password differs from that of a simultaneous login.
+        let limit = self.login_limit.clone();
+        let began_ms = now_ms();
+        let verify = move || {
+            let is_right = password::verify(&password, &hash) && exists;
+            if is_right {
+                limit.lock().record_success(attempt);
+            } else {
+                limit.lock().record_failure(attempt, fingerprint, began_ms);
+            }
+            is_right
+        };
+        let (is_right, _core) = run(core, verify).await?;
+        if is_right {
+            if let Some(login) = &login {
+                login.record_verified();
+            }
+            return Ok(true);
+        }
+
         // This is logged once when the limit is reached, not for each refusal, so that a client can't flood
         // the log.
         if let Err(LoginError::OverLimit(limit)) = self.check_limit(attempt, now_ms()) {
@@ -170,8 +197,8 @@ impl Passwords {
 }
 
 /// Runs `work` on a blocking thread. The permit `core` is held until `work` ends, so a client gains nothing
-/// by disconnecting early. The permit is then returned, because [`Passwords::verify`] holds it until the
-/// result is counted.
+/// by disconnecting early. The permit is then returned, because [`Passwords::verify`] holds it until
+/// equal logins can use the result.
 async fn run<T: Send + 'static>(
     core: Permit,
     work: impl FnOnce() -> T + Send + 'static,
@@ -196,6 +223,7 @@ pub(crate) fn token_prefix() -> Result<String, ErrorKind> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
     use futures_util::future::join_all;
 
     use super::*;
@@ -254,6 +282,32 @@ mod tests {
         let waited = waits.await.into_iter().filter(|wait| !wait.is_zero()).count();
         assert!((WAITING_MAX / 2..=WAITING_MAX).contains(&waited), "{waited}");
         assert!(Limit::was_logged("password hashing"));
+    }
+
+    #[tokio::test]
+    async fn passwords_of_simultaneous_logins_are_hashed_once() {
+        let passwords = Passwords::new(4, 2);
+        let hash = secret(&passwords).await.unwrap();
+        let alice = LoginAttempt::new("alice", None);
+        let verify = |password: &str| passwords.verify(alice, password.into(), Some(hash.clone()), || 0);
+        let _waiting = passwords.equal_logins.join(&"secret".into(), &hash);
+
+        assert_eq!(verify("secret").await, Ok(true));
+        assert_eq!(verify("wrong").await, Ok(false));
+        assert_eq!(verify("secret").now_or_never(), Some(Ok(true)));
+    }
+
+    #[tokio::test]
+    async fn passwords_count_wrong_ones_of_clients_that_leave_early() {
+        let passwords = Passwords::new(4, 2);
+        let hash = secret(&passwords).await;
+        let alice = LoginAttempt::new("alice", None);
+        for guess in 0..USER_BURST {
+            passwords.verify(alice, format!("wrong{guess}"), hash.clone(), || 0).now_or_never();
+            // The only core is free again when the hashing has ended.
+            drop(passwords.acquire(CallerId::Address(None)).await.unwrap());
+        }
+        assert!(is_over_limit(&passwords.check_limit(alice, 0)));
     }
 
     #[tokio::test]
