@@ -65,6 +65,8 @@ pub struct Archiver {
     /// Set once the bucket has been opened.
     opened: OnceLock<Opened>,
     record: RecordFile,
+    /// The uptime at which this member stops waiting for its peers' records. Set when it begins to wait.
+    records_deadline: OnceLock<Duration>,
     /// A random number that distinguishes this process's uploads from those of other processes with the same
     /// member ID.
     run: u64,
@@ -96,6 +98,7 @@ impl Archiver {
             runtime,
             times,
             opened: OnceLock::new(),
+            records_deadline: OnceLock::new(),
             run: replica::request_ids::random_seed(),
             state,
             threads: Mutex::default(),
@@ -233,6 +236,10 @@ impl Archiver {
         let result = storage::wait(&attempt, storage::OPEN_WAIT);
         *pending = matches!(result, Err(Error::NoResponse)).then_some(attempt);
         let (bucket, is_in_data_dir) = result?;
+
+        // Once `opened` is set, either thread may choose a history.
+        self.check_peers_responded()?;
+
         if is_in_data_dir {
             tracing::warn!("the archive is in the data directory, and would be lost with it");
         }
@@ -361,7 +368,7 @@ impl Archiver {
                 !is_stopping() && replica.leader().is_some() && runtime.block_on(barrier()) == Ok(Ok(()))
             },
             is_connected: &|id| replica.peers.active_since(MemberId(id)).is_some(),
-            records: &|| self.query_peers(),
+            records: &|| self.query_peers().histories,
             proceed: &proceed,
             clock: &|| Now { secs: human_time::secs(SystemTime::now()), uptime: replica.uptime() },
         };

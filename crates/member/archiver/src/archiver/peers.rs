@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use archive::Recorded;
+use archive::{Error, Recorded};
 use bytes::Bytes;
 use cluster::member_client::MemberClient;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
+use types::MemberId;
 
 use super::Archiver;
 use super::record::Entry;
@@ -15,6 +16,18 @@ use super::record::Entry;
 /// The peer path that returns the member's archive history and retention. A member without an archive
 /// responds with 204; etcd and release 0.3.0 respond with 404.
 pub const RUNS_PATH: &str = "/keelson/runs";
+/// How long a member without a record waits for those of its peers. It then goes on, so that a link that is
+/// always slow can't keep a cluster from archiving.
+const RECORDS_WAIT: Duration = Duration::from_secs(60);
+
+/// The result of asking all peers for their records.
+#[derive(Default)]
+pub(super) struct Records {
+    /// The histories that the peers and this member have recorded.
+    pub histories: Vec<Recorded>,
+    /// The peers that have not responded in time.
+    silent: Vec<MemberId>,
+}
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -30,6 +43,18 @@ struct Response {
     has_history: bool,
 }
 
+impl Response {
+    fn parse(status: StatusCode, body: &[u8]) -> Option<Response> {
+        match status {
+            StatusCode::OK => serde_json::from_slice(body).ok(),
+            StatusCode::NO_CONTENT | StatusCode::NOT_FOUND => {
+                Some(Response { retention_secs: Some(0), ..Response::default() })
+            }
+            _ => None,
+        }
+    }
+}
+
 impl Archiver {
     /// Returns the body of the response to [`RUNS_PATH`]. Returns `None` until the member has caught up,
     /// because until then its data may descend from another bootstrap or restore than the cluster's.
@@ -43,34 +68,62 @@ impl Archiver {
         serde_json::to_vec(&response).ok().filter(|_| self.state.lock().is_uploading)
     }
 
-    /// Requests the peers' records, and returns the histories that they and this member have recorded.
+    /// Fails while this member knows of no history, and a peer that seems to run has not responded. Only a
+    /// record can tell a new archive from the empty directory below a volume that is not mounted.
+    pub(super) fn check_peers_responded(&self) -> Result<(), Error> {
+        if self.record.get().entry != Entry::default() {
+            return Ok(());
+        }
+
+        // A peer that is down is not waited for. Without a leader, though, this member may be the one that is
+        // cut off.
+        let Records { histories, silent } = self.query_peers();
+        let leader = self.replica.leader();
+        let seems_to_run =
+            |id| self.replica.peers.active_since(id).is_some() || leader.is_none_or(|it| it == id);
+        if !histories.is_empty() || !silent.into_iter().any(seems_to_run) {
+            return Ok(());
+        }
+
+        let now = self.replica.uptime();
+        let deadline = *self.records_deadline.get_or_init(|| {
+            tracing::info!("waiting for the other members to say whether the cluster has an archive");
+            now + RECORDS_WAIT
+        });
+        if now < deadline { Err(Error::NotCompared) } else { Ok(()) }
+    }
+
+    /// Requests the peers' records.
     ///
     /// Saves the peers' retentions in this member's record file. If that file names no history yet, also
     /// saves a peer's history, because the peers may be removed before this member first reaches the bucket.
-    pub(super) fn query_peers(&self) -> Vec<Recorded> {
-        let (client, mut peers) = (MemberClient::of(&self.replica), self.replica.members());
+    pub(super) fn query_peers(&self) -> Records {
+        let client = MemberClient::of(&self.replica);
+        let mut peers = self.replica.members();
         peers.retain(|it| it.id != self.replica.id && !self.state.lock().is_stopping);
-        let query = async |urls: &[String]| match client.get(urls, RUNS_PATH, Bytes::new()).await.ok()? {
-            (StatusCode::OK, body) => serde_json::from_slice(&body).ok(),
-            (StatusCode::NO_CONTENT | StatusCode::NOT_FOUND, _) => {
-                Some(Response { retention_secs: Some(0), ..Response::default() })
-            }
-            _ => None,
-        };
-        let responses = self.runtime.block_on(tasks::join_all(peers.iter().map(|it| query(&it.peer_urls))));
-        let (url, mut histories) = (&self.config.url, Vec::new());
+        let queries = peers.iter().map(|it| client.get(&it.peer_urls, RUNS_PATH, Bytes::new()));
+        let results = self.runtime.block_on(tasks::join_all(queries));
+
+        let url = &self.config.url;
+        let mut records = Records::default();
         self.record.change(|record| {
-            for (peer, response) in peers.iter().zip(responses) {
-                let Some(response) = response else { continue };
+            for (peer, result) in peers.iter().zip(results) {
+                let Ok((status, body)) = result else {
+                    records.silent.push(peer.id);
+                    continue;
+                };
+                let Some(response) = Response::parse(status, &body) else { continue };
+
                 record.retentions.insert(peer.id.to_string(), response.retention_secs);
-                histories.extend(response.entry.seen_from(url).map(|it| Recorded { is_own: false, ..it }));
+                let recorded = response.entry.seen_from(url);
+                records.histories.extend(recorded.map(|it| Recorded { is_own: false, ..it }));
                 if record.entry == Entry::default() {
                     record.entry = response.entry;
                 }
             }
-            histories.extend(record.entry.seen_from(url));
+            records.histories.extend(record.entry.seen_from(url));
         });
-        histories
+        records
     }
 
     /// Returns the longest retention of any member. Until every member that has ever started has reported its

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
@@ -11,13 +12,20 @@ use testkit::tools::Tools;
 
 use super::{Place, expect, text};
 
+/// Longer than a member waits for one response with a peer's record.
+const SLOW_LINK: Duration = Duration::from_millis(1100);
+
 /// The directory is missing at a start, as if its volume were not mounted, and a member is added meanwhile.
 pub(crate) async fn lose_the_volume(tools: &Tools) -> Result<(), String> {
     let place = Place::directory(tools)?;
-    let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path()], &place.flags()).await?;
+    let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path()], &[]).await?;
+    cluster.stop(0).await?;
+    place.add_to(cluster.server_mut(0));
+    cluster.launch(0).await?;
     let address = cluster.address(0);
     let ctl = async |words: &[&str]| etcdctl(tools, address, words).await;
     eventually("the archive works", async || ctl(&["archive", "check"]).await).await?;
+
     cluster.stop(0).await?;
     let (directory, volume) = (place.path("archive"), place.path("volume"));
     fs::rename(&directory, &volume).map_err(text)?;
@@ -32,7 +40,16 @@ pub(crate) async fn lose_the_volume(tools: &Tools) -> Result<(), String> {
     eventually("the cause is logged", async || has_logged(&cluster, 0, "mount its volume")).await?;
     expect(!Path::new(&directory).exists(), "the directory was created")?;
 
+    // The new member gets the archive's flags only behind a slow link, so that its first query times out.
     let new = cluster.add(&tools.ours, true).await?;
+    cluster.stop(new).await?;
+    place.add_to(cluster.server_mut(new));
+    cluster.delay(0, new, SLOW_LINK)?;
+    cluster.spawn(new).await?;
+    let waits = "whether the cluster has an archive";
+    eventually("the new member waits", async || has_logged(&cluster, new, waits)).await?;
+
+    cluster.heal()?;
     eventually("the new member writes nothing", async || has_logged(&cluster, new, "has vanished")).await?;
     expect(ctl(&["archive", "status"]).await.is_err(), "the status passes")?;
 
