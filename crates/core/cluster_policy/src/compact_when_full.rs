@@ -1,7 +1,7 @@
 //! Decides when and how far the leader compacts a store that nears its quota: `--compact-when-full`.
 //!
 //! History is valuable, so a compaction takes only its older half, and is repeated if that was not enough.
-//! Once writes are about to stop, it takes all that may go. Two limits always hold: the history of the
+//! Once writes are about to stop, it compacts as far as allowed. Two limits always hold: the history of the
 //! configured time stays, and so do revisions that a working archive lacks.
 //!
 //! Ages come from the monotonic clock of this process, because a wall clock that jumps would make recent
@@ -28,7 +28,7 @@ const QUOTA_DIVISOR: u64 = 200;
 /// The revision is remembered at most this many times within the kept time.
 const SAMPLES_MAX: u64 = 300;
 
-/// After a compaction of all that may go, the next one waits for a tenth of the kept time, but at most this
+/// After a compaction up to the limit, the next one waits for a tenth of the kept time, but at most this
 /// long. Otherwise each sample that grows old would cause one.
 const PAUSE_MAX_MS: u64 = 10_000;
 

@@ -1,4 +1,4 @@
-//! The watchers' interval tree, for other things that a write affects, such as a proxy's cached responses.
+//! Finds the items that a write affects, such as a proxy's cached responses, with an interval tree.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

@@ -252,7 +252,7 @@ async fn fill_of(replica: &Replica, member: &Member) -> Option<Fill> {
     }
 }
 
-/// Does what `etcdctl defrag` does, whenever compacted records keep this member's files near the quota.
+/// Defragments this member's store whenever compacted records keep its files near the quota.
 async fn rewrite_files(replica: Arc<Replica>, interval: Duration) {
     loop {
         tasks::next_period(interval).await;

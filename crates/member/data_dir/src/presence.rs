@@ -21,7 +21,8 @@ const COMPARED_BYTES: usize = 256 << 10;
 /// The directories of a running member. While this value exists, systemd's cleaner of `/tmp` skips them.
 pub struct Presence {
     directories: Vec<Held>,
-    /// This directory is only locked. A start needs none of its files, and whoever writes one creates it.
+    /// This directory is locked, but not checked. A start needs none of its files, and it is created again
+    /// before a snapshot is written.
     snapshot_dir: Held,
     has_stable_inodes: bool,
     log_dir: PathBuf,

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use proto::mvccpb::KeyValue;
 
-/// A write to a queue key, described by what it would leave behind.
+/// A write to a queue key, identified by the key's resulting state.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Write {
     /// Creates the key with this value, unless the key exists.

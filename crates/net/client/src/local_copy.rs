@@ -120,7 +120,7 @@ impl fmt::Debug for LocalCopy {
 struct State {
     revision: i64,
     kvs: BTreeMap<Bytes, KeyValue>,
-    /// The keys that differ from what the program was last told, with their state at that time.
+    /// The keys that have changed since the last call of `changes`, with their state at that time.
     unread: BTreeMap<Bytes, Option<KeyValue>>,
     refusal: Option<Error>,
 }

@@ -104,7 +104,7 @@ struct Adopted {
 /// The state of a call's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
-    /// It has written the key at this revision.
+    /// The call has written the key at this revision.
     Written(i64),
     Granted,
 }
@@ -178,7 +178,7 @@ impl QueueKey {
         })
     }
 
-    /// Adopts the key if a late write of this client may have left it like this.
+    /// Adopts the key if `kv` may be the result of a late write by this client.
     pub(crate) fn observe(&self, kv: KeyValue) {
         self.update(|state| {
             state.late_writes.observe(kv);
@@ -191,7 +191,7 @@ impl QueueKey {
         self.update(|state| state.late_writes = LateWrites::default());
     }
 
-    /// Changes the key's state, and begins its deletion if nobody needs the key afterwards.
+    /// Changes the key's state, and begins its deletion if it then has no claim and is not a leader's.
     fn update<T>(&self, change: impl FnOnce(&mut KeyState) -> T) -> T {
         let mut states = self.keys.states.lock();
         let state = states.entry(self.key.clone()).or_default();

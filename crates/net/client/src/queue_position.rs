@@ -2,7 +2,7 @@
 //! carries out the steps with the client.
 //!
 //! A call may be dropped at any await. So every key that it may have written is reported to
-//! [`crate::queue_keys`], which deletes those that nobody needs.
+//! [`crate::queue_keys`], which deletes the unclaimed ones.
 
 use std::convert::Infallible;
 use std::future::poll_fn;

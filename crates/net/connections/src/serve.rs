@@ -77,7 +77,7 @@ async fn serve(
         Err(_) => return log_unused(client.address),
     };
     if is_http2 && guard.is_single_use {
-        // Members use only HTTP/1, and this connection could stay idle for good.
+        // Members use only HTTP/1, and this connection could stay idle indefinitely.
         return;
     }
     if is_http2 {

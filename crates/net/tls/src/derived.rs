@@ -4,7 +4,8 @@
 //! handshake is then ordinary TLS, so etcd can take part with the same certificates in files. The ports have
 //! separate authorities, so that a certificate of the client port is worthless at the peer port.
 //!
-//! Nothing expires: the secret can issue a new certificate at any time, so an end would only cause outages.
+//! The certificates never expire. The secret can issue new ones at any time, so expiry would only cause
+//! outages.
 
 use std::fmt;
 use std::net::IpAddr;

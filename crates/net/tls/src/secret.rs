@@ -1,7 +1,7 @@
 //! Reads the secrets from which members derive their certificate authorities (module `derived`).
 //!
-//! Whoever connects to a port sees a signature of its authority, and can test guesses of the secret offline.
-//! So a text that was probably not meant as a secret is refused. No error contains any part of the text.
+//! Any client of a port sees a signature of its authority, and can test guesses of the secret offline. So a
+//! text that was probably not meant as a secret is refused. No error contains any part of the text.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -35,7 +35,7 @@ pub enum SecretError {
     Invalid { place: &'static str, fault: SecretFault },
 }
 
-/// What is wrong with a text of secrets.
+/// The reason why a list of secrets is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SecretFault {
     #[error("is empty; create a secret with `etcdutl tls keygen FILE`")]

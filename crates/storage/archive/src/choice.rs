@@ -162,7 +162,8 @@ impl HistoryFacts {
             histories.push(Candidate { name, tie, fit, is_replaced: descent.is_replaced(name) });
         }
 
-        // A later history that the store may continue shows the right place too: the parent has expired.
+        // If the store may continue a later history, the URL is correct, and a missing parent has only
+        // expired.
         let has_successor =
             |parent: &HistoryName| histories.iter().any(|it| it.name > *parent && it.fit != Fit::Contradicts);
         let is_origin_here = records.is_empty() && meta_row(tables, URL_ROW) == Some(url);

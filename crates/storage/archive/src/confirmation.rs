@@ -70,7 +70,7 @@ impl Descent {
         };
 
         let kept = |(history, catalog): &(HistoryDirectory, Catalog)| {
-            // A restore from a history overrules what its ancestors had decided about it.
+            // After a restore from a history, the confirmations of its ancestors no longer let it expire.
             let confirming = ancestry.iter().take_while(|(name, _)| *name != history.name);
             let starts = confirming.filter_map(|&(name, chosen)| {
                 let valid = chosen.confirmed.iter().filter(|(it, _)| it.holds_for(history.name, catalog));
@@ -103,7 +103,7 @@ impl Descent {
 
 impl HistoryDirectory {
     /// Records the cluster's retention for its descendants, if it is longer than the recorded one. A history
-    /// that has nothing to do with any other needs no record.
+    /// that has no parent and replaces no other needs no record.
     pub(crate) fn record_retention(&self, catalog: &Catalog, retention: Duration) -> Result<(), Error> {
         let has_relatives = catalog.parent.is_some() || !catalog.replaced.is_empty();
         let is_known = retention < Duration::MAX;

@@ -15,7 +15,7 @@ use types::Revision;
 
 use crate::Error;
 
-/// About what a change takes besides its `KeyValue`, in its record and in the indexes.
+/// The approximate size of a change without its `KeyValue`, in its record and in the indexes.
 const CHANGE_OVERHEAD_BYTES: u64 = 32;
 
 pub(crate) struct ScratchStore<'a> {

@@ -46,7 +46,7 @@ pub fn apply(flags: &Flags, config: &mut Config) -> Result<(), String> {
 }
 
 /// Flags that restrict the callers count too, because the secret must never override a restriction.
-/// `--peer-client-cert-auth` does not count: it asks for what the secret does anyway.
+/// `--peer-client-cert-auth` does not count: with the secret, peers always need a certificate.
 fn has_certificate_flags(port: Port, tls: &Tls) -> bool {
     let without_flags = TlsSettings {
         protocols: tls.settings.protocols.clone(),

@@ -235,7 +235,7 @@ fn verify(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
     Err(Failure::new(1, "the archive has objects that are missing or cannot be read").advice(advice))
 }
 
-/// Names the histories that never expire, and so would need their old keys for good.
+/// Names the histories that never expire, and so would need their old keys indefinitely.
 fn note_kept_histories(source: &ArchiveSource, archive: &Archive) -> Result<(), Error> {
     let Ok(default) = archive.history(None) else { return Ok(()) };
     for kept in archive.kept_beside(default.name)?.iter().filter(|it| it.confirmed_secs.is_none()) {

@@ -147,7 +147,7 @@ impl PlanFile {
                 }
             }
 
-            // A step that was to be written already has the finalizers that it must keep of that version.
+            // Unless the step was skipped, its value already includes the finalizers to keep from `found`.
             let reverted = step.found.as_ref().filter(|_| step.reason.is_none());
             builder.add_numbered(rest, step.number, last_reason, reverted).await?;
         }

@@ -1,8 +1,8 @@
 //! Lets a member that restarts during its bootstrap recognize its own votes and publication in reports.
 //!
 //! A *witness* is a process or a lineage that has confirmed the member's ID while the member had its present
-//! log. What a witness reports of the ID later was done with that log, so it is no sign of lost data. A
-//! member ID can't be a witness, because that member may return with other data.
+//! log. Votes and publications that a witness reports later came from that log, so they do not indicate lost
+//! data. A member ID can't be a witness, because that member may return with other data.
 //!
 //! A bootstrapping process proposes its own random number as the ID of the lineage. So the lineage that a
 //! witness begins is a witness too.

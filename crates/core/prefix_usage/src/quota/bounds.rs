@@ -10,7 +10,7 @@ const BUCKETS: usize = 1 << 14;
 const UNKNOWN_BYTES: u64 = 1 << 44;
 
 /// A hash table without keys. The bound of a bucket is the size of its largest prefix at the last survey,
-/// plus all that was written to its prefixes since.
+/// plus the bytes written to its prefixes since.
 pub struct Bounds {
     buckets: Vec<Bucket>,
 }
@@ -22,7 +22,7 @@ struct Bucket {
     discount: AtomicU64,
 }
 
-/// Nothing is known before the first survey.
+/// Until the first survey, every bound is larger than any store.
 impl Default for Bounds {
     fn default() -> Self {
         let unknown = |_| Bucket { written: UNKNOWN_BYTES.into(), discount: 0.into() };

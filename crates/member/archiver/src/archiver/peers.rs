@@ -68,8 +68,8 @@ impl Archiver {
         serde_json::to_vec(&response).ok().filter(|_| self.state.lock().is_uploading)
     }
 
-    /// Fails while this member knows of no history, and a peer that seems to run has not responded. Only a
-    /// record can tell a new archive from the empty directory below a volume that is not mounted.
+    /// Fails while this member knows of no history, and a peer that seems to run has not responded. Without a
+    /// record, the empty mount point of a missing volume looks like a new archive.
     pub(super) fn check_peers_responded(&self) -> Result<(), Error> {
         if self.record.get().entry != Entry::default() {
             return Ok(());

@@ -10,8 +10,8 @@ use auth::password;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-/// The number of logins that one verification admits. Each login adds a log entry and a token, so hashing has
-/// to remain a brake on clients that log in in a loop.
+/// The number of logins that one verification admits. Each login adds a log entry and a token, so hashing
+/// must still limit the rate of repeated logins.
 const LOGINS_PER_VERIFICATION: usize = 4;
 
 /// The hash is part of the key, so that a change of the password takes effect at once.

@@ -137,8 +137,8 @@ impl Passwords {
             return Ok(true);
         }
 
-        // A failure is recorded even if the client leaves before the response. The delay alone can tell it
-        // that its password differs from that of a simultaneous login.
+        // A failure is recorded even if the client leaves before the response. A shared verification responds
+        // at once, so the client could otherwise test guesses by timing, without reaching the login limit.
         let limit = self.login_limit.clone();
         let began_ms = now_ms();
         let verify = move || {

@@ -21,7 +21,7 @@ use super::fair_pool::{BUSY_CLIENTS, CallerId, FairPool, Permit, Requester};
 /// Smaller writes are not counted, and never wait here. The limit on the number of writes bounds their bytes.
 const COUNTED_BYTES_MIN: u64 = 2 << 10;
 
-/// While fewer bytes are in progress or waiting, a write begins without a look at its caller.
+/// While fewer bytes are in progress or waiting, a write begins without identifying its caller.
 const BUSY_BYTES: u64 = 512 << 10;
 
 /// The bytes in progress that callers share. One caller's share has room for two writes of a megabyte, so

@@ -2,8 +2,8 @@
 
 use settings::flags::{Flag, Flags};
 
-/// These change what clients see, and `Config::from_flags` applies them fully. The others concern the
-/// process or its peers, or need the checks of the binary.
+/// These flags affect clients, and `Config::from_flags` applies them fully. The others concern the process or
+/// its peers, or need the checks of the binary.
 const SUPPORTED: [&str; 14] = [
     "auth-min-password-length",
     "auth-token-ttl",

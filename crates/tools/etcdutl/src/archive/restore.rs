@@ -54,7 +54,7 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     Ok(report(format, done.json, done.text))
 }
 
-/// A restore in progress, with the flags that say what it reads.
+/// A restore in progress, with the flags that select its source and target.
 struct Job {
     source: ArchiveSource,
     target: Target,
@@ -156,7 +156,7 @@ impl Job {
         archive.select(self.source.history.as_deref(), self.target)
     }
 
-    /// Restores the target into a temporary store under `scratch`, and warns of what may be unexpected.
+    /// Restores the target into a temporary store under `scratch`, and warns of skipped or damaged data.
     fn load(
         &mut self,
         selection: &Selection,
@@ -337,7 +337,7 @@ fn bump_above(revision: i64, highest: i64) -> u64 {
     (distance + BUMP_STEP / 2).next_multiple_of(BUMP_STEP)
 }
 
-/// Says so if a cluster that continues after revision `first` would use the revisions of another history.
+/// Warns if a cluster that continues after revision `first` would use the revisions of another history.
 fn warn_of_used_revisions(selection: &Selection, first: i64, least_bump: u64) {
     if first >= selection.highest_revision {
         return;

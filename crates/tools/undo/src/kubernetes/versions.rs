@@ -68,7 +68,7 @@ impl Versions {
 
     /// Adjusts `step` so that an object keeps the finalizers that it has gained. Each stands for something
     /// that a controller has yet to clean up, such as a load balancer. A step that stops a deletion is left
-    /// alone, because the deletion itself adds finalizers. The finalizers of version `reverted` may go.
+    /// alone, because the deletion itself adds finalizers. The finalizers of version `reverted` are not kept.
     pub(crate) fn leave_finalizers(&mut self, step: &mut Step, reverted: Option<&Content>) {
         if self.is_same() != Some(true) || self.stops_deletion() {
             return;

@@ -277,7 +277,7 @@ impl Applier {
         Ok(batch)
     }
 
-    /// Lets admission know that the large writes of this member's clients would delay somebody.
+    /// Records the size of a write through another member, so that admission can limit larger local ones.
     fn record_write_elsewhere(&self, entry: &Entry, applied: &Applied) {
         let is_by_client = matches!(
             applied.outcome,
