@@ -91,7 +91,12 @@ async fn deadline_error_says_whether_the_call_was_sent() {
     connected.reached().await.unwrap();
     server.freeze().unwrap();
     let timeout = Duration::from_millis(300);
-    let sent = connected.with_timeout(timeout).put(put("a", "1")).await.unwrap_err();
+    // The server's threads may respond until the signal has reached them.
+    let sent = loop {
+        if let Err(error) = connected.with_timeout(timeout).put(put("a", "1")).await {
+            break error;
+        }
+    };
     assert!(!sent.is_unsent(), "{sent:?}");
 
     for endpoint in [server.endpoint(), format!("127.0.0.1:{}", Ports::next())] {

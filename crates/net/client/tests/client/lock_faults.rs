@@ -12,6 +12,7 @@ use fastrand::Rng;
 use futures_util::future::join_all;
 use proto::etcdserverpb::*;
 use testkit::{eventually, on_each_server};
+use tonic::Code;
 
 use crate::common::{get, put, start};
 use crate::faults::{Cluster, Link, Traffic};
@@ -78,7 +79,10 @@ async fn take_turns(session: &Session, turns: &[Turn], judge: &Judge, mut chance
     for _ in 0..TURNS {
         let turn = turns[chance.usize(..turns.len())];
         if let Err(error) = take_turn(session, turn, judge, chance.usize(..4)).await {
-            assert!(error == Error::Locked || error.is_transient(), "{error}");
+            // etcd reports some timeouts during an election with the code `Unknown`.
+            let is_timeout =
+                matches!(error, Error::Server { code: Code::Unknown | Code::DeadlineExceeded, .. });
+            assert!(error == Error::Locked || error.is_transient() || is_timeout, "{error}");
         }
     }
 }
