@@ -186,7 +186,7 @@ pub fn is_confirmed_by_all(
 }
 
 impl PeerReport {
-    fn find(&self, id: MemberId) -> Option<&Member> {
+    pub(crate) fn find(&self, id: MemberId) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
     }
 

@@ -6,6 +6,8 @@
 //! 1. A member without data **yields**: it gives up its own cluster for one that lists it as a member.
 //! 2. A sole voter with data **halts** if the other cluster has a quorum, and the member has taken part in
 //!    it or was added to it. It is not enough to be listed, because any `--initial-cluster` can do that.
+//! 3. A sole voter without data halts too, if the other cluster calls it at a URL that it does not advertise.
+//!    If it yielded, it would join with the outdated URL from its flags.
 //!
 //! So a reused address alone never stops a member that has data, and a cluster with data and several voters
 //! is never stopped. A single member of such a cluster halts only if it can't follow its own quorum
@@ -30,6 +32,8 @@ pub struct Called<'a> {
     pub is_written: bool,
     pub is_sole_voter: bool,
     pub is_halted: bool,
+    /// Whether the caller addresses its requests to this member's ID.
+    pub is_addressed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +62,11 @@ impl Called<'_> {
             return Reaction::Report;
         }
 
+        if let Some(listed) = self.at_updated_urls(report) {
+            let halts = if self.is_written { self.halts(report, listed) } else { self.is_sole_voter };
+            return if halts { Reaction::Halt } else { Reaction::Report };
+        }
+
         // An added member has no name until it starts. Any other name shows that the address was reused.
         let may_be_this = |listed: &&Member| listed.name.is_empty() || listed.name == self.name;
         let Some(listed) = report.at_own_urls().filter(may_be_this) else {
@@ -71,6 +80,17 @@ impl Called<'_> {
         } else {
             Reaction::Report
         }
+    }
+
+    /// Returns this member's entry in the caller's cluster, if `member update` has given it peer URLs that
+    /// its flags lack.
+    pub fn at_updated_urls<'r>(&self, report: &'r PeerReport) -> Option<&'r Member> {
+        // Default flags give the same ID and name on every machine. Only the addressee of the calls shows
+        // that the listed URLs lead here.
+        if !self.is_addressed || report.owner_of_urls == Some(self.id) {
+            return None;
+        }
+        report.find(self.id).filter(|listed| listed.name == self.name && report.has_taken_part(listed))
     }
 
     /// Whether this member, which has data, halts for a cluster that has `listed` at its peer URLs.
@@ -151,6 +171,7 @@ mod tests {
         is_written: false,
         is_sole_voter: false,
         is_halted: false,
+        is_addressed: false,
     };
     const SOLE: Called<'_> = Called { is_sole_voter: true, ..SEVERAL };
     const WRITTEN: Called<'_> = Called { is_written: true, ..SOLE };

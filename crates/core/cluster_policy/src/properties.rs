@@ -212,8 +212,19 @@ impl Peer {
     }
 }
 
+/// Where the caller's cluster expects the member of its [`Listing`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    AdvertisedUrl,
+    /// `member update` has set another URL of this member, which its flags lack.
+    UpdatedUrl,
+    /// The calls are meant for a third member, whose address this one has taken over.
+    OtherMachine,
+}
+
 #[derive(Debug)]
 struct Meeting {
+    place: Place,
     called: Called<'static>,
     caller: Peer,
     caller_has_data: bool,
@@ -231,6 +242,9 @@ fn check_meetings(applies: impl Fn(&Meeting) -> bool, holds: impl Fn(Reaction) -
     for_all(|choices| {
         let lists_caller = choices.flag();
         let lists_callers_id = lists_caller && choices.flag();
+        let caller = Peer::choose(choices, DESCENTS);
+        let place = choices.one_of(&[Place::AdvertisedUrl, Place::UpdatedUrl, Place::OtherMachine]);
+        let lists_own_id = caller.listing.member().is_some_and(|listed| listed.id == OWN_ID);
         let called = Called {
             id: OWN_ID,
             cluster_id: OWN_CLUSTER,
@@ -240,12 +254,16 @@ fn check_meetings(applies: impl Fn(&Meeting) -> bool, holds: impl Fn(Reaction) -
             is_written: choices.flag(),
             is_sole_voter: choices.flag(),
             is_halted: choices.flag(),
+            is_addressed: lists_own_id && place != Place::OtherMachine,
         };
-        let caller = Peer::choose(choices, DESCENTS);
-        let meeting = Meeting { called, caller, caller_has_data: choices.flag(), lists_caller };
+        let meeting = Meeting { place, called, caller, caller_has_data: choices.flag(), lists_caller };
 
         if applies(&meeting) {
-            let reaction = called.reaction(&caller.report("b"), meeting.caller_has_data, lists_caller);
+            let mut report = caller.report("b");
+            if place != Place::AdvertisedUrl {
+                report.owner_of_urls = None;
+            }
+            let reaction = called.reaction(&report, meeting.caller_has_data, lists_caller);
             assert!(holds(reaction), "{reaction:?} in {meeting:?}");
             checked += 1;
         }
@@ -297,6 +315,26 @@ fn cluster_with_data_and_several_voters_is_never_stopped() {
 #[test]
 fn reused_address_stops_no_member() {
     check_meetings(|it| matches!(it.caller.listing, Listing::None | Listing::Stranger(_)), keeps_serving);
+
+    // Default flags give the same name and IDs on every machine.
+    check_meetings(|it| it.place == Place::OtherMachine, keeps_serving);
+}
+
+#[test]
+fn member_never_joins_under_a_url_that_its_cluster_has_replaced() {
+    check_meetings(|it| it.place == Place::UpdatedUrl, |reaction| reaction != Reaction::Yield);
+}
+
+#[test]
+fn member_with_an_updated_url_never_serves_alone_under_its_used_id() {
+    let has_split_off = |it: &Meeting| {
+        let has_moved = it.place == Place::UpdatedUrl && it.caller.listing == Listing::Served(OWN_ID);
+        has_moved && it.called.is_sole_voter && !it.lists_caller
+    };
+    check_meetings(
+        |it| has_split_off(it) && (!it.called.is_written || it.caller.has_quorum || it.called.is_halted),
+        |reaction| reaction == Reaction::Halt,
+    );
 }
 
 #[test]
@@ -314,7 +352,8 @@ fn member_yields_to_no_cluster_that_is_still_bootstrapping() {
 #[test]
 fn member_never_serves_alone_beside_the_quorum_that_it_has_served_in() {
     let has_split_off = |it: &Meeting| {
-        it.called.is_sole_voter && !it.lists_caller && matches!(it.caller.listing, Listing::Served(_))
+        let has_served = it.place == Place::AdvertisedUrl && matches!(it.caller.listing, Listing::Served(_));
+        has_served && it.called.is_sole_voter && !it.lists_caller
     };
     check_meetings(
         |it| has_split_off(it) && it.called.is_written && (it.caller.has_quorum || it.called.is_halted),

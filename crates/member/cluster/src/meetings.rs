@@ -28,6 +28,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// While callers are being judged, the member checks for new ones at this interval.
 const NEW_CALLER_INTERVAL: Duration = Duration::from_millis(50);
 
+const OUTDATED_URLS: &str =
+    "The other cluster lists this member with other URLs than its --initial-advertise-peer-urls. ";
 const CHOICES: &str = "Stop the members of the unwanted one, and move their data directories away. For each, \
     run `etcdctl member replace` in the chosen history (`member add` if it is not listed there), and start \
     it with the printed settings. If the chosen history has no quorum, \
@@ -153,6 +155,7 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
         is_written: replica.lineages.summary().is_written,
         is_sole_voter: replica.lineages.is_alone(),
         is_halted: replica.status.is_halted(),
+        is_addressed: replica.lineages.is_addressed_by(other.id),
     };
     let is_other_written = other.summary.is_some_and(|summary| summary.is_written);
     let is_member = members.iter().any(|member| {
@@ -172,7 +175,9 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
         replica.status.set_halted(true);
     }
 
-    let listed = report.as_ref().and_then(PeerReport::at_own_urls);
+    let updated = report.as_ref().and_then(|report| called.at_updated_urls(report));
+    let has_outdated_urls = updated.is_some();
+    let listed = updated.or_else(|| report.as_ref()?.at_own_urls());
     let lists_this = listed.is_some_and(|it| it.id == replica.id || it.name == called.name);
     let is_gone = report.as_ref().is_some_and(|report| called.is_of_own_member(report));
 
@@ -190,7 +195,7 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
     let is_related = (is_member || lists_this) && !is_gone;
     let matters = !other.is_of_other_cluster || is_related || reaction != Reaction::Report;
     let listed_id = listed.map(|it| it.id).filter(|_| called.is_sole_voter);
-    matters.then_some((Meeting { other, reaction, listed_id }, report))
+    matters.then_some((Meeting { other, reaction, listed_id, has_outdated_urls }, report))
 }
 
 fn set_meetings(replica: &Replica, meetings: Vec<Meeting>) {
@@ -249,7 +254,8 @@ fn cure(meeting: &Meeting) -> String {
                  If not: "
         )
     });
-    format!("{} {}{CHOICES}", doctor::CHOOSE_HISTORY, removal.unwrap_or_default())
+    let urls = if meeting.has_outdated_urls { OUTDATED_URLS } else { "" };
+    format!("{} {urls}{}{CHOICES}", doctor::CHOOSE_HISTORY, removal.unwrap_or_default())
 }
 
 fn describe(summary: Option<&Summary>) -> String {

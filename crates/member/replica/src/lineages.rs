@@ -58,6 +58,8 @@ struct State {
     /// ID can be in both maps.
     contacts: Contacts,
     of_other_clusters: Contacts,
+    /// When each peer last addressed a request to this member's ID. Not all requests name an addressee.
+    addressed_at: BTreeMap<MemberId, Instant>,
     /// Members whose data proved to be of another lineage, although the lineage identities do not show a
     /// difference.
     refused: BTreeSet<MemberId>,
@@ -102,6 +104,8 @@ pub struct Meeting {
     pub reaction: Reaction,
     /// If this member is the only voter: the ID under which the other cluster lists this member's peer URL.
     pub listed_id: Option<MemberId>,
+    /// Whether the other cluster calls this member at a peer URL that the member does not advertise.
+    pub has_outdated_urls: bool,
 }
 
 impl Lineages {
@@ -114,6 +118,7 @@ impl Lineages {
             refused: BTreeSet::new(),
             confirmers: Confirmers::default(),
             of_other_clusters: BTreeMap::new(),
+            addressed_at: BTreeMap::new(),
             dismissed: sources.files.dismissed(),
             meetings: Vec::new(),
         };
@@ -343,6 +348,19 @@ impl Lineages {
         contact.is_of_other_cluster = true;
         remember(&mut self.state.lock().of_other_clusters, contact);
         self.called.notify_one();
+    }
+
+    pub(crate) fn record_addressed_by(&self, id: MemberId) {
+        let addressed_at = &mut self.state.lock().addressed_at;
+        addressed_at.retain(|other, at| *other != id && at.elapsed() < MEETING_TIMEOUT);
+        if addressed_at.len() < CONTACTS_MAX {
+            addressed_at.insert(id, Instant::now());
+        }
+    }
+
+    /// Whether peer `id` has recently addressed a request to this member's ID.
+    pub fn is_addressed_by(&self, id: MemberId) -> bool {
+        self.state.lock().addressed_at.get(&id).is_some_and(|at| at.elapsed() < MEETING_TIMEOUT)
     }
 
     /// Treats member `id` as being of another lineage until this process ends.

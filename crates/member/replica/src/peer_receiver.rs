@@ -202,6 +202,10 @@ impl Incoming for PeerReceiver {
         self.lineages.admit(id, urls, lineage)
     }
 
+    fn addressed_by(&self, id: MemberId) {
+        self.lineages.record_addressed_by(id);
+    }
+
     fn other_cluster(&self, id: MemberId, urls: Vec<String>, lineage: Option<&HeaderValue>) {
         self.lineages.record_other_cluster(Contact::new(id, urls, lineage));
     }

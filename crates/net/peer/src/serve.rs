@@ -134,6 +134,14 @@ impl Transport {
         if head.method != method {
             return wrong_method(&method);
         }
+
+        // This comes first, because the reaction to a refused sender depends on it.
+        if self.is_addressee(&head)
+            && let Some(id) = handshake::sender(&head.headers)
+        {
+            self.shared.incoming.addressed_by(id);
+        }
+
         let logged = &self.shared.logged_refusals;
         let checked = handshake::check(&self.shared.config, &head.headers, logged);
         if let (Err(CLUSTER_MISMATCH), Some(id)) = (checked, handshake::sender(&head.headers)) {
@@ -157,6 +165,10 @@ impl Transport {
             self.shared.add_lineage(response.headers_mut());
         }
         response
+    }
+
+    fn is_addressee(&self, head: &Parts) -> bool {
+        handshake::text(&head.headers, RAFT_TO) == self.shared.config.id.to_string()
     }
 
     fn admits_sender(&self, head: &Parts) -> bool {
@@ -218,7 +230,7 @@ impl Transport {
             self.remember_urls(from, handshake::sender_urls(&head.headers));
             return error_response(StatusCode::NOT_FOUND, "error sender not found");
         };
-        if handshake::text(&head.headers, RAFT_TO) != self.shared.config.id.to_string() {
+        if !self.is_addressee(head) {
             return error_response(StatusCode::PRECONDITION_FAILED, "to field mismatch");
         }
         // This request shows that the peer is running, so open the streams in the opposite direction without
@@ -233,7 +245,7 @@ impl Transport {
         if sender.is_some_and(|sender| incoming.is_removed(sender)) {
             return Rejection::Removed.response();
         }
-        if handshake::text(&head.headers, RAFT_TO) != self.shared.config.id.to_string() {
+        if !self.is_addressee(head) {
             return Rejection::Mismatch.response();
         }
         let metrics = self.metrics_of(sender);

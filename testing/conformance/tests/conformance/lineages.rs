@@ -49,6 +49,9 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("single_member_ignores_another_cluster_that_has_only_its_address", |tools| {
             trial::runtime()?.block_on(reuse_address(tools))
         }),
+        Trial::new("wiped_first_member_with_an_updated_url_halts", |tools| {
+            trial::runtime()?.block_on(wipe_after_member_update(tools))
+        }),
         Trial::new("member_with_outdated_flags_joins_a_restored_backup", |tools| {
             trial::runtime()?.block_on(restore_grown_cluster_but_for(tools, 1, true))
         }),
@@ -104,6 +107,33 @@ async fn wipe_in_grown_cluster(tools: &Tools, others: &Path, wiped: usize) -> Re
     } else {
         Ok(())
     }
+}
+
+/// The flags of the first member advertise a URL that `member update` has replaced.
+async fn wipe_after_member_update(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::new(tools.member_binaries(3), &[])?;
+    members.0.truncate(2);
+    let outdated = Ports::free().peer_url();
+    members.0[0].add_flag(format!("--initial-advertise-peer-urls={outdated}"));
+    members.0[0].add_flag(format!("--initial-cluster=m1={outdated}"));
+    members.0[0].launch().await?;
+    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+
+    let list = members.etcdctl(tools, 0, &["member", "list"]).await?;
+    let (id, _) = list.split_once(',').ok_or("no member is listed")?;
+    let [first, second] = [0, 1].map(|number| format!("--peer-urls={}", members.0[number].peer_url()));
+    members.etcdctl(tools, 0, &["member", "update", id, &first]).await?;
+    let add = async || members.etcdctl(tools, 0, &["member", "add", "m2", &second]).await;
+    eventually("a member is added", add).await?;
+    members.join_existing_as(1);
+    members.0[1].launch().await?;
+
+    let wiped = &mut members.0[0];
+    wiped.kill();
+    wiped.remove_data()?;
+    wiped.spawn()?;
+    wait_for_health(wiped, &["\"false\"", "TWO HISTORIES", "--initial-advertise-peer-urls"]).await?;
+    crate::out_of_service::wait_until_refusing(wiped).await
 }
 
 /// The first member is down while the others lose their data and bootstrap the cluster again.
