@@ -1,7 +1,6 @@
 //! Reacts to *meetings*: calls from members of another lineage or cluster. [`cluster_policy::meeting`] has
 //! the rule.
 
-use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::PeerReport;
@@ -10,7 +9,7 @@ use cluster_policy::meeting::{Called, Reaction, reaction_to_refused};
 use futures_util::future::LocalBoxFuture;
 use replica::Replica;
 use replica::lineages::{Contact, Meeting};
-use settings::{Config, Url};
+use settings::Config;
 use tasks::join_all;
 use types::MemberId;
 
@@ -37,15 +36,10 @@ const CHOICES: &str = "Stop the members of the unwanted one, and move their data
     history while the other runs, run `etcdctl endpoint keep` at this member";
 
 /// Whether [`listen_for_callers`] is worth its delay. An embedded member has no peer port to call. A member
-/// that does not sync, and that no other machine can call, serves tests, which start many.
+/// that does not sync serves tests, which start many, and no cluster knows a port that the system chooses.
 pub fn expects_callers(config: &Config) -> bool {
-    let is_for_tests = !config.fsync && config.initial_advertise_peer_urls.iter().all(is_loopback);
+    let is_for_tests = !config.fsync && config.listen_peer_urls.iter().all(|url| url.port() == Some(0));
     !config.is_embedded && !is_for_tests
-}
-
-fn is_loopback(url: &Url) -> bool {
-    let host = url.host();
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
 /// Delays a member that bootstraps alone, so that a running cluster that lists this member can call before
@@ -286,22 +280,22 @@ fn describe(summary: Option<&Summary>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use settings::Url;
+
     use super::*;
 
     #[test]
-    fn lone_bootstrap_without_syncs_waits_if_other_machines_can_call() {
-        let waits = |fsync, url: &str| {
-            let initial_advertise_peer_urls = vec![Url::parse(url).unwrap()];
-            expects_callers(&Config { fsync, initial_advertise_peer_urls, ..Config::default() })
+    fn lone_bootstrap_without_syncs_waits_if_a_cluster_can_know_its_port() {
+        let waits = |fsync, urls: &str| {
+            let listen_peer_urls = Url::parse_list(urls).unwrap();
+            expects_callers(&Config { fsync, listen_peer_urls, ..Config::default() })
         };
 
-        for url in ["http://10.0.0.1:2380", "https://etcd-0:2380"] {
-            assert!(waits(false, url), "{url}");
+        for urls in ["http://10.0.0.1:2380", "http://localhost:2380", "http://[::1]:0,http://[::1]:2380"] {
+            assert!(waits(false, urls), "{urls}");
         }
-        for url in ["http://localhost:2380", "http://127.0.0.1:2380", "http://[::1]:2380"] {
-            assert!(!waits(false, url), "{url}");
-            assert!(waits(true, url), "{url}");
-        }
+        assert!(!waits(false, "http://127.0.0.1:0"));
+        assert!(waits(true, "http://127.0.0.1:0"));
     }
 
     #[tokio::test]
