@@ -8,6 +8,8 @@ mod tls;
 
 use std::collections::BTreeSet;
 
+use types::ErrorKind;
+
 use crate::facts::{Alarm, ClusterFacts, MemberFacts, Port, UrlFailure};
 use crate::finding::{Finding, Gravity, Problem};
 use crate::flags::normalized;
@@ -59,6 +61,7 @@ const DISK_FREE_CRITICAL: u64 = 100 << 20;
 pub fn examine(facts: &ClusterFacts) -> Vec<Finding> {
     let checks = [
         damaged_stores,
+        stalled_writes,
         split::histories,
         split::contents,
         split::hashes,
@@ -105,6 +108,20 @@ fn damaged_stores(facts: &ClusterFacts) -> Vec<Finding> {
         let lost = member.notice(Notice::FilesLost).map(|_| (Critical, Problem::FilesLost));
         let damaged = member.notice(Notice::DamagedStore).map(|_| (Critical, Problem::DamagedStore));
         lost.into_iter().chain(damaged)
+    })
+}
+
+fn stalled_writes(facts: &ClusterFacts) -> Vec<Finding> {
+    each_member(facts, |member| {
+        // A member without its files stops writing its log on purpose, and has a finding of its own.
+        if member.notice(Notice::FilesLost).is_some() {
+            return None;
+        }
+        member.status.as_ref()?.errors.iter().find_map(|error| match ErrorKind::from_text(error)? {
+            ErrorKind::LogStalled => Some((Critical, Problem::LogStalled)),
+            ErrorKind::CommitStalled => Some((Critical, Problem::CommitStalled)),
+            _ => None,
+        })
     })
 }
 

@@ -55,6 +55,8 @@ pub enum Problem {
     },
     DamagedStore,
     FilesLost,
+    LogStalled,
+    CommitStalled,
     ContentsDiffer {
         /// The member's own description, in English, of what differs and from which members.
         how: String,
@@ -247,6 +249,8 @@ fn id(problem: &Problem) -> &'static str {
         Problem::TwoHistories { .. } => "two-histories",
         Problem::DamagedStore => "damaged-store",
         Problem::FilesLost => "files-lost",
+        Problem::LogStalled => "log-stalled",
+        Problem::CommitStalled => "commit-stalled",
         Problem::ContentsDiffer { .. } => "contents-differ",
         Problem::HashesDiffer { .. } => "hashes-differ",
         Problem::RevisionsMissing { .. } => "revisions-differ",

@@ -272,6 +272,22 @@ fn damaged_store_is_critical() {
 }
 
 #[test]
+fn stalled_writes_are_critical() {
+    let log_stalled = ErrorKind::LogStalled.text();
+    for (errors, id) in [
+        (vec![log_stalled], "log-stalled"),
+        (vec![ErrorKind::CommitStalled.text()], "commit-stalled"),
+        (vec![log_stalled, "FILES LOST: member/wal"], "files-lost"),
+    ] {
+        let plant = |facts: &mut ClusterFacts, at: usize| {
+            let status = facts.members[at].status.as_mut().unwrap();
+            status.errors.extend(errors.iter().map(|error| error.to_string()));
+        };
+        assert_eq!(found(plant), second(id, Critical));
+    }
+}
+
+#[test]
 fn contents_that_differ_are_critical() {
     let notice = "CONTENTS DIFFER: at entry 9, this member had other keys than 1 and 3. Compare the data";
     let plant = |facts: &mut ClusterFacts, at: usize| {

@@ -78,6 +78,16 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             "請立即以 `etcdctl snapshot save` 備份它的資料。若其他成員達到多數，請以 `etcdctl member replace` \
              替換它；否則請還原該備份。若目錄只是被改名，改回原名即可。",
         ),
+        Problem::LogStalled => Text::new(
+            format!("{member} 的磁碟無法完成 raft 日誌的寫入"),
+            "有一次磁碟寫入已超過請求的時限。需要這個成員的寫入都會逾時。",
+            "請檢查存放 raft 日誌的磁碟區，以及該機器的核心訊息。磁碟恢復後，成員會自行繼續。",
+        ),
+        Problem::CommitStalled => Text::new(
+            format!("領導者 {member} 無法提交寫入"),
+            "完成 raft 日誌寫入的成員未達多數，因此寫入會逾時。",
+            "請檢查其他成員的磁碟與日誌，以及通往它們的網路。",
+        ),
         Problem::DamagedStore => Text::new(
             format!("{member} 的儲存區已損壞"),
             "磁碟上有紀錄未通過校驗。讀取這些鍵會傳回錯誤，它也無法備份，或將狀態傳送給其他成員。",

@@ -83,6 +83,17 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
              with `etcdctl member replace`. Otherwise restore that backup. If a directory was only renamed, \
              rename it back instead.",
         ),
+        Problem::LogStalled => Text::new(
+            format!("The disk of {member} does not finish writing the raft log"),
+            "A write to it has taken longer than a request may. Writes that need this member time out.",
+            "Check the volume of its log, and the kernel's messages on its machine. The member continues \
+             when the disk does.",
+        ),
+        Problem::CommitStalled => Text::new(
+            format!("The leader {member} cannot commit writes"),
+            "No quorum of the members finishes writing the raft log, so writes time out.",
+            "Check the disks and the logs of the other members, and the network to them.",
+        ),
         Problem::DamagedStore => Text::new(
             format!("The store of {member} is damaged"),
             "Records on its disk fail their checksums. It returns errors for their keys, and can neither be \
