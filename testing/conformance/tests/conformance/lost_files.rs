@@ -53,6 +53,8 @@ async fn sole_member_without_its_manifest_refuses_writes_and_can_be_backed_up(
     }
     let findings = doctor(tools, &server)?;
     expect(findings.contains("files-lost"), &findings)?;
+    let health = etcdctl(tools, server.address(), &["endpoint", "health"]).await;
+    expect(health.as_ref().is_err_and(|error| error.contains("etcdctl doctor")), &format!("{health:?}"))?;
     check_refusal_and_backup(tools, &server, &[]).await
 }
 

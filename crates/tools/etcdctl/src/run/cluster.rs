@@ -233,6 +233,9 @@ async fn endpoints(context: &Context, all_members: bool) -> Result<Vec<String>, 
     Ok(listed.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
+/// etcd's text for a member that serves reads but no writes: listing alarms goes through the raft log.
+const NO_ALARM_LIST: &str = "Unable to fetch the alarm list";
+
 /// Checks an endpoint with a linearizable read and a request for alarms. A read that fails with "permission
 /// denied" still counts as healthy.
 async fn health(context: &Context, endpoint: String) -> Health {
@@ -258,7 +261,7 @@ async fn health(context: &Context, endpoint: String) -> Health {
                 });
                 Some(format!("Active Alarm(s): {}", names.collect::<String>()))
             }
-            Err(_) => Some("Unable to fetch the alarm list".into()),
+            Err(_) => Some(NO_ALARM_LIST.into()),
         },
     };
     Health { endpoint, error, took }
@@ -271,7 +274,17 @@ fn show_health(context: &Context, all: Vec<Health>) -> Result<(), Failure> {
         let error = health.error.as_deref().unwrap_or_default();
         eprintln!("{} is unhealthy: failed to commit proposal: {error}", health.endpoint);
     }
-    if unhealthy.is_empty() { Ok(()) } else { Err(Failure::error("unhealthy cluster")) }
+    if unhealthy.is_empty() {
+        return Ok(());
+    }
+
+    let failure = Failure::error("unhealthy cluster");
+    if unhealthy.iter().any(|health| health.error.as_deref() == Some(NO_ALARM_LIST)) {
+        return Err(failure.advice(
+            "Run `etcdctl doctor` before you restart a member: its disk may hang, or its files may be gone.",
+        ));
+    }
+    Err(failure)
 }
 
 pub async fn move_leader(context: &Context, arguments: &Arguments) -> Result<(), Failure> {
