@@ -1,5 +1,6 @@
 //! `etcd gateway`: forwards TCP connections to members of a cluster without reading their content.
 
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -10,8 +11,10 @@ use client::written_endpoints;
 use fastrand::Rng;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::io::copy_bidirectional;
+use tokio::io::AsyncWriteExt;
+use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use types::go;
@@ -22,6 +25,12 @@ use crate::{ProxyError, listen};
 
 /// The timeout for connecting to a member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A member that sends nothing on a new connection for this long may be starting or hanging.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The minimum time between two early attempts to reactivate a member.
+const EARLY_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Each client has its own connection to a member.
 const FILES_PER_CLIENT: u64 = 2;
@@ -37,7 +46,7 @@ pub struct Config {
     pub endpoints: Vec<String>,
     /// Settings for SRV discovery. If it finds any members, they replace `endpoints`.
     pub discovery: Option<Discovery>,
-    /// Time for which an unreachable member is not used while others are reachable; zero means the default.
+    /// Time for which an unreachable member is not used while others respond; zero means the default.
     pub retry_delay: Duration,
 }
 
@@ -72,6 +81,7 @@ async fn serve(config: Config, ready: Box<dyn FnOnce() + Send + '_>) -> Result<(
         delay => delay,
     };
     tasks::spawn(gateway.clone().monitor(delay));
+    tasks::spawn(gateway.clone().retry_early());
     gateway.accept(acceptor, delay).await;
     Ok(())
 }
@@ -94,6 +104,8 @@ async fn targets(config: &Config) -> Result<Vec<Target>, ProxyError> {
 struct Gateway {
     members: Vec<Backend>,
     turn: AtomicUsize,
+    /// Notified when a member has accepted a connection, but has closed it or stayed silent.
+    unanswered: Notify,
 }
 
 struct Backend {
@@ -110,6 +122,7 @@ impl Gateway {
                 .map(|target| Backend { target, is_unreachable: AtomicBool::new(false) })
                 .collect(),
             turn: AtomicUsize::new(0),
+            unanswered: Notify::new(),
         }
     }
 
@@ -128,8 +141,18 @@ impl Gateway {
         let Some(mut outbound) = self.connect(delay).await else {
             return;
         };
+        let (from_client, to_client) = inbound.split();
+        let (mut from_member, to_member) = outbound.split();
+
+        let responses = async {
+            let peeked = timeout(SILENCE_TIMEOUT, from_member.peek(&mut [0])).await;
+            if !matches!(peeked, Ok(Ok(1))) {
+                self.unanswered.notify_one();
+            }
+            relay(from_member, to_client).await
+        };
         // An error means a broken connection, which ends anyway.
-        let _ = copy_bidirectional(&mut inbound, &mut outbound).await;
+        let _ = tokio::try_join!(responses, relay(from_client, to_member));
     }
 
     async fn connect(&self, delay: Duration) -> Option<TcpStream> {
@@ -183,11 +206,26 @@ impl Gateway {
         })
     }
 
+    /// Tries the unreachable members whenever a connection is unanswered, so that the client's next one can
+    /// reach a member that is back. The silent member stays active, because its client may only be idle.
+    async fn retry_early(self: Arc<Self>) {
+        loop {
+            self.unanswered.notified().await;
+            let mut attempts: FuturesUnordered<_> = self.unreachable().map(Backend::connect).collect();
+            while attempts.next().await.is_some() {}
+            sleep(EARLY_RETRY_PAUSE).await;
+        }
+    }
+
+    fn unreachable(&self) -> impl Iterator<Item = &Backend> {
+        self.members.iter().filter(|member| member.is_unreachable.load(Ordering::Relaxed))
+    }
+
     /// Every `delay`, tries to connect to the unreachable members, and reactivates those that accept.
     async fn monitor(self: Arc<Self>, delay: Duration) {
         loop {
             sleep(delay).await;
-            for member in self.members.iter().filter(|member| member.is_unreachable.load(Ordering::Relaxed)) {
+            for member in self.unreachable() {
                 if member.connect().await.is_err() {
                     warn!(
                         address = member.target.address(),
@@ -215,6 +253,12 @@ impl Backend {
         }
         Ok(stream)
     }
+}
+
+/// Copies one direction of a connection, and passes its end on.
+async fn relay(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
+    tokio::io::copy(&mut from, &mut to).await?;
+    to.shutdown().await
 }
 
 #[cfg(test)]
@@ -262,6 +306,29 @@ mod tests {
         gateway.members[0].is_unreachable.store(true, Ordering::Relaxed);
         gateway.members[1].is_unreachable.store(true, Ordering::Relaxed);
         assert_eq!(turns(&gateway, 10), [0, 0, 10]);
+    }
+
+    #[tokio::test]
+    async fn gateway_finds_a_member_that_is_back_if_the_active_one_does_not_serve() {
+        let listen = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let target = |at: &TcpListener| Target::parse(&at.local_addr().unwrap().to_string()).unwrap();
+        for closes in [true, false] {
+            let active = listen().await;
+            let back = listen().await;
+            let gateway = Arc::new(Gateway::new(vec![target(&active), target(&back)]));
+            gateway.members[1].is_unreachable.store(true, Ordering::Relaxed);
+            tasks::spawn(gateway.clone().retry_early());
+
+            let front = listen().await;
+            let _client = TcpStream::connect(front.local_addr().unwrap()).await.unwrap();
+            tasks::spawn(gateway.clone().accept(Acceptor::new(front, 2), RETRY_DELAY));
+            if closes {
+                drop(active.accept().await.unwrap());
+            }
+
+            let is_active = async || gateway.unreachable().next().map_or(Ok(()), |_| Err("inactive".into()));
+            testkit::eventually("the member is activated", is_active).await.unwrap();
+        }
     }
 
     #[tokio::test]
