@@ -7,7 +7,8 @@
 //! 2. A sole voter with data **halts** if the other cluster has a quorum, and the member has taken part in
 //!    it or was added to it. It is not enough to be listed, because any `--initial-cluster` can do that.
 //! 3. A sole voter without data halts too, if the other cluster calls it at a URL that it does not advertise.
-//!    If it yielded, it would join with the outdated URL from its flags.
+//!    If it yielded, it would join with the outdated URL from its flags. Nor can it yield to a cluster whose
+//!    list it can't fetch ([`Called::reaction_without_report`]).
 //!
 //! So a reused address alone never stops a member that has data, and a cluster with data and several voters
 //! is never stopped. A single member of such a cluster halts only if it can't follow its own quorum
@@ -80,6 +81,14 @@ impl Called<'_> {
         } else {
             Reaction::Report
         }
+    }
+
+    /// Decides how to react to a caller that can't be called back, for example because its flags advertise an
+    /// outdated URL.
+    pub fn reaction_without_report(&self, has_same_cluster_id: bool) -> Reaction {
+        // A sole voter shares its cluster ID only with a cluster that has grown from the same flags.
+        let has_lost_data = self.is_sole_voter && !self.is_written && has_same_cluster_id;
+        if has_lost_data && self.is_addressed { Reaction::Halt } else { Reaction::Report }
     }
 
     /// Returns this member's entry in the caller's cluster, if `member update` has given it peer URLs that
@@ -196,6 +205,16 @@ mod tests {
     /// The reactions to a caller without a quorum, and with one.
     fn reactions(called: Called<'_>, cluster_id: u64, id: u64, name: &str) -> [Reaction; 2] {
         [false, true].map(|it| called.reaction(&report(cluster_id, id, name, it), true, true))
+    }
+
+    #[test]
+    fn meeting_without_a_report_halts_only_an_empty_sole_voter_that_its_cluster_addresses() {
+        let addressed = |called| Called { is_addressed: true, ..called };
+        assert_eq!(addressed(SOLE).reaction_without_report(true), Halt);
+        assert_eq!(addressed(SOLE).reaction_without_report(false), Report);
+        for called in [SOLE, addressed(WRITTEN), addressed(SEVERAL)] {
+            assert_eq!(called.reaction_without_report(true), Report, "{called:?}");
+        }
     }
 
     #[test]

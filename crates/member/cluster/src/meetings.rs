@@ -161,7 +161,8 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
     let reaction = match &report {
         Some(report) if is_refused => reaction_to_refused(report, has_accepted_leader),
         Some(report) => called.reaction(report, is_other_written, is_member),
-        None => Reaction::Report,
+        None if is_member => Reaction::Report,
+        None => called.reaction_without_report(!other.is_of_other_cluster),
     };
 
     // Halt at once, because the reports of other callers may take seconds.

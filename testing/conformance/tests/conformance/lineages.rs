@@ -50,7 +50,10 @@ pub(crate) fn trials() -> Vec<Trial> {
             trial::runtime()?.block_on(reuse_address(tools))
         }),
         Trial::new("wiped_first_member_with_an_updated_url_halts", |tools| {
-            trial::runtime()?.block_on(wipe_after_member_update(tools))
+            trial::runtime()?.block_on(wipe_after_member_update(tools, true))
+        }),
+        Trial::new("wiped_first_member_that_cannot_call_back_halts", |tools| {
+            trial::runtime()?.block_on(wipe_after_member_update(tools, false))
         }),
         Trial::new("member_with_outdated_flags_joins_a_restored_backup", |tools| {
             trial::runtime()?.block_on(restore_grown_cluster_but_for(tools, 1, true))
@@ -109,8 +112,9 @@ async fn wipe_in_grown_cluster(tools: &Tools, others: &Path, wiped: usize) -> Re
     }
 }
 
-/// The flags of the first member advertise a URL that `member update` has replaced.
-async fn wipe_after_member_update(tools: &Tools) -> Result<(), String> {
+/// The flags of the first member advertise a URL that `member update` has replaced. Unless
+/// `can_call_back`, the second member advertises a wrong URL too.
+async fn wipe_after_member_update(tools: &Tools, can_call_back: bool) -> Result<(), String> {
     let mut members = Members::new(tools.member_binaries(3), &[])?;
     members.0.truncate(2);
     let outdated = Ports::free().peer_url();
@@ -127,12 +131,18 @@ async fn wipe_after_member_update(tools: &Tools) -> Result<(), String> {
     eventually("a member is added", add).await?;
     members.join_existing_as(1);
     members.0[1].launch().await?;
+    if !can_call_back {
+        members.0[1].kill();
+        members.0[1].add_flag(format!("--initial-advertise-peer-urls={}", Ports::free().peer_url()));
+        members.0[1].launch().await?;
+    }
 
     let wiped = &mut members.0[0];
     wiped.kill();
     wiped.remove_data()?;
     wiped.spawn()?;
-    wait_for_health(wiped, &["\"false\"", "TWO HISTORIES", "--initial-advertise-peer-urls"]).await?;
+    let advice = if can_call_back { "--initial-advertise-peer-urls" } else { "etcdctl member replace" };
+    wait_for_health(wiped, &["\"false\"", "TWO HISTORIES", advice]).await?;
     crate::out_of_service::wait_until_refusing(wiped).await
 }
 
