@@ -287,7 +287,7 @@ impl Dialer {
         socket.set_nodelay(true).map_err(|error| io_cause(&error))?;
 
         // As in grpc-go, a request to a machine that has vanished fails without waiting for the next ping.
-        // Where the system refuses the option, the ping still ends the connection.
+        // If the system refuses the option, the ping still ends the connection.
         #[cfg(target_os = "linux")]
         if self.ping_interval.is_some() {
             let _ = socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(self.ping_timeout()));

@@ -11,7 +11,7 @@ use crate::texts::certificate_flag;
 const CERTIFICATE_WARNING_SECS: i64 = 30 * DAY_SECS;
 const CERTIFICATE_CRITICAL_SECS: i64 = 7 * DAY_SECS;
 
-/// How urgent the renewal of a certificate is, or `None` if it is not due. All times are Unix seconds.
+/// The urgency of a certificate's renewal, or `None` if it is not due. All times are Unix seconds.
 pub fn gravity_of_end(not_before: i64, not_after: i64, now: i64) -> Option<Gravity> {
     // Cap the thresholds at a tenth and a quarter of the lifetime. Automatically renewed certificates may be
     // valid for only hours, and are renewed when a third of their lifetime is left.

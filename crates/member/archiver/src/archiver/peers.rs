@@ -16,7 +16,7 @@ use super::record::Entry;
 /// The peer path that returns the member's archive history and retention. A member without an archive
 /// responds with 204; etcd and release 0.3.0 respond with 404.
 pub const RUNS_PATH: &str = "/keelson/runs";
-/// How long a member without a record waits for those of its peers. It then goes on, so that a link that is
+/// The longest wait of a member without a record for its peers. It then goes on, so that a link that is
 /// always slow can't keep a cluster from archiving.
 const RECORDS_WAIT: Duration = Duration::from_secs(60);
 
