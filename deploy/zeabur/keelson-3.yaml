@@ -66,7 +66,7 @@ spec:
       template: PREBUILT_V2
       spec:
         source:
-          image: keelson:0.7.0
+          image: keelson:0.8.0
         ports:
           - id: client
             port: 2379
@@ -161,7 +161,7 @@ spec:
       template: PREBUILT_V2
       spec:
         source:
-          image: keelson:0.7.0
+          image: keelson:0.8.0
         ports:
           - id: client
             port: 2379
@@ -238,7 +238,7 @@ spec:
       template: PREBUILT_V2
       spec:
         source:
-          image: keelson:0.7.0
+          image: keelson:0.8.0
         ports:
           - id: client
             port: 2379
