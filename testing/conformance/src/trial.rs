@@ -1,19 +1,35 @@
 //! Trials: tests that start processes. `cargo test` runs them like other tests, with the same arguments.
 //!
+//! A trial is an async function that returns a [`TrialResult`]. It checks with assertions, and `?` takes any
+//! error. Either failure shows its line, and keeps the logs of the trial's servers.
+//!
+//! ```text
+//! Trial::new("put_is_acknowledged", async |tools| {
+//!     let server = Server::start(&tools.ours, &[]).await?;
+//!     assert_eq!(etcdctl(tools, server.address(), &["put", "a", "1"]).await?, "OK\n");
+//!     Ok(())
+//! })
+//! ```
+//!
 //! Some trials need the real etcd, to compare with it or to run a cluster with it. These are ignored unless
 //! they are requested: `cargo xtask compare` fetches the real etcd and runs only them.
 
+use std::cell::Cell;
 use std::fmt;
+use std::panic::{self, AssertUnwindSafe, Location};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::{Arc, LazyLock};
 
 use libtest_mimic::{Arguments, Completion, Failed};
+use testkit::server;
 use testkit::tools::{RECORDED_VERSION, Tools};
 use tokio::runtime::Runtime;
 
 /// Trials spend most of their time waiting for the timers of servers.
 const TRIALS_PER_CORE: usize = 2;
+
+pub type TrialResult<T = ()> = Result<T, TrialError>;
 
 /// Why a trial did not finish.
 #[derive(Debug)]
@@ -23,9 +39,11 @@ pub enum TrialError {
     Unsupported(String),
 }
 
-impl From<String> for TrialError {
-    fn from(error: String) -> Self {
-        Self::Failed(error)
+impl<E: fmt::Display> From<E> for TrialError {
+    /// The caller is the `?` that converts the error.
+    #[track_caller]
+    fn from(error: E) -> Self {
+        Self::Failed(format!("{}: {error}", Location::caller()))
     }
 }
 
@@ -48,7 +66,15 @@ pub struct Trial {
 
 impl Trial {
     /// A trial that needs only this workspace's binaries.
-    pub fn new<E: Into<TrialError>>(
+    pub fn new(
+        name: impl Into<String>,
+        work: impl AsyncFnOnce(&Tools) -> TrialResult + Send + 'static,
+    ) -> Self {
+        Self::old(name, |tools| runtime()?.block_on(work(tools)))
+    }
+
+    /// Like [`Trial::new`], for work that starts its own runtime.
+    pub fn old<E: Into<TrialError>>(
         name: impl Into<String>,
         work: impl FnOnce(&Tools) -> Result<(), E> + Send + 'static,
     ) -> Self {
@@ -66,14 +92,22 @@ impl Trial {
     }
 
     /// Two trials with the same work: one for the server under test, the other for the real etcd.
-    pub fn on_each<E: Into<TrialError>>(
+    pub fn on_each(
+        name: &str,
+        work: impl AsyncFn(&Tools, &Path) -> TrialResult + Clone + Send + 'static,
+    ) -> [Self; 2] {
+        Self::on_both(name, move |tools, binary| runtime()?.block_on(work(tools, binary)))
+    }
+
+    /// Like [`Trial::on_each`], for work that starts its own runtime.
+    pub fn on_both<E: Into<TrialError>>(
         name: &str,
         work: impl Fn(&Tools, &Path) -> Result<(), E> + Clone + Send + 'static,
     ) -> [Self; 2] {
         let theirs = work.clone();
         [
-            Self::new(name, move |tools| work(tools, &tools.ours)),
-            Self::new(format!("{name} (etcd)"), move |tools| theirs(tools, &tools.reference)).with_etcd(),
+            Self::old(name, move |tools| work(tools, &tools.ours)),
+            Self::old(format!("{name} (etcd)"), move |tools| theirs(tools, &tools.reference)).with_etcd(),
         ]
     }
 
@@ -90,6 +124,8 @@ impl fmt::Debug for Trial {
 }
 
 pub fn run(trials: impl IntoIterator<Item = Trial>) -> ExitCode {
+    record_panics();
+
     // The first trial that runs builds the binaries. Listing the trials builds nothing.
     let tools = Arc::new(LazyLock::new(Tools::find));
     let trials = trials.into_iter().map(|trial| {
@@ -99,11 +135,7 @@ pub fn run(trials: impl IntoIterator<Item = Trial>) -> ExitCode {
             if trial.needs_etcd {
                 tools.reference_minor()?;
             }
-            match (trial.work)(tools) {
-                Ok(()) => Ok(Completion::Completed),
-                Err(TrialError::Unsupported(reason)) => Ok(Completion::ignored_with(reason)),
-                Err(TrialError::Failed(error)) => Err(Failed::from(error)),
-            }
+            run_one(trial.work, tools)
         };
         let kind = if trial.needs_etcd { "needs the real etcd" } else { "" };
         libtest_mimic::Trial::ignorable_test(trial.name, run)
@@ -114,6 +146,33 @@ pub fn run(trials: impl IntoIterator<Item = Trial>) -> ExitCode {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     arguments.test_threads.get_or_insert(TRIALS_PER_CORE * cores);
     libtest_mimic::run(&arguments, trials.collect()).exit_code()
+}
+
+fn run_one(work: Work, tools: &Tools) -> Result<Completion, Failed> {
+    let logs = tempfile::Builder::new().prefix("keelson-logs-").tempdir()?;
+    server::move_logs_to(logs.path());
+
+    // Unwinding drops the trial's servers, which ends their processes.
+    let failure = match panic::catch_unwind(AssertUnwindSafe(|| work(tools))) {
+        Ok(Ok(())) => return Ok(Completion::Completed),
+        Ok(Err(TrialError::Unsupported(reason))) => return Ok(Completion::ignored_with(reason)),
+        Ok(Err(TrialError::Failed(error))) => error,
+        Err(_) => LAST_PANIC.take().unwrap_or_else(|| "another thread has panicked".to_owned()),
+    };
+    Err(format!("{failure}\nThe servers' logs are in {}", logs.keep().display()).into())
+}
+
+thread_local! {
+    static LAST_PANIC: Cell<Option<String>> = const { Cell::new(None) };
+}
+
+/// A caught panic has only its message. The report needs its line too, which only the hook gets.
+fn record_panics() {
+    let print = panic::take_hook();
+    panic::set_hook(Box::new(move |panic| {
+        LAST_PANIC.set(Some(panic.to_string()));
+        print(panic);
+    }));
 }
 
 /// The runtime for a trial's futures.

@@ -1,5 +1,6 @@
 //! A server process, Keelson's or etcd's: a cluster of its own, or a member of one.
 
+use std::cell::RefCell;
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,15 @@ use crate::{http, tools};
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+thread_local! {
+    static LOG_DIRECTORY: RefCell<Option<PathBuf>> = const { RefCell::new(None) };
+}
+
+/// From now on, the log of each server that this thread drops is moved to `directory`.
+pub fn move_logs_to(directory: &Path) {
+    LOG_DIRECTORY.set(Some(directory.to_owned()));
+}
 
 /// A server process with a temporary directory. When it is dropped, the process is killed and the directory
 /// is removed.
@@ -325,5 +335,10 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.kill();
+        if let Some(directory) = LOG_DIRECTORY.with_borrow(Clone::clone) {
+            // Names repeat within a test. A server that was never started has no log.
+            let unique = self.directory().file_name().unwrap_or_default().display();
+            let _ = fs::rename(self.log(), directory.join(format!("{}{unique}.log", self.name())));
+        }
     }
 }

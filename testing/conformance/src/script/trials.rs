@@ -14,7 +14,7 @@ use crate::trial::{Trial, TrialError, require_recorded_version};
 /// Trials that our server and our tools respond as the scripts in a directory have recorded.
 pub fn against_recordings(directory: &str) -> Vec<Trial> {
     let trial = |script: Script| {
-        Trial::new(script.name.clone(), move |tools| check(&script, &tools.with_our_tools(), &tools.ours))
+        Trial::old(script.name.clone(), move |tools| check(&script, &tools.with_our_tools(), &tools.ours))
     };
     script::in_directory(directory).into_iter().map(trial).collect()
 }
@@ -27,7 +27,7 @@ pub fn with_etcd(directory: &str) -> Vec<Trial> {
         if script.runs_tools() {
             trials.extend(pairs_with_etcd(&script));
         }
-        trials.push(Trial::new(format!("{} as recorded", script.name), move |tools| {
+        trials.push(Trial::old(format!("{} as recorded", script.name), move |tools| {
             require_recorded_version(tools)?;
             check_recording(&script, tools).map_err(TrialError::Failed)
         }));
@@ -42,7 +42,7 @@ fn pairs_with_etcd(script: &Arc<Script>) -> [Trial; 2] {
     [("with the tools of etcd", true), ("with the server of etcd", false)].map(|(suffix, has_our_server)| {
         let script = script.clone();
         let agreement = agreement.clone();
-        Trial::new(format!("{} {suffix}", script.name), move |tools| {
+        Trial::old(format!("{} {suffix}", script.name), move |tools| {
             let clients = if has_our_server { tools.clone() } else { tools.with_our_tools() };
             let server = if has_our_server { &tools.ours } else { &tools.reference };
             if require_recorded_version(tools).is_ok() {

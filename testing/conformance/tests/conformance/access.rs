@@ -21,7 +21,7 @@ use self::table::{ALARM, AUTH_DISABLE, LEASE_REVOKE, RANGE, Row, table};
 use crate::callers::{AuthServer, CALLERS, Outcome};
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let mut trials = vec![Trial::new("table_covers_every_rpc", |_| check_table_is_complete())];
+    let mut trials = vec![Trial::old("table_covers_every_rpc", |_| check_table_is_complete())];
     trials.extend(on_each(
         "rpcs_and_http_paths_admit_the_right_callers",
         &["--client-cert-auth"],
@@ -77,7 +77,7 @@ fn on_each<F>(name: &str, flags: &'static [&str], work: fn(AuthServer, TestedSer
 where
     F: Future<Output = Result<Vec<String>, String>> + 'static,
 {
-    Trial::on_each(name, move |tools, binary| {
+    Trial::on_both(name, move |tools, binary| {
         let tested = if binary == tools.ours {
             TestedServer::Ours
         } else if tools.reference_minor()? == "3.7" {

@@ -22,52 +22,52 @@ use testkit::{eventually, http};
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("directory_restores_random_revisions_after_kills_and_compactions", |tools: &Tools| {
+        Trial::old("directory_restores_random_revisions_after_kills_and_compactions", |tools: &Tools| {
             trial::runtime()?.block_on(load::check(&tools.with_our_tools(), &Place::directory(tools)?, None))
         }),
-        Trial::new("s3_restores_random_revisions_after_faults_of_the_bucket", |tools: &Tools| {
+        Trial::old("s3_restores_random_revisions_after_faults_of_the_bucket", |tools: &Tools| {
             s3::with_bucket(tools, async |place, relay| {
                 load::check(&tools.with_our_tools(), place, Some(relay)).await
             })
         }),
-        Trial::new("s3_errors_name_their_cause_and_no_secret", |tools: &Tools| {
+        Trial::old("s3_errors_name_their_cause_and_no_secret", |tools: &Tools| {
             s3::with_bucket(tools, async |place, _| s3::check_errors(tools, place))
         }),
-        Trial::new("web_page_is_no_empty_archive", stand_in::web_page),
-        Trial::new(
+        Trial::old("web_page_is_no_empty_archive", stand_in::web_page),
+        Trial::old(
             "storage_with_one_write_a_second_to_a_name_passes_the_probe",
             stand_in::one_write_a_second,
         ),
-        Trial::new("learner_archives_a_cluster_of_etcd_which_restores_the_backups", |tools: &Tools| {
+        Trial::old("learner_archives_a_cluster_of_etcd_which_restores_the_backups", |tools: &Tools| {
             trial::runtime()?.block_on(archive_as_learner(tools))
         })
         .with_etcd(),
-        Trial::new("restore_brings_back_keys_users_and_leases_and_adds_a_history", |tools: &Tools| {
+        Trial::old("restore_brings_back_keys_users_and_leases_and_adds_a_history", |tools: &Tools| {
             trial::runtime()?.block_on(lose_everything(&tools.with_our_tools()))
         }),
-        Trial::new("damaged_object_is_named_and_a_failed_restore_leaves_nothing", |tools: &Tools| {
+        Trial::old("damaged_object_is_named_and_a_failed_restore_leaves_nothing", |tools: &Tools| {
             trial::runtime()?.block_on(damage_an_object(&tools.with_our_tools()))
         }),
-        Trial::new("restored_members_are_equal_or_form_no_cluster", |tools: &Tools| {
+        Trial::old("restored_members_are_equal_or_form_no_cluster", |tools: &Tools| {
             trial::runtime()?.block_on(restore::three_members(&tools.with_our_tools()))
         }),
-        Trial::new(
+        Trial::old(
             "rehearsal_is_named_and_keeps_its_source_and_its_backup_adds_no_history",
             |tools: &Tools| trial::runtime()?.block_on(restore::after_a_rehearsal(&tools.with_our_tools())),
         ),
-        Trial::new("killed_restore_is_not_served_and_can_be_repeated", |tools: &Tools| {
+        Trial::old("killed_restore_is_not_served_and_can_be_repeated", |tools: &Tools| {
             trial::runtime()?.block_on(restore::after_a_kill(&tools.with_our_tools()))
         }),
-        Trial::new("if_empty_needs_a_flag_only_if_a_variable_differs", |tools: &Tools| {
+        Trial::old("if_empty_needs_a_flag_only_if_a_variable_differs", |tools: &Tools| {
             trial::runtime()?.block_on(restore::with_variables(&tools.with_our_tools()))
         }),
-        Trial::new("no_member_begins_anew_while_the_volume_is_not_mounted", |tools: &Tools| {
+        Trial::old("no_member_begins_anew_while_the_volume_is_not_mounted", |tools: &Tools| {
             trial::runtime()?.block_on(members::lose_the_volume(&tools.with_our_tools()))
         }),
-        Trial::new("archive_in_the_data_directory_is_noted", |tools: &Tools| {
+        Trial::old("archive_in_the_data_directory_is_noted", |tools: &Tools| {
             trial::runtime()?.block_on(archive_in_data_dir(&tools.with_our_tools()))
         }),
-        Trial::new("key_in_place_of_its_file_is_never_shown", |tools: &Tools| {
+        Trial::old("key_in_place_of_its_file_is_never_shown", |tools: &Tools| {
             trial::runtime()?.block_on(give_key_as_file(&tools.with_our_tools()))
         }),
     ]

@@ -34,7 +34,7 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 
 pub(crate) fn trials() -> Vec<Trial> {
     fn new(name: &str, work: impl AsyncFn(&Tools) -> Result<(), String> + Send + 'static) -> Trial {
-        Trial::new(name, move |tools| trial::runtime()?.block_on(work(tools)))
+        Trial::old(name, move |tools| trial::runtime()?.block_on(work(tools)))
     }
     vec![
         new("has_writes_and_administrative_calls_but_no_reads", commands),

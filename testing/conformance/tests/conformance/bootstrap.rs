@@ -23,61 +23,61 @@ const WAIT_TO_JOIN: &str = "--join-timeout=1h";
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("member_that_knows_its_cluster_bootstraps_none_after_a_restart", |tools| {
+        Trial::old("member_that_knows_its_cluster_bootstraps_none_after_a_restart", |tools| {
             trial::runtime()?.block_on(restart_all_during_the_wait(tools))
         }),
-        Trial::new("new_token_bootstraps_a_cluster_beside_the_old_one", |tools| {
+        Trial::old("new_token_bootstraps_a_cluster_beside_the_old_one", |tools| {
             trial::runtime()?.block_on(bootstrap_with_a_new_token(tools))
         }),
-        Trial::new("bootstrap_member_with_another_name_replaces_no_member", |tools| {
+        Trial::old("bootstrap_member_with_another_name_replaces_no_member", |tools| {
             trial::runtime()?.block_on(start_stranger_at_a_members_url(tools))
         }),
-        Trial::new("first_member_waits_for_a_cluster_that_was_restored_without_it", |tools| {
+        Trial::old("first_member_waits_for_a_cluster_that_was_restored_without_it", |tools| {
             trial::runtime()?.block_on(wipe_first_of_a_restored_cluster(tools))
         }),
-        Trial::new("new_flags_overrule_the_cluster_that_a_member_remembers", |tools| {
+        Trial::old("new_flags_overrule_the_cluster_that_a_member_remembers", |tools| {
             trial::runtime()?.block_on(join_another_cluster_after_waiting(tools))
         }),
-        Trial::new("moved_member_is_confirmed_by_members_that_only_its_flags_list", |tools| {
+        Trial::old("moved_member_is_confirmed_by_members_that_only_its_flags_list", |tools| {
             trial::runtime()?.block_on(move_all_while_one_is_down(tools))
         }),
-        Trial::new("cluster_of_one_warns_of_other_members_in_its_flags", |tools| {
+        Trial::old("cluster_of_one_warns_of_other_members_in_its_flags", |tools| {
             trial::runtime()?.block_on(list_others_after_running_alone(tools))
         }),
-        Trial::new("cluster_of_one_that_has_moved_advises_member_update", |tools| {
+        Trial::old("cluster_of_one_that_has_moved_advises_member_update", |tools| {
             trial::runtime()?.block_on(move_a_cluster_of_one(tools))
         }),
-        Trial::new("member_bootstraps_no_cluster_beside_a_silent_pod", |tools| {
+        Trial::old("member_bootstraps_no_cluster_beside_a_silent_pod", |tools| {
             trial::runtime()?.block_on(start_beside_a_silent_pod(tools))
         }),
-        Trial::new("force_new_cluster_is_ignored_without_data", |tools| {
+        Trial::old("force_new_cluster_is_ignored_without_data", |tools| {
             trial::runtime()?.block_on(force_without_data(tools))
         }),
-        Trial::new("force_new_cluster_is_refused_beside_a_quorum", |tools| {
+        Trial::old("force_new_cluster_is_refused_beside_a_quorum", |tools| {
             trial::runtime()?.block_on(force_beside_a_quorum(tools))
         }),
-        Trial::new("confined_member_restarts_with_its_jwt_key_and_unix_socket", |tools| {
+        Trial::old("confined_member_restarts_with_its_jwt_key_and_unix_socket", |tools| {
             trial::runtime()?.block_on(restart_under_confinement(tools))
         }),
-        Trial::new("member_that_joins_by_a_snapshot_waits_for_no_timeout", |tools| {
+        Trial::old("member_that_joins_by_a_snapshot_waits_for_no_timeout", |tools| {
             trial::runtime()?.block_on(join_by_a_snapshot(tools))
         }),
-        Trial::new("join_timeout_lets_a_member_start_before_it_is_added", |tools| {
+        Trial::old("join_timeout_lets_a_member_start_before_it_is_added", |tools| {
             trial::runtime()?.block_on(start_before_the_addition(tools))
         }),
-        Trial::new("join_timeout_accepts_other_members_than_the_flags_list", |tools| {
+        Trial::old("join_timeout_accepts_other_members_than_the_flags_list", |tools| {
             trial::runtime()?.block_on(join_after_another_addition(tools))
         }),
-        Trial::new("join_timeout_joins_a_cluster_of_another_size", |tools| {
+        Trial::old("join_timeout_joins_a_cluster_of_another_size", |tools| {
             trial::runtime()?.block_on(scale_like_a_stateful_set(tools))
         }),
-        Trial::new("join_timeout_joins_members_that_were_restored", |tools| {
+        Trial::old("join_timeout_joins_members_that_were_restored", |tools| {
             trial::runtime()?.block_on(restore_two_of_three(tools))
         }),
-        Trial::new("join_timeout_ends_with_the_usual_error", |tools| {
+        Trial::old("join_timeout_ends_with_the_usual_error", |tools| {
             trial::runtime()?.block_on(start_without_an_addition(tools))
         }),
-        Trial::new("wait_for_all_bootstrap_members_prevents_a_second_cluster", |tools| {
+        Trial::old("wait_for_all_bootstrap_members_prevents_a_second_cluster", |tools| {
             trial::runtime()?.block_on(lose_two_directories_while_the_third_is_away(tools))
         }),
     ]

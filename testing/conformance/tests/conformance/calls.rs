@@ -25,17 +25,17 @@ use testkit::tools::Tools;
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("gzip_requests_get_gzip_responses", gzip),
-        Trial::new("message_limit_applies_to_the_decompressed_size", decompressed_size),
-        Trial::new("unknown_encodings_are_refused", unknown_encodings),
-        Trial::new("deeply_nested_txn_has_too_many_operations", nested_txn),
-        Trial::new("watch_stream_can_be_compressed", compressed_watch),
-        Trial::new("deadline_ends_a_call_and_removes_it_from_the_lock_queue", deadline),
-        Trial::new("deadline_ends_a_stream", stream_deadline),
-        Trial::new("malformed_deadlines_are_refused", malformed_deadlines),
-        Trial::new("range_stream_header_has_the_current_revision", range_stream),
-        Trial::new("range_stream_sorts_each_message", sorted_range_stream),
-        Trial::new("lease_ids_chosen_by_the_server_are_unused", lease_ids),
+        Trial::old("gzip_requests_get_gzip_responses", gzip),
+        Trial::old("message_limit_applies_to_the_decompressed_size", decompressed_size),
+        Trial::old("unknown_encodings_are_refused", unknown_encodings),
+        Trial::old("deeply_nested_txn_has_too_many_operations", nested_txn),
+        Trial::old("watch_stream_can_be_compressed", compressed_watch),
+        Trial::old("deadline_ends_a_call_and_removes_it_from_the_lock_queue", deadline),
+        Trial::old("deadline_ends_a_stream", stream_deadline),
+        Trial::old("malformed_deadlines_are_refused", malformed_deadlines),
+        Trial::old("range_stream_header_has_the_current_revision", range_stream),
+        Trial::old("range_stream_sorts_each_message", sorted_range_stream),
+        Trial::old("lease_ids_chosen_by_the_server_are_unused", lease_ids),
     ]
 }
 

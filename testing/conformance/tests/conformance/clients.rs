@@ -26,7 +26,7 @@ type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 pub(crate) fn trials() -> Vec<Trial> {
     macro_rules! trials {
         ($($work:ident),* $(,)?) => {
-            vec![$(Trial::new(stringify!($work), |tools: &Tools| {
+            vec![$(Trial::old(stringify!($work), |tools: &Tools| {
                 let outcome = trial::runtime()?.block_on($work(&tools.with_our_tools()));
                 outcome.map_err(|error| error.to_string())
             })),*]

@@ -77,10 +77,10 @@ fn default_trials() -> Vec<Trial> {
     trials.extend(renewals::trials());
     trials.push(fill_store("full_store_opens_again_by_itself", 3));
     trials.push(fill_store("full_store_with_two_etcd_members_opens_again", 1));
-    trials.push(Trial::new("nospace_is_cleared_while_a_member_is_down", |tools| {
+    trials.push(Trial::old("nospace_is_cleared_while_a_member_is_down", |tools| {
         trial::runtime()?.block_on(full_store::fill_and_empty_while_a_member_is_down(tools))
     }));
-    trials.push(Trial::new("uncompressed_copies_stop_no_writes_by_surprise", |tools| {
+    trials.push(Trial::old("uncompressed_copies_stop_no_writes_by_surprise", |tools| {
         trial::runtime()?.block_on(full_store::fill_with_compressible_data(tools))
     }));
     trials.push(slow_down_disk("leader_with_slow_disk_hands_over", 3));
@@ -98,18 +98,18 @@ fn default_trials() -> Vec<Trial> {
             let binaries = [tools.ours.as_path(), &tools.ours, follower];
             trial::runtime()?.block_on(lagging_peers::catch_up_from_restarted_leader(binaries))
         };
-        trials.push(Trial::new(name, work).with_etcd_if(is_etcd));
+        trials.push(Trial::old(name, work).with_etcd_if(is_etcd));
     }
     trials.push(
-        Trial::new("snapshot_from_replaying_etcd_leader_is_used", |tools| {
+        Trial::old("snapshot_from_replaying_etcd_leader_is_used", |tools| {
             trial::runtime()?.block_on(lagging_peers::receive_snapshot_from_replaying_leader(tools))
         })
         .with_etcd(),
     );
-    trials.push(Trial::new("leader_reports_the_progress_of_a_new_member", |tools| {
+    trials.push(Trial::old("leader_reports_the_progress_of_a_new_member", |tools| {
         trial::runtime()?.block_on(missing_changes::send_to_new(tools))
     }));
-    trials.push(Trial::new("new_member_receives_and_stores_compressed_changes", |tools| {
+    trials.push(Trial::old("new_member_receives_and_stores_compressed_changes", |tools| {
         trial::runtime()?.block_on(missing_changes::send_compressed(tools))
     }));
     trials.extend(script::trials::with_etcd("cluster"));
@@ -187,7 +187,7 @@ fn run_with_faults(
         println!("{} faults: {report:?}", faults.len());
         Ok::<_, TrialError>(())
     };
-    Trial::new(name, work).with_etcd_if(members.ours < 3)
+    Trial::old(name, work).with_etcd_if(members.ours < 3)
 }
 
 /// Changes users on all members of a cluster, `ours` of which are Keelson's.
@@ -196,7 +196,7 @@ fn change_users(name: &str, ours: usize) -> Trial {
         let shared = users::change_at_all_members(tools, tools.member_binaries(ours));
         trial::runtime()?.block_on(shared)
     };
-    Trial::new(name, work).with_etcd_if(ours < 3)
+    Trial::old(name, work).with_etcd_if(ours < 3)
 }
 
 /// Changes users while members take snapshots after every `snapshot_count` entries.
@@ -205,7 +205,7 @@ fn change_users_during_snapshots(name: &str, snapshot_count: usize) -> Trial {
         let kept = users::change_during_snapshots(tools, &tools.ours, snapshot_count);
         trial::runtime()?.block_on(kept)
     };
-    Trial::new(name, work)
+    Trial::old(name, work)
 }
 
 /// Fills the stores of a cluster, `ours` members of which are Keelson's, and deletes the keys.
@@ -214,7 +214,7 @@ fn fill_store(name: &str, ours: usize) -> Trial {
         let filled = full_store::fill_and_empty(tools, tools.member_binaries(ours));
         trial::runtime()?.block_on(filled)
     };
-    Trial::new(name, work).with_etcd_if(ours < 3)
+    Trial::old(name, work).with_etcd_if(ours < 3)
 }
 
 /// Slows down the disk of the leader of three members, `ours` of which are Keelson's.
@@ -223,7 +223,7 @@ fn slow_down_disk(name: &str, ours: usize) -> Trial {
         let moved = slow_disk::hand_over(tools, tools.member_binaries(ours));
         trial::runtime()?.block_on(moved)
     };
-    Trial::new(name, work).with_etcd_if(ours < 3)
+    Trial::old(name, work).with_etcd_if(ours < 3)
 }
 
 /// Stops a member until the others no longer have the log entries that it needs: one of etcd, if not all are
@@ -238,7 +238,7 @@ fn return_after_compaction(name: &str, ours: usize) -> Trial {
         };
         trial::runtime()?.block_on(returned)
     };
-    Trial::new(name, work).with_etcd_if(ours < 3)
+    Trial::old(name, work).with_etcd_if(ours < 3)
 }
 
 /// Replaces one of five members, the last `ours` of which are Keelson's, while the first one lags.
@@ -249,7 +249,7 @@ fn join_beside_lagging_member(name: &str, ours: usize) -> Trial {
         });
         trial::runtime()?.block_on(lagging_peers::join_beside_lagging_member(binaries))
     };
-    Trial::new(name, work).with_etcd_if(ours < 5)
+    Trial::old(name, work).with_etcd_if(ours < 5)
 }
 
 fn fault_by_name(name: &str) -> Result<Fault, String> {
@@ -265,5 +265,5 @@ fn migrate(name: &str, members: usize) -> Trial {
         println!("there and back: {report:?}");
         Ok::<_, String>(())
     };
-    Trial::new(name, work).with_etcd()
+    Trial::old(name, work).with_etcd()
 }

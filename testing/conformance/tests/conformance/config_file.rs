@@ -22,11 +22,11 @@ fn with_addresses(file: &str, directory: &Path, ports: Ports) -> String {
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("config_file_has_the_same_effect_as_with_etcd", |tools| {
+        Trial::old("config_file_has_the_same_effect_as_with_etcd", |tools| {
             trial::runtime()?.block_on(compare_effects(tools))
         })
         .with_etcd(),
-        Trial::new("invalid_config_files_are_refused_except_known_ones", compare_refusals).with_etcd(),
+        Trial::old("invalid_config_files_are_refused_except_known_ones", compare_refusals).with_etcd(),
     ]
 }
 

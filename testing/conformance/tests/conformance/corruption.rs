@@ -36,7 +36,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         corrupt_member("alarm_names_our_member_after_a_compaction", Check::Compactions, 3),
         corrupt_member("alarm_names_an_etcd_member_after_a_compaction", Check::Compactions, 2),
         corrupt_member("initial_check_refuses_to_start_with_corrupt_data", Check::Initial, 3),
-        Trial::new("comparison_reports_differing_contents_until_endpoint_refetch", |tools: &Tools| {
+        Trial::old("comparison_reports_differing_contents_until_endpoint_refetch", |tools: &Tools| {
             trial::runtime()?.block_on(check_comparison(tools))
         }),
     ]
@@ -47,7 +47,7 @@ fn corrupt_member(name: &str, check: Check, ours: usize) -> Trial {
     let work = move |tools: &Tools| {
         trial::runtime()?.block_on(check_detection(tools, tools.member_binaries(ours), check))
     };
-    Trial::new(name, work).with_etcd_if(ours < 3)
+    Trial::old(name, work).with_etcd_if(ours < 3)
 }
 
 /// The key whose value is changed on one member.

@@ -8,8 +8,8 @@ use conformance::trial::{self, Trial, number};
 pub(crate) fn trials() -> Vec<Trial> {
     let rounds = number("KEELSON_CRASH_ROUNDS", 50);
     vec![
-        Trial::new("acknowledged_writes_survive_sigkill", move |tools| run(&tools.ours, rounds)),
-        Trial::new("etcd_passes_the_same_test", move |tools| run(&tools.reference, rounds.div_ceil(10)))
+        Trial::old("acknowledged_writes_survive_sigkill", move |tools| run(&tools.ours, rounds)),
+        Trial::old("etcd_passes_the_same_test", move |tools| run(&tools.reference, rounds.div_ceil(10)))
             .with_etcd(),
     ]
 }

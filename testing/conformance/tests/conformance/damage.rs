@@ -30,35 +30,35 @@ const VICTIMS: [&str; 2] = ["victim/0", "victim/1"];
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("damaged_files_of_each_kind_are_repaired_under_load", |tools: &Tools| {
+        Trial::old("damaged_files_of_each_kind_are_repaired_under_load", |tools: &Tools| {
             trial::runtime()?.block_on(damage_each_kind_of_file(tools))
         }),
-        Trial::new("damaged_record_is_repaired_from_a_member_beside_etcd", |tools: &Tools| {
+        Trial::old("damaged_record_is_repaired_from_a_member_beside_etcd", |tools: &Tools| {
             trial::runtime()?.block_on(damage_beside_etcd(tools))
         })
         .with_etcd(),
-        Trial::new("damaged_single_member_names_its_lost_keys", |tools: &Tools| {
+        Trial::old("damaged_single_member_names_its_lost_keys", |tools: &Tools| {
             trial::runtime()?.block_on(damage_a_single_member(tools))
         }),
-        Trial::new("damaged_leader_hands_over_if_no_member_has_the_record", |tools: &Tools| {
+        Trial::old("damaged_leader_hands_over_if_no_member_has_the_record", |tools: &Tools| {
             trial::runtime()?.block_on(damage_all_copies(tools))
         }),
-        Trial::new("damaged_leader_lets_a_lagging_member_catch_up", |tools: &Tools| {
+        Trial::old("damaged_leader_lets_a_lagging_member_catch_up", |tools: &Tools| {
             trial::runtime()?.block_on(damage_what_a_member_lacks(tools))
         }),
-        Trial::new("damaged_store_needs_a_donor_with_a_quorum", |tools: &Tools| {
+        Trial::old("damaged_store_needs_a_donor_with_a_quorum", |tools: &Tools| {
             trial::runtime()?.block_on(replace_a_store_without_a_quorum(tools))
         }),
-        Trial::new("damaged_store_is_rebuilt_from_the_log_without_a_donor", |tools: &Tools| {
+        Trial::old("damaged_store_is_rebuilt_from_the_log_without_a_donor", |tools: &Tools| {
             trial::runtime()?.block_on(rebuild_a_store(tools))
         }),
-        Trial::new("no_entry_is_applied_after_one_that_needs_a_damaged_value", |tools: &Tools| {
+        Trial::old("no_entry_is_applied_after_one_that_needs_a_damaged_value", |tools: &Tools| {
             trial::runtime()?.block_on(write_behind_a_failing_entry(tools))
         }),
-        Trial::new("damaged_log_without_its_end_names_member_replace_before_recover", |tools: &Tools| {
+        Trial::old("damaged_log_without_its_end_names_member_replace_before_recover", |tools: &Tools| {
             trial::runtime()?.block_on(cut_the_log(tools))
         }),
-        Trial::new("damaged_log_is_refused_and_names_member_replace", |tools: &Tools| {
+        Trial::old("damaged_log_is_refused_and_names_member_replace", |tools: &Tools| {
             trial::runtime()?.block_on(damage_the_log(tools))
         }),
     ]

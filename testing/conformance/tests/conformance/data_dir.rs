@@ -21,7 +21,7 @@ use crate::lost_data::{LAST, Members, content, copy};
 pub(crate) fn trials() -> Vec<Trial> {
     macro_rules! trial {
         ($check:ident) => {
-            Trial::new(stringify!($check), |tools| {
+            Trial::old(stringify!($check), |tools| {
                 trial::runtime()?.block_on($check(&tools.with_our_tools()))
             })
         };

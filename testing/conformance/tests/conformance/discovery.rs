@@ -31,11 +31,11 @@ mod clients;
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("mixed_cluster_forms_through_the_discovery_service_of_etcd", |tools| {
+        Trial::old("mixed_cluster_forms_through_the_discovery_service_of_etcd", |tools| {
             trial::runtime()?.block_on(check_discovery_service(tools))
         })
         .with_etcd(),
-        Trial::new("clients_and_proxies_find_members_by_srv_records", |tools| {
+        Trial::old("clients_and_proxies_find_members_by_srv_records", |tools| {
             check_srv_support().map_err(TrialError::Unsupported)?;
             Ok::<_, TrialError>(trial::runtime()?.block_on(clients::check_clients(tools))?)
         })
@@ -52,7 +52,7 @@ fn srv(name: &str, ours: [bool; 3]) -> Trial {
         let binaries = ours.map(|ours| if ours { &*tools.ours } else { &*tools.reference });
         Ok::<_, TrialError>(trial::runtime()?.block_on(check_srv_records(binaries))?)
     };
-    Trial::new(name, work).with_etcd()
+    Trial::old(name, work).with_etcd()
 }
 
 /// The discovery token of all trials.

@@ -14,8 +14,8 @@ const CHEAP_HASHES: &str = "--bcrypt-cost=4";
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = script::trials::with_etcd("etcdctl");
     trials.extend([
-        Trial::new("etcd_restores_our_backup", etcd_restores_our_backup).with_etcd(),
-        Trial::new("users_survive_migration_to_ours_and_back", users_survive_migration_to_ours_and_back)
+        Trial::old("etcd_restores_our_backup", etcd_restores_our_backup).with_etcd(),
+        Trial::old("users_survive_migration_to_ours_and_back", users_survive_migration_to_ours_and_back)
             .with_etcd(),
     ]);
     trials

@@ -23,16 +23,16 @@ const CLEAR_SOON: &str = "--nospace-clear-delay=1s";
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("stalled_backup_is_aborted_to_free_its_space", |tools| {
+        Trial::old("stalled_backup_is_aborted_to_free_its_space", |tools| {
             trial::runtime()?.block_on(stalled_backup(tools))
         }),
-        Trial::new("compaction_makes_room_for_the_next_log_file", |tools| {
+        Trial::old("compaction_makes_room_for_the_next_log_file", |tools| {
             trial::runtime()?.block_on(next_log_file(tools))
         }),
-        Trial::new("full_disk_raises_alarm_until_keys_are_deleted", |tools| {
+        Trial::old("full_disk_raises_alarm_until_keys_are_deleted", |tools| {
             trial::runtime()?.block_on(store_fills_disk(tools))
         }),
-        Trial::new("member_stops_while_its_store_waits_for_disk_space", |tools| {
+        Trial::old("member_stops_while_its_store_waits_for_disk_space", |tools| {
             trial::runtime()?.block_on(stop_on_full_disk(tools))
         }),
         fill_disks("full_disks_raise_alarm_only_without_quorum", 3),
@@ -44,7 +44,7 @@ fn fill_disks(name: &str, ours: usize) -> Trial {
     let work = move |tools: &Tools| {
         trial::runtime()?.block_on(disks_fill_in_turn(tools, tools.member_binaries(ours)[2]))
     };
-    Trial::new(name, work).with_etcd_if(ours < 3)
+    Trial::old(name, work).with_etcd_if(ours < 3)
 }
 
 async fn stalled_backup(tools: &Tools) -> Result<(), TrialError> {

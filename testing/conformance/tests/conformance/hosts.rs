@@ -24,13 +24,13 @@ const RECALL: &str = r#""limit":"open files""#;
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("leaked_connections_leave_files_for_a_member_with_many_runtimes", |tools: &Tools| {
+        Trial::old("leaked_connections_leave_files_for_a_member_with_many_runtimes", |tools: &Tools| {
             trial::runtime()?.block_on(leak_connections(tools))
         }),
-        Trial::new("clients_get_all_but_150_open_files_as_with_etcd", |tools: &Tools| {
+        Trial::old("clients_get_all_but_150_open_files_as_with_etcd", |tools: &Tools| {
             trial::runtime()?.block_on(use_all_connections(tools))
         }),
-        Trial::new("server_without_threads_names_the_cause", |tools: &Tools| {
+        Trial::old("server_without_threads_names_the_cause", |tools: &Tools| {
             trial::runtime()?.block_on(start_without_threads(tools))
         }),
     ]

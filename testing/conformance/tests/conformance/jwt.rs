@@ -33,15 +33,15 @@ const METHODS: [(&str, Option<&SignatureAlgorithm>); 6] = [
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
     for (method, algorithm) in METHODS {
-        trials.extend(Trial::on_each(
+        trials.extend(Trial::on_both(
             &format!("token_signed_with_{method}_is_valid_on_another_server"),
             move |tools, other| check_tokens_on_both_servers(tools, other, method, algorithm),
         ));
     }
-    trials.extend(Trial::on_each("public_key_verifies_tokens_but_creates_none", check_public_key_only));
-    trials.extend(Trial::on_each("invalid_tokens_are_refused", check_invalid_tokens));
+    trials.extend(Trial::on_both("public_key_verifies_tokens_but_creates_none", check_public_key_only));
+    trials.extend(Trial::on_both("invalid_tokens_are_refused", check_invalid_tokens));
     trials
-        .extend(Trial::on_each("invalid_jwt_options_are_refused", |_, binary| check_invalid_options(binary)));
+        .extend(Trial::on_both("invalid_jwt_options_are_refused", |_, binary| check_invalid_options(binary)));
     trials
 }
 

@@ -16,74 +16,74 @@ const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
 
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = vec![
-        Trial::new("lineage_bootstrapped_again_serves_beside_a_forgotten_member", |tools| {
+        Trial::old("lineage_bootstrapped_again_serves_beside_a_forgotten_member", |tools| {
             trial::runtime()?.block_on(bootstrap_again(tools, true))
         }),
-        Trial::new("lineage_bootstrapped_again_yields_if_it_is_empty", |tools| {
+        Trial::old("lineage_bootstrapped_again_yields_if_it_is_empty", |tools| {
             trial::runtime()?.block_on(bootstrap_again(tools, false))
         }),
-        Trial::new("lineage_with_only_an_uncommitted_write_does_not_yield", |tools| {
+        Trial::old("lineage_with_only_an_uncommitted_write_does_not_yield", |tools| {
             trial::runtime()?.block_on(bootstrap_again_after_the_first_write(tools))
         }),
-        Trial::new("lineage_bootstrapped_after_a_restore_reports_the_backup", |tools| {
+        Trial::old("lineage_bootstrapped_after_a_restore_reports_the_backup", |tools| {
             trial::runtime()?.block_on(bootstrap_after_a_restore(tools))
         }),
-        Trial::new("empty_bootstrap_member_gets_the_backup_that_the_others_restored", |tools| {
+        Trial::old("empty_bootstrap_member_gets_the_backup_that_the_others_restored", |tools| {
             trial::runtime()?.block_on(restore_on_some(tools, 2, false))
         }),
-        Trial::new("members_that_join_get_the_backup_that_one_restored", |tools| {
+        Trial::old("members_that_join_get_the_backup_that_one_restored", |tools| {
             trial::runtime()?.block_on(restore_on_some(tools, 1, true))
         }),
-        Trial::new("member_of_a_cluster_restored_with_another_token_waits_for_member_replace", |tools| {
+        Trial::old("member_of_a_cluster_restored_with_another_token_waits_for_member_replace", |tools| {
             trial::runtime()?.block_on(wipe_after_restore(tools))
         }),
-        Trial::new("wiped_bootstrap_members_that_confirm_each_other_elect_no_member_with_data", |tools| {
+        Trial::old("wiped_bootstrap_members_that_confirm_each_other_elect_no_member_with_data", |tools| {
             trial::runtime()?.block_on(wipe_half_while_the_others_are_down(tools))
         }),
-        Trial::new("first_member_of_a_grown_cluster_joins_its_restored_backup", |tools| {
+        Trial::old("first_member_of_a_grown_cluster_joins_its_restored_backup", |tools| {
             trial::runtime()?.block_on(restore_grown_cluster_but_for(tools, 0, false))
         }),
-        Trial::new("second_member_of_a_grown_cluster_joins_its_restored_backup", |tools| {
+        Trial::old("second_member_of_a_grown_cluster_joins_its_restored_backup", |tools| {
             trial::runtime()?.block_on(restore_grown_cluster_but_for(tools, 1, false))
         }),
-        Trial::new("single_member_ignores_another_cluster_that_has_only_its_address", |tools| {
+        Trial::old("single_member_ignores_another_cluster_that_has_only_its_address", |tools| {
             trial::runtime()?.block_on(reuse_address(tools))
         }),
-        Trial::new("wiped_first_member_with_an_updated_url_halts", |tools| {
+        Trial::old("wiped_first_member_with_an_updated_url_halts", |tools| {
             trial::runtime()?.block_on(wipe_after_member_update(tools, true))
         }),
-        Trial::new("wiped_first_member_that_cannot_call_back_halts", |tools| {
+        Trial::old("wiped_first_member_that_cannot_call_back_halts", |tools| {
             trial::runtime()?.block_on(wipe_after_member_update(tools, false))
         }),
-        Trial::new("member_with_outdated_flags_joins_a_restored_backup", |tools| {
+        Trial::old("member_with_outdated_flags_joins_a_restored_backup", |tools| {
             trial::runtime()?.block_on(restore_grown_cluster_but_for(tools, 1, true))
         }),
-        Trial::new("member_left_out_of_a_restore_with_another_token_names_both_histories", |tools| {
+        Trial::old("member_left_out_of_a_restore_with_another_token_names_both_histories", |tools| {
             trial::runtime()?.block_on(restore_with_another_token_but_for_the_first(tools))
         }),
-        Trial::new("member_that_joins_a_restored_one_elects_no_member_of_the_former_history", |tools| {
+        Trial::old("member_that_joins_a_restored_one_elects_no_member_of_the_former_history", |tools| {
             trial::runtime()?.block_on(join_restored_while_the_others_are_down(tools))
         }),
-        Trial::new("member_restored_as_a_cluster_of_one_halts_until_it_is_kept", |tools| {
+        Trial::old("member_restored_as_a_cluster_of_one_halts_until_it_is_kept", |tools| {
             trial::runtime()?.block_on(restore_one_member_alone(tools))
         }),
-        Trial::new("late_bootstrap_member_follows_a_leader_that_was_added", |tools| {
+        Trial::old("late_bootstrap_member_follows_a_leader_that_was_added", |tools| {
             trial::runtime()?.block_on(start_bootstrap_member_late(tools))
         }),
-        Trial::new("forced_cluster_gives_its_former_members_no_hashes", |tools| {
+        Trial::old("forced_cluster_gives_its_former_members_no_hashes", |tools| {
             trial::runtime()?.block_on(request_hashes_after_force(tools))
         }),
-        Trial::new("backup_knows_its_lineage", |tools| {
+        Trial::old("backup_knows_its_lineage", |tools| {
             trial::runtime()?.block_on(compare_backups_of_two_restores(tools))
         }),
-        Trial::new("lineage_gets_an_identity_after_an_upgrade", |tools| {
+        Trial::old("lineage_gets_an_identity_after_an_upgrade", |tools| {
             trial::runtime()?.block_on(draw_identity_later(tools))
         }),
     ];
     for (beside, is_go) in [("ours", false), ("etcd", true)] {
         for (which, wiped) in [("first", 0), ("second", 1)] {
             let name = format!("{which}_member_of_a_grown_cluster_is_replaced_beside_{beside}");
-            let trial = Trial::new(name, move |tools| {
+            let trial = Trial::old(name, move |tools| {
                 let others = if is_go { &tools.reference } else { &tools.ours };
                 trial::runtime()?.block_on(wipe_in_grown_cluster(tools, others, wiped))
             });

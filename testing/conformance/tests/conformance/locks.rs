@@ -44,7 +44,7 @@ const NAME: &str = "prize";
 
 pub(crate) fn trials() -> Vec<Trial> {
     let trial =
-        |name, service, has_auth| Trial::new(name, move |tools: &Tools| run(tools, service, has_auth));
+        |name, service, has_auth| Trial::old(name, move |tools: &Tools| run(tools, service, has_auth));
     vec![
         trial("lock_has_one_holder_while_waiting_callers_fail", Service::Lock, false),
         trial("lock_has_one_holder_while_waiting_callers_fail_with_auth", Service::Lock, true),

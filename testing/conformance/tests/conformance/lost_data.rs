@@ -31,64 +31,64 @@ pub(crate) fn trials() -> Vec<Trial> {
     ];
     let contradicting_logs = "member_reports_that_its_log_contradicts_the_leader";
     let mut trials = vec![
-        Trial::new(contradicting_logs, |tools| trial::runtime()?.block_on(check_contradicting_logs(tools)))
+        Trial::old(contradicting_logs, |tools| trial::runtime()?.block_on(check_contradicting_logs(tools)))
             .with_etcd(),
-        Trial::new("logs_of_two_leaders_of_one_term_are_not_joined", |tools| {
+        Trial::old("logs_of_two_leaders_of_one_term_are_not_joined", |tools| {
             trial::runtime()?.block_on(check_repeated_term(tools))
         }),
-        Trial::new("member_without_data_is_refused_after_another_has_replayed_its_log", |tools| {
+        Trial::old("member_without_data_is_refused_after_another_has_replayed_its_log", |tools| {
             trial::runtime()?.block_on(check_report_during_replay(tools))
         }),
-        Trial::new("bootstrap_member_without_data_is_refused_after_it_was_killed_in_an_election", |tools| {
+        Trial::old("bootstrap_member_without_data_is_refused_after_it_was_killed_in_an_election", |tools| {
             trial::runtime()?.block_on(check_bootstrap_member_killed_in_an_election(tools, true, None))
         }),
-        Trial::new("refused_bootstrap_member_keeps_a_log_with_an_uncommitted_write", |tools| {
+        Trial::old("refused_bootstrap_member_keeps_a_log_with_an_uncommitted_write", |tools| {
             trial::runtime()?.block_on(check_bootstrap_member_killed_in_an_election(tools, true, Some("key")))
         }),
-        Trial::new("bootstrap_member_keeps_its_id_after_it_was_killed_in_the_first_election", |tools| {
+        Trial::old("bootstrap_member_keeps_its_id_after_it_was_killed_in_the_first_election", |tools| {
             trial::runtime()?.block_on(check_bootstrap_member_killed_in_an_election(tools, false, None))
         }),
     ];
     for (beside, ours) in [("ours", 3), ("etcd", 1)] {
         let name = format!("member_without_data_waits_for_the_other_copy_of_a_write_beside_{beside}");
-        let trial = Trial::new(name, move |tools| {
+        let trial = Trial::old(name, move |tools| {
             trial::runtime()?.block_on(check_waiting_for_quorum(tools, binaries(tools, ours)))
         });
         trials.push(trial.with_etcd_if(ours < 3));
         let name = format!("recover_uses_the_most_complete_member_beside_{beside}");
-        let trial = Trial::new(name, move |tools| {
+        let trial = Trial::old(name, move |tools| {
             trial::runtime()?.block_on(check_recovery(tools, binaries(tools, ours)))
         });
         trials.push(trial.with_etcd_if(ours < 3));
         for (name, loss) in losses {
-            let trial = Trial::new(format!("{name}_beside_{beside}"), move |tools| {
+            let trial = Trial::old(format!("{name}_beside_{beside}"), move |tools| {
                 let result = check_refusal_and_replacement(tools, binaries(tools, ours), loss);
                 trial::runtime()?.block_on(result)
             });
             trials.push(trial.with_etcd_if(ours < 3));
         }
         let name = format!("member_without_data_is_replaced_after_it_was_restarted_beside_{beside}");
-        let trial = Trial::new(name, move |tools| {
+        let trial = Trial::old(name, move |tools| {
             trial::runtime()?.block_on(check_restart_without_data(tools, binaries(tools, ours)))
         });
         trials.push(trial.with_etcd_if(ours < 3));
         let name = format!("member_that_loses_its_data_twice_becomes_a_voter_beside_{beside}");
-        let trial = Trial::new(name, move |tools| {
+        let trial = Trial::old(name, move |tools| {
             trial::runtime()?.block_on(check_second_loss(tools, binaries(tools, ours)))
         });
         trials.push(trial.with_etcd_if(ours < 3));
         let name = format!("member_with_an_older_copy_of_its_data_catches_up_beside_{beside}");
-        let trial = Trial::new(name, move |tools| {
+        let trial = Trial::old(name, move |tools| {
             trial::runtime()?.block_on(check_older_copy(tools, binaries(tools, ours)))
         });
         trials.push(trial.with_etcd_if(ours < 3));
         let name = format!("member_left_out_of_a_restore_cannot_lead_beside_{beside}");
-        let trial = Trial::new(name, move |tools| {
+        let trial = Trial::old(name, move |tools| {
             trial::runtime()?.block_on(check_member_left_out_of_restore(tools, binaries(tools, ours)))
         });
         trials.push(trial.with_etcd_if(ours < 3));
         let name = format!("backup_restored_on_all_members_starts_beside_{beside}");
-        let trial = Trial::new(name, move |tools| {
+        let trial = Trial::old(name, move |tools| {
             trial::runtime()?.block_on(check_restore_on_all_members(tools, binaries(tools, ours)))
         });
         trials.push(trial.with_etcd_if(ours < 3));

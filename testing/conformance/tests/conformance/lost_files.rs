@@ -19,7 +19,7 @@ const ROOT: &str = "--user=root:pw";
 pub(crate) fn trials() -> Vec<Trial> {
     macro_rules! trial {
         ($check:ident) => {
-            Trial::new(stringify!($check), |tools| {
+            Trial::old(stringify!($check), |tools| {
                 trial::runtime()?.block_on($check(&tools.with_our_tools()))
             })
         };

@@ -42,7 +42,7 @@ const VALUE_BYTES: usize = 1_000_000;
 const KEYS: u8 = 150;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    vec![Trial::new("member_survives_large_values_and_lists", |tools| {
+    vec![Trial::old("member_survives_large_values_and_lists", |tools| {
         let group = Cgroup::new()?;
         let survived = trial::runtime()?.block_on(run_members(tools, &group));
         survived.map_err(TrialError::Failed)

@@ -14,7 +14,7 @@ use testkit::metrics::{Label, Scrape, Selector};
 use testkit::tools::Tools;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    vec![Trial::new("metrics_satisfy_the_official_mixin_and_match_the_list_of_etcd", check_metrics)]
+    vec![Trial::old("metrics_satisfy_the_official_mixin_and_match_the_list_of_etcd", check_metrics)]
 }
 
 /// The error codes that the alerts for failing requests select.

@@ -17,7 +17,7 @@ const SEEDS_WITH_GO: &str = "38,41,230";
 
 pub(crate) fn trials() -> Vec<Trial> {
     let trial = |name: &str, with_go: bool, usual: &'static str| {
-        let trial = Trial::new(name, move |tools| {
+        let trial = Trial::old(name, move |tools| {
             mistakes::run(tools, &selected_seeds(usual)?, with_go, parallel_sequences())
         });
         trial.with_etcd_if(with_go)

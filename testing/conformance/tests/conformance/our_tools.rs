@@ -19,34 +19,34 @@ pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
     for script in script::in_directory("our_tools") {
         let script = Arc::new(script);
-        trials.extend(Trial::on_each(&script.name.clone(), move |tools, server| {
+        trials.extend(Trial::on_both(&script.name.clone(), move |tools, server| {
             check_recording(&script, tools, server)
         }));
     }
-    trials.extend(Trial::on_each(
+    trials.extend(Trial::on_both(
         "make_mirror_copies_existing_keys_and_changes",
         make_mirror_copies_existing_keys_and_changes,
     ));
     trials.extend([
-        Trial::new("backup_of_our_server_is_restored", |tools| {
+        Trial::old("backup_of_our_server_is_restored", |tools| {
             backup_of_each_server_is_restored_for_each(tools, &[&tools.ours])
         }),
-        Trial::new("backup_of_each_server_is_restored_for_each", |tools| {
+        Trial::old("backup_of_each_server_is_restored_for_each", |tools| {
             backup_of_each_server_is_restored_for_each(tools, &[&tools.reference, &tools.ours])
         })
         .with_etcd(),
-        Trial::new(
+        Trial::old(
             "etcdutl_defragments_and_migrates_data_of_etcd",
             etcdutl_defragments_and_migrates_data_of_etcd,
         )
         .with_etcd(),
-        Trial::new("streamed_get_prints_the_same_as_get", streamed_get_prints_the_same_as_get),
-        Trial::new(
+        Trial::old("streamed_get_prints_the_same_as_get", streamed_get_prints_the_same_as_get),
+        Trial::old(
             "streamed_get_reports_a_server_without_range_stream",
             streamed_get_reports_a_server_without_range_stream,
         )
         .with_etcd(),
-        Trial::new(
+        Trial::old(
             "restore_errors_name_the_cause_and_leave_no_data",
             restore_errors_name_the_cause_and_leave_no_data,
         ),

@@ -21,46 +21,46 @@ const CHANGE_AT_ONCE: &str = "--strict-reconfig-check=false";
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("removed_members_that_return_together_do_not_serve", |tools| {
+        Trial::old("removed_members_that_return_together_do_not_serve", |tools| {
             trial::runtime()?.block_on(return_after_force(tools))
         }),
-        Trial::new("halted_member_ends_its_streams_until_it_is_removed", |tools| {
+        Trial::old("halted_member_ends_its_streams_until_it_is_removed", |tools| {
             trial::runtime()?.block_on(halt_first_member(tools))
         }),
-        Trial::new("endpoint_keep_reaches_a_halted_member_at_a_unix_socket", |tools| {
+        Trial::old("endpoint_keep_reaches_a_halted_member_at_a_unix_socket", |tools| {
             trial::runtime()?.block_on(keep_at_a_unix_socket(tools))
         }),
-        Trial::new("members_that_lose_their_data_together_are_not_both_replaced", |tools| {
+        Trial::old("members_that_lose_their_data_together_are_not_both_replaced", |tools| {
             trial::runtime()?.block_on(wipe_two_of_five(tools))
         }),
-        Trial::new("restored_member_serves_beside_a_survivor_without_quorum", |tools| {
+        Trial::old("restored_member_serves_beside_a_survivor_without_quorum", |tools| {
             trial::runtime()?.block_on(restore_beside_a_survivor(tools))
         }),
-        Trial::new("member_with_data_serves_beside_an_empty_cluster_that_lists_it", |tools| {
+        Trial::old("member_with_data_serves_beside_an_empty_cluster_that_lists_it", |tools| {
             trial::runtime()?.block_on(grow_without_member_add(tools))
         }),
-        Trial::new("replaced_member_keeps_its_data_beside_an_empty_cluster_with_its_id", |tools| {
+        Trial::old("replaced_member_keeps_its_data_beside_an_empty_cluster_with_its_id", |tools| {
             trial::runtime()?.block_on(bootstrap_without_the_replaced_member(tools))
         }),
-        Trial::new("member_that_refuses_its_leaders_state_is_out_of_service", |tools| {
+        Trial::old("member_that_refuses_its_leaders_state_is_out_of_service", |tools| {
             trial::runtime()?.block_on(return_with_other_data(tools))
         }),
-        Trial::new("wiped_member_that_lists_only_itself_joins_after_member_replace", |tools| {
+        Trial::old("wiped_member_that_lists_only_itself_joins_after_member_replace", |tools| {
             trial::runtime()?.block_on(wipe_member_that_lists_only_itself(tools))
         }),
-        Trial::new("members_with_exchanged_addresses_serve", |tools| {
+        Trial::old("members_with_exchanged_addresses_serve", |tools| {
             trial::runtime()?.block_on(exchange_addresses(tools))
         }),
-        Trial::new("copy_of_a_member_exits_when_the_original_starts", |tools| {
+        Trial::old("copy_of_a_member_exits_when_the_original_starts", |tools| {
             trial::runtime()?.block_on(start_copy_before_the_original(tools))
         }),
-        Trial::new("rollout_without_volumes_stops_at_the_second_of_three", |tools| {
+        Trial::old("rollout_without_volumes_stops_at_the_second_of_three", |tools| {
             trial::runtime()?.block_on(roll_out_on_three(tools))
         }),
-        Trial::new("rollout_without_volumes_stops_at_the_second_of_five", |tools| {
+        Trial::old("rollout_without_volumes_stops_at_the_second_of_five", |tools| {
             trial::runtime()?.block_on(roll_out_on_five(tools))
         }),
-        Trial::new("health_names_stored_peer_urls_that_differ_from_the_flag", |tools| {
+        Trial::old("health_names_stored_peer_urls_that_differ_from_the_flag", |tools| {
             trial::runtime()?.block_on(change_the_peer_scheme(tools))
         }),
     ]

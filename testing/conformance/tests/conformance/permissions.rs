@@ -31,22 +31,22 @@ use crate::damage::expect;
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("random_permissions_are_enforced_as_by_etcd", |tools| {
+        Trial::old("random_permissions_are_enforced_as_by_etcd", |tools| {
             let rounds = number("KEELSON_PERMISSION_ROUNDS", 2);
             let seed = number("KEELSON_PERMISSION_SEED", 1) as u64;
             trial::runtime()?.block_on(compare_random_requests(tools, rounds, seed))
         })
         .with_etcd(),
-        Trial::new("repeated_grant_replaces_the_permission", |tools| {
+        Trial::old("repeated_grant_replaces_the_permission", |tools| {
             trial::runtime()?.block_on(check_repeated_grant(tools))
         }),
-        Trial::new("lease_renewal_on_a_lagging_member_checks_new_keys", |tools| {
+        Trial::old("lease_renewal_on_a_lagging_member_checks_new_keys", |tools| {
             trial::runtime()?.block_on(check_renewal_on_lagging_member(tools))
         }),
-        Trial::new("lease_renewal_needs_no_disk_of_its_follower", |tools| {
+        Trial::old("lease_renewal_needs_no_disk_of_its_follower", |tools| {
             trial::runtime()?.block_on(check_renewal_with_hanging_disk(tools))
         }),
-        Trial::new("lease_renewal_with_the_jwt_of_root_outlasts_a_change_of_roles", |tools| {
+        Trial::old("lease_renewal_with_the_jwt_of_root_outlasts_a_change_of_roles", |tools| {
             trial::runtime()?.block_on(check_renewal_with_old_jwt(tools))
         }),
     ]

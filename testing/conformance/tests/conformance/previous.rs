@@ -46,7 +46,7 @@ fn with_both(
     work: impl FnOnce(&Tools, &Tools) -> Result<(), String> + Send + 'static,
 ) -> Trial {
     let old_server = programs.join("etcd");
-    Trial::new(format!("previous::{name}"), move |tools| {
+    Trial::old(format!("previous::{name}"), move |tools| {
         let old = Tools { ours: old_server, ..tools.clone() };
         work(&old.with_our_tools(), &tools.with_our_tools())
     })

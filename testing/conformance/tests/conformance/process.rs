@@ -15,11 +15,11 @@ use testkit::tools::Tools;
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("signals_end_process_1", signals_end_process_1),
-        Trial::new("server_starts_if_a_filter_kills_for_landlock", |tools: &Tools| {
+        Trial::old("signals_end_process_1", signals_end_process_1),
+        Trial::old("server_starts_if_a_filter_kills_for_landlock", |tools: &Tools| {
             start_under_filter(tools, KILL_PROCESS, "a system call filter ends a process that uses Landlock")
         }),
-        Trial::new("server_names_a_filter_that_refuses_landlock", |tools: &Tools| {
+        Trial::old("server_names_a_filter_that_refuses_landlock", |tools: &Tools| {
             start_under_filter(tools, RETURN_EPERM, "a system call filter refuses Landlock")
         }),
     ]

@@ -11,7 +11,7 @@ use crate::lost_data::Members;
 pub(crate) fn trials() -> Vec<Trial> {
     let trial = |(name, has_run): (&str, bool)| {
         let work = move |tools: &Tools| trial::runtime()?.block_on(migrate_after_restore(tools, has_run));
-        Trial::new(name, work).with_etcd()
+        Trial::old(name, work).with_etcd()
     };
     let cases = [
         ("member_restored_as_one_of_three_needs_a_quorum_after_its_migration", true),

@@ -9,7 +9,7 @@ use testkit::tools::Tools;
 
 pub(crate) fn trials() -> Vec<Trial> {
     let work = |tools: &Tools| trial::runtime()?.block_on(each_interval_gets_its_file(tools));
-    vec![Trial::new("each_interval_gets_its_file", work)]
+    vec![Trial::old("each_interval_gets_its_file", work)]
 }
 
 /// The writes come while the maintenance loop still prepares a file for the log.

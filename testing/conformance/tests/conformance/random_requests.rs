@@ -36,7 +36,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         let seed = number("KEELSON_RANDOM_SEED", 1) as u64;
         trial::runtime()?.block_on(run(tools, rounds, seed))
     };
-    vec![Trial::new(name, work).with_etcd()]
+    vec![Trial::old(name, work).with_etcd()]
 }
 
 /// Requests while all members run, and while ours is stopped. The latter are more than the log keeps.

@@ -21,34 +21,34 @@ const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
 const NEEDS_OPERATOR: &str = "`etcdctl member replace NAME`";
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let mut trials = vec![Trial::new("doctor_finds_the_leaders_of_two_clusters", |tools| {
+    let mut trials = vec![Trial::old("doctor_finds_the_leaders_of_two_clusters", |tools| {
         trial::runtime()?.block_on(examine_two_clusters(tools))
     })];
-    trials.push(Trial::new("doctor_advice_for_lost_members_works", |tools| {
+    trials.push(Trial::old("doctor_advice_for_lost_members_works", |tools| {
         trial::runtime()?.block_on(follow_advice(tools))
     }));
-    trials.push(Trial::new("member_that_may_not_replace_itself_prints_a_command_that_works", |tools| {
+    trials.push(Trial::old("member_that_may_not_replace_itself_prints_a_command_that_works", |tools| {
         trial::runtime()?.block_on(replace_as_the_error_says(tools))
     }));
-    trials.push(Trial::new("promotion_finds_a_learner_that_was_just_added", |tools| {
+    trials.push(Trial::old("promotion_finds_a_learner_that_was_just_added", |tools| {
         trial::runtime()?.block_on(promote_at_once(tools))
     }));
-    trials.push(Trial::new("membership_changes_are_logged_and_audited_once", |tools| {
+    trials.push(Trial::old("membership_changes_are_logged_and_audited_once", |tools| {
         trial::runtime()?.block_on(log_membership(tools))
     }));
     for (beside, ours) in [("ours", 3), ("etcd", 1)] {
         let name = |name: &str| format!("{name}_beside_{beside}");
         let each = [
-            Trial::new(name("process_ends_if_its_id_is_alive"), move |tools| {
+            Trial::old(name("process_ends_if_its_id_is_alive"), move |tools| {
                 trial::runtime()?.block_on(start_clone(tools, binaries(tools, ours)))
             }),
-            Trial::new(name("second_replacement_waits_for_an_operator"), move |tools| {
+            Trial::old(name("second_replacement_waits_for_an_operator"), move |tools| {
                 trial::runtime()?.block_on(lose_two_members(tools, binaries(tools, ours)))
             }),
-            Trial::new(name("learner_that_is_wiped_again_becomes_a_voter"), move |tools| {
+            Trial::old(name("learner_that_is_wiped_again_becomes_a_voter"), move |tools| {
                 trial::runtime()?.block_on(wipe_learner(tools, binaries(tools, ours)))
             }),
-            Trial::new(name("member_replace_checks_before_it_removes"), move |tools| {
+            Trial::old(name("member_replace_checks_before_it_removes"), move |tools| {
                 trial::runtime()?.block_on(replace_in_vain(tools, binaries(tools, ours)))
             }),
         ];

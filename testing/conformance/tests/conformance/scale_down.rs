@@ -14,16 +14,16 @@ use crate::lost_data::Members;
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("members_that_are_scaled_away_remove_themselves", |tools| {
+        Trial::old("members_that_are_scaled_away_remove_themselves", |tools| {
             trial::runtime()?.block_on(scale_to_one(tools))
         }),
-        Trial::new("member_that_is_scaled_away_outwaits_a_silent_service", |tools| {
+        Trial::old("member_that_is_scaled_away_outwaits_a_silent_service", |tools| {
             trial::runtime()?.block_on(respond_late(tools))
         }),
-        Trial::new("member_that_restarts_stays_in_the_cluster", |tools| {
+        Trial::old("member_that_restarts_stays_in_the_cluster", |tools| {
             trial::runtime()?.block_on(restart(tools))
         }),
-        Trial::new("leader_hands_over_before_it_delays_its_stop", |tools| {
+        Trial::old("leader_hands_over_before_it_delays_its_stop", |tools| {
             trial::runtime()?.block_on(hand_over(tools))
         }),
     ]

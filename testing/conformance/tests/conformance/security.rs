@@ -24,15 +24,15 @@ use tonic::transport::{Channel, Endpoint};
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("passwords_and_tokens_are_not_written_to_files", secrets),
-        Trial::new("short_passwords_are_refused", short_passwords),
-        Trial::new("failed_login_is_logged_once_with_its_cause", failed_logins),
-        Trial::new("login_limit_counts_a_repeated_password_once", login_limit),
-        Trial::new("logins_of_many_clients_at_once_succeed", many_logins),
-        Trial::new("peer_port_refuses_large_bodies", large_bodies),
-        Trial::new("open_peer_port_is_a_warning_if_users_exist", open_peer_port),
-        Trial::new("path_without_leading_slash_is_refused", path_without_slash),
-        Trial::new("invalid_metadata_adds_no_metric_series", invalid_metadata),
+        Trial::old("passwords_and_tokens_are_not_written_to_files", secrets),
+        Trial::old("short_passwords_are_refused", short_passwords),
+        Trial::old("failed_login_is_logged_once_with_its_cause", failed_logins),
+        Trial::old("login_limit_counts_a_repeated_password_once", login_limit),
+        Trial::old("logins_of_many_clients_at_once_succeed", many_logins),
+        Trial::old("peer_port_refuses_large_bodies", large_bodies),
+        Trial::old("open_peer_port_is_a_warning_if_users_exist", open_peer_port),
+        Trial::old("path_without_leading_slash_is_refused", path_without_slash),
+        Trial::old("invalid_metadata_adds_no_metric_series", invalid_metadata),
     ]
 }
 

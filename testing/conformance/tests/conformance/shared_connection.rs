@@ -16,11 +16,11 @@ use tonic::transport::{Channel, Endpoint};
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("honest_proxy_writes_and_reads_many_of_the_largest_values", |tools| {
+        Trial::old("honest_proxy_writes_and_reads_many_of_the_largest_values", |tools| {
             with_channel(tools, largest_values)
         }),
-        Trial::new("honest_proxy_has_all_watchers_on_one_stream", |tools| with_channel(tools, watchers)),
-        Trial::new("honest_proxy_requests_more_backups_than_there_are_threads", |tools| {
+        Trial::old("honest_proxy_has_all_watchers_on_one_stream", |tools| with_channel(tools, watchers)),
+        Trial::old("honest_proxy_requests_more_backups_than_there_are_threads", |tools| {
             with_channel(tools, backups)
         }),
     ]

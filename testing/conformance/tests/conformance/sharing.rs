@@ -31,7 +31,7 @@ type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 pub(crate) fn trials() -> Vec<Trial> {
     macro_rules! trial {
         ($work:ident) => {
-            Trial::new(stringify!($work), |tools: &Tools| {
+            Trial::old(stringify!($work), |tools: &Tools| {
                 let outcome = trial::runtime()?.block_on($work(&tools.with_our_tools()));
                 outcome.map_err(|error| error.to_string())
             })

@@ -30,9 +30,9 @@ const LIFETIMES_PER_RUN: u64 = 60;
 const LIFETIME_SECS_MIN: u64 = 10;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let mut trials = vec![Trial::new("growth_is_told_from_warming_up", |_: &Tools| growth::check_examples())];
+    let mut trials = vec![Trial::old("growth_is_told_from_warming_up", |_: &Tools| growth::check_examples())];
     if let secs @ 1.. = trial::number("KEELSON_SOAK_SECONDS", 0) {
-        trials.push(Trial::new("nothing_grows_and_the_archive_restores", move |tools: &Tools| {
+        trials.push(Trial::old("nothing_grows_and_the_archive_restores", move |tools: &Tools| {
             trial::runtime()?.block_on(soak(&tools.with_our_tools(), secs as u64))
         }));
     }

@@ -31,25 +31,25 @@ pub(crate) fn trials() -> Vec<Trial> {
         ("listeners_respect_the_maximum_tls_version", Variant::MaxVersion),
         ("listeners_respect_the_cipher_suites", Variant::CipherSuite),
     ] {
-        trials.extend(Trial::on_each(name, move |tools, binary| listeners::check(tools, binary, variant)));
+        trials.extend(Trial::on_both(name, move |tools, binary| listeners::check(tools, binary, variant)));
     }
-    trials.extend(Trial::on_each("mutual_tls_works_between_members_and_clients", check_mutual_tls));
-    trials.extend(Trial::on_each("auto_tls_works_between_members", check_auto_tls));
-    trials.extend(Trial::on_each("clients_connect_through_unix_sockets", check_unix_sockets));
+    trials.extend(Trial::on_both("mutual_tls_works_between_members_and_clients", check_mutual_tls));
+    trials.extend(Trial::on_both("auto_tls_works_between_members", check_auto_tls));
+    trials.extend(Trial::on_both("clients_connect_through_unix_sockets", check_unix_sockets));
     trials.extend([
-        Trial::new("certificate_rotation_accepts_exactly_the_valid_clients", |tools| {
+        Trial::old("certificate_rotation_accepts_exactly_the_valid_clients", |tools| {
             trial::runtime()?.block_on(rotation::check_server_rotation(tools))
         }),
-        Trial::new("cluster_keeps_working_during_certificate_rotation", |tools| {
+        Trial::old("cluster_keeps_working_during_certificate_rotation", |tools| {
             trial::runtime()?.block_on(rotation::check_cluster_rotation(tools, 7))
         }),
-        Trial::new("failed_handshakes_are_logged_up_to_a_rate_limit", |tools| {
+        Trial::old("failed_handshakes_are_logged_up_to_a_rate_limit", |tools| {
             trial::runtime()?.block_on(rotation::check_handshake_log(tools))
         }),
-        Trial::new("certificate_expiry_is_announced", |tools| {
+        Trial::old("certificate_expiry_is_announced", |tools| {
             trial::runtime()?.block_on(expiry::check(tools))
         }),
-        Trial::new("server_works_with_access_to_its_own_files_only", own_files::check),
+        Trial::old("server_works_with_access_to_its_own_files_only", own_files::check),
     ]);
     trials
 }

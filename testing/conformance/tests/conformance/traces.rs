@@ -36,9 +36,9 @@ const CALLER: &str = "b7ad6b7169203331";
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("put_and_range_spans_reach_the_collector", check_spans),
-        Trial::new("burst_of_spans_within_the_limit_is_complete", check_burst),
-        Trial::new("unresponsive_collector_does_not_fail_requests", check_unresponsive_collector),
+        Trial::old("put_and_range_spans_reach_the_collector", check_spans),
+        Trial::old("burst_of_spans_within_the_limit_is_complete", check_burst),
+        Trial::old("unresponsive_collector_does_not_fail_requests", check_unresponsive_collector),
     ]
 }
 

@@ -25,24 +25,24 @@ const WITH_ARCHIVE: [&str; 4] = ["e0dc78a6", "bf17849c", "046bd7d2", "1b4b43ac"]
 
 pub(crate) fn trials() -> Vec<Trial> {
     let data_is_complete = |commit: &'static str| {
-        Trial::new(format!("data_of_release_{commit}_is_complete"), move |tools| {
+        Trial::old(format!("data_of_release_{commit}_is_complete"), move |tools| {
             trial::runtime()?.block_on(format_2::check_data(&tools.with_our_tools(), commit))
         })
     };
     let archive_restores = |commit: &'static str| {
         let name = format!("archive_of_release_{commit}_restores_its_end_and_an_earlier_time");
-        Trial::new(name, move |tools| {
+        Trial::old(name, move |tools| {
             trial::runtime()?.block_on(format_2::restore_archive(&tools.with_our_tools(), commit))
         })
     };
     let archive_is_continued = |commit: &'static str| {
-        Trial::new(format!("archive_of_release_{commit}_is_continued_without_a_gap"), move |tools| {
+        Trial::old(format!("archive_of_release_{commit}_is_continued_without_a_gap"), move |tools| {
             trial::runtime()?.block_on(format_2::continue_archive(&tools.with_our_tools(), commit))
         })
     };
 
     let mut trials = vec![
-        Trial::new("data_of_release_1201a22_is_complete_after_migration_and_back", |tools| {
+        Trial::old("data_of_release_1201a22_is_complete_after_migration_and_back", |tools| {
             trial::runtime()?.block_on(check_data(&tools.with_our_tools(), &release_dir("1201a22")))
         }),
         data_is_complete("5a6b4db"),

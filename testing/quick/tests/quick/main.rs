@@ -16,13 +16,13 @@ const WRITES_PER_STEP: usize = 50;
 
 fn main() -> ExitCode {
     let mut trials = vec![
-        Trial::new("ports_guide_works_on_three_members", |tools| {
+        Trial::old("ports_guide_works_on_three_members", |tools| {
             trial::runtime()?.block_on(ports_guide::follow(&tools.with_our_tools()))
         }),
-        Trial::new("ports_guide_works_with_tls", |tools| {
+        Trial::old("ports_guide_works_with_tls", |tools| {
             trial::runtime()?.block_on(ports_guide::follow_with_tls(&tools.with_our_tools()))
         }),
-        Trial::new("killed_leader_loses_no_write", |tools| {
+        Trial::old("killed_leader_loses_no_write", |tools| {
             trial::runtime()?.block_on(kill_the_leader(tools))
         }),
     ];

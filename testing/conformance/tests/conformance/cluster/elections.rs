@@ -9,7 +9,7 @@ use testkit::tools::Tools;
 use crate::damage::expect;
 
 pub(crate) fn trials() -> [Trial; 1] {
-    [Trial::new("member_with_a_longer_election_timeout_does_not_succeed_the_leader", |tools| {
+    [Trial::old("member_with_a_longer_election_timeout_does_not_succeed_the_leader", |tools| {
         trial::runtime()?.block_on(kill_leader_beside_distant_member(tools))
     })]
 }

@@ -15,13 +15,13 @@ use super::slow_disk::AdjustableDisk;
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("restarted_member_serves_clients_only_when_it_has_caught_up", |tools| {
+        Trial::old("restarted_member_serves_clients_only_when_it_has_caught_up", |tools| {
             trial::runtime()?.block_on(restart_lagging_member(tools))
         }),
-        Trial::new("health_fails_while_the_log_of_a_single_member_hangs", |tools| {
+        Trial::old("health_fails_while_the_log_of_a_single_member_hangs", |tools| {
             trial::runtime()?.block_on(hang_disks(tools, 0, 1))
         }),
-        Trial::new("health_fails_while_the_logs_of_two_followers_hang", |tools| {
+        Trial::old("health_fails_while_the_logs_of_two_followers_hang", |tools| {
             trial::runtime()?.block_on(hang_disks(tools, 1, 2))
         }),
     ]

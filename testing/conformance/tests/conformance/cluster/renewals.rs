@@ -32,15 +32,15 @@ pub(crate) fn trials() -> [Trial; 4] {
     let across_leaders = |name, is_etcd| {
         let work =
             move |tools: &Tools| trial::runtime()?.block_on(renew_across_leaders(binaries(tools, is_etcd)));
-        Trial::new(name, work).with_etcd_if(is_etcd)
+        Trial::old(name, work).with_etcd_if(is_etcd)
     };
     [
         across_leaders("pipelined_lease_renewals_keep_their_order_across_leaders", false),
         across_leaders("pipelined_lease_renewals_keep_their_order_with_an_etcd_leader", true),
-        Trial::new("deposed_leader_confirms_no_batch_of_lease_renewals", |tools| {
+        Trial::old("deposed_leader_confirms_no_batch_of_lease_renewals", |tools| {
             trial::runtime()?.block_on(renew_at_deposed_leader(&tools.ours))
         }),
-        Trial::new("lease_renewal_fails_after_a_follower_has_acknowledged_the_revocation", |tools| {
+        Trial::old("lease_renewal_fails_after_a_follower_has_acknowledged_the_revocation", |tools| {
             trial::runtime()?.block_on(renew_after_revocation(tools))
         }),
     ]
@@ -54,7 +54,7 @@ pub(crate) fn trials_with_distant_members() -> [Trial; 2] {
     ]
     .map(|(name, is_etcd)| {
         let work = move |tools: &Tools| trial::runtime()?.block_on(keep_many_alive(binaries(tools, is_etcd)));
-        Trial::new(name, work).with_etcd_if(is_etcd)
+        Trial::old(name, work).with_etcd_if(is_etcd)
     })
 }
 

@@ -20,19 +20,19 @@ const NEW: &str = "d94b27e80c6f41a5937be1d0286ac4f3";
 
 pub(super) fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("tls_secret_is_turned_on_and_changed_under_load", |tools| {
+        Trial::old("tls_secret_is_turned_on_and_changed_under_load", |tools| {
             trial::runtime()?.block_on(turn_on_and_change(tools))
         }),
-        Trial::new("tls_secret_admits_only_members_to_the_peer_port", |tools| {
+        Trial::old("tls_secret_admits_only_members_to_the_peer_port", |tools| {
             trial::runtime()?.block_on(admit_only_members(tools))
         }),
-        Trial::new("tls_secret_that_differs_is_named", |tools| {
+        Trial::old("tls_secret_that_differs_is_named", |tools| {
             trial::runtime()?.block_on(name_other_secret(tools))
         }),
-        Trial::new("tls_without_member_update_is_reported_at_the_first_restart", |tools| {
+        Trial::old("tls_without_member_update_is_reported_at_the_first_restart", |tools| {
             trial::runtime()?.block_on(skip_member_update(tools))
         }),
-        Trial::new("tls_secret_exports_the_files_for_an_etcd_member", |tools| {
+        Trial::old("tls_secret_exports_the_files_for_an_etcd_member", |tools| {
             trial::runtime()?.block_on(mix_with_etcd(tools))
         })
         .with_etcd(),
