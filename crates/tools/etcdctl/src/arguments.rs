@@ -897,6 +897,13 @@ pub enum User {
         /// Create a user without a password, who authenticates with a certificate.
         #[arg(long)]
         no_password: bool,
+        /// Also create and grant a role of the same name, which may read and write the keys with this prefix.
+        /// Can be repeated.
+        #[arg(long, value_name = "PREFIX")]
+        readwrite: Vec<OsString>,
+        /// Like --readwrite, for keys that the role may only read.
+        #[arg(long, value_name = "PREFIX")]
+        read: Vec<OsString>,
     },
     /// Deletes a user: delete <name>
     Delete(Arguments),

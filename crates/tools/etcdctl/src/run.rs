@@ -37,6 +37,7 @@ mod survey;
 mod top;
 mod txn;
 mod undo;
+mod user_with_role;
 mod users;
 mod watch;
 

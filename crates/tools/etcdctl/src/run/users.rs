@@ -8,7 +8,7 @@ use proto::etcdserverpb::*;
 use types::ErrorKind;
 
 use super::context::{self, Context, bytes, no_arguments, one_argument, text, wrong_argument_count};
-use super::prompt;
+use super::{prompt, user_with_role};
 use crate::arguments::{Auth, Permission, Role, User};
 use crate::failure::Failure;
 use crate::output::Output;
@@ -53,8 +53,9 @@ async fn enable(client: &client::Client) -> Result<(), Failure> {
 
 pub async fn user(context: &Context, user: User) -> Result<(), Failure> {
     let (message, header) = match user {
-        User::Add { words, interactive, new_user_password, no_password } => {
+        User::Add { words, interactive, new_user_password, no_password, readwrite, read } => {
             let word = name_argument(&words, "user", "add")?;
+            let permissions = user_with_role::permissions(&read, &readwrite)?;
             let (name, password) = match word.split_once(':') {
                 _ if no_password => (word.clone(), String::new()),
                 _ if !new_user_password.is_empty() => (word.clone(), new_user_password),
@@ -68,6 +69,9 @@ pub async fn user(context: &Context, user: User) -> Result<(), Failure> {
                 options: Some(UserAddOptions { no_password }),
                 ..Default::default()
             };
+            if !permissions.is_empty() {
+                return user_with_role::add(context, request, permissions).await;
+            }
             let response = context.connect().await?.user_add(request).await?;
             (format!("User {name} created"), response.header)
         }

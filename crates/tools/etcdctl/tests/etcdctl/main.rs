@@ -11,3 +11,4 @@ mod snapshot;
 mod terminal;
 mod top;
 mod undo;
+mod users;

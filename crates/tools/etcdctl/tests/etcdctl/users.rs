@@ -1,0 +1,97 @@
+//! `user add` with `--read` and `--readwrite`.
+
+use testkit::server::Server;
+use testkit::tools;
+use tokio::runtime::Runtime;
+
+use crate::servers::output;
+
+/// A server with authentication.
+struct Cluster {
+    server: Server,
+    _runtime: Runtime,
+}
+
+impl Cluster {
+    fn start() -> Self {
+        let runtime = Runtime::new().unwrap();
+        let server = runtime.block_on(Server::start(tools::ours(), &["--bcrypt-cost=4".to_owned()])).unwrap();
+        let cluster = Self { server, _runtime: runtime };
+        cluster.root("user add root:pw").unwrap();
+        cluster.root("auth enable").unwrap();
+        cluster
+    }
+
+    /// Returns the standard output of a command that succeeds, and the standard error of one that fails.
+    fn run(&self, login: &str, line: &str) -> Result<String, String> {
+        let line = format!("--user={login} --dial-timeout=60s --command-timeout=60s {line}");
+        let output =
+            output(&format!("--endpoints={}", self.server.endpoint()), &Vec::from_iter(line.split(' ')));
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+    }
+
+    fn root(&self, line: &str) -> Result<String, String> {
+        self.run("root:pw", line)
+    }
+}
+
+#[test]
+fn user_add_limits_the_user_to_its_prefixes() {
+    let cluster = Cluster::start();
+    let printed =
+        cluster.root("user add app:pw --readwrite=/a/ --read=/b/ --readwrite=/c/ --read=/c/").unwrap();
+    assert_eq!(printed, "Role app created\nUser app created\nRole app is granted to user app\n");
+    for line in ["put /a/k v", "put /c/k v", "get /b/ --prefix"] {
+        cluster.run("app:pw", line).unwrap();
+    }
+    for line in ["put /b/k v", "get /a0"] {
+        assert!(cluster.run("app:pw", line).unwrap_err().contains("permission denied"), "{line}");
+    }
+}
+
+#[test]
+fn user_add_finishes_an_interrupted_run() {
+    let cluster = Cluster::start();
+    let calls = [
+        "role add NAME",
+        "role grant-permission NAME read /a/ --prefix",
+        "role grant-permission NAME readwrite /b/ --prefix",
+        "user add NAME:pw",
+        "user grant-role NAME NAME",
+    ];
+    for done in 1..=calls.len() {
+        let name = format!("after{done}");
+        for call in &calls[..done] {
+            cluster.root(&call.replace("NAME", &name)).unwrap();
+        }
+        cluster.root(&format!("user add {name}:pw --read=/a/ --readwrite=/b/")).unwrap();
+        cluster.run(&format!("{name}:pw"), "get /a/k").unwrap();
+        cluster.run(&format!("{name}:pw"), "put /b/k v").unwrap();
+    }
+}
+
+#[test]
+fn user_add_changes_nothing_of_other_users_and_roles() {
+    let cluster = Cluster::start();
+    for line in
+        ["user add app:pw --read=/a/", "user add alice:pw", "role add team", "user grant-role alice team"]
+    {
+        cluster.root(line).unwrap();
+    }
+    let revision = cluster.root("auth status").unwrap();
+    for (line, cause) in [
+        ("user add new:pw --readwrite=", "a prefix is empty"),
+        ("user add new:pw --readwrite=/a/ --read=", "a prefix is empty"),
+        ("user add root:pw --read=/a/", "the role root permits all keys"),
+        ("user add app:pw --readwrite=/a/", "role app already exists with other permissions"),
+        ("user add app:pw --read=/a/ --read=/b/", "role app already exists with other permissions"),
+        ("user add team:pw --read=/a/", "role team already exists with other permissions"),
+        ("user add app:other --read=/a/", "It has another password"),
+        ("user add alice:pw --read=/a/", "user name already exists"),
+    ] {
+        let error = cluster.root(line).unwrap_err();
+        assert!(error.contains(cause), "{line}: {error}");
+    }
+    assert_eq!(cluster.root("auth status").unwrap(), revision);
+}
