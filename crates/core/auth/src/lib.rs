@@ -54,7 +54,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use proto::authpb::{Role, User};
+use proto::authpb::{Permission, Role, User};
 use types::{ErrorKind, KeyRange};
 
 /// The name of both the user that must exist before authentication can be enabled, and the role that this
@@ -269,6 +269,16 @@ impl Auth {
 
     pub fn has_user(&self, name: &[u8]) -> bool {
         self.account(name).is_some()
+    }
+
+    pub fn holds_role(&self, user: &str, role: &str) -> bool {
+        self.account(user.as_bytes())
+            .is_some_and(|account| account.user.roles.iter().any(|held| held == role))
+    }
+
+    /// The permissions that were granted to a role, or `None` if the role does not exist.
+    pub fn role_permissions(&self, role: &str) -> Option<&[Permission]> {
+        Some(&self.roles.get(role.as_bytes())?.key_permission)
     }
 
     /// Checks the invariants that the crate documentation lists.

@@ -309,6 +309,15 @@ impl Access {
         }
     }
 
+    /// Checks the caller of `MemberList` or `Status`, who needs a login unless `--public-member-list` is set.
+    /// With that flag, a token is not examined, because old clients send an expired one with these calls.
+    pub async fn may_see_members(&self, head: &CallHead) -> Result<(), ErrorKind> {
+        if !self.replica.config.public_member_list {
+            self.require_user(head).await?;
+        }
+        Ok(())
+    }
+
     /// Like [`identify`](Self::identify), but requires the role `root` while authentication is on.
     ///
     /// # Errors

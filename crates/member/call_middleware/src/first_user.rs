@@ -1,11 +1,14 @@
 //! Creates the user `root` with [`Config::root_password`](settings::Config::root_password) and enables
-//! authentication, as a part of bootstrapping a cluster. The member serves no client before that.
+//! authentication, as a part of bootstrapping a cluster. The users of `--initial-users` follow, so that an
+//! interruption among them can't leave the cluster open. The member serves no client before all that is done.
 //!
 //! Each step proposes the log entry that the equivalent `etcdctl` command would. All bootstrap members may
 //! run the steps concurrently, so a step that another member has already done is not an error.
 //!
-//! Invariants: a cluster that has been used is never changed, and authentication is enabled only for a `root`
-//! with the given password.
+//! Invariants: a cluster that has been used is never changed, and authentication is enabled and users are
+//! created only for a `root` with the given password.
+
+mod steps;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,7 +18,8 @@ use auth::{Auth, Principal, ROOT};
 use disk::{Disk, RealDisk};
 use futures_util::future::LocalBoxFuture;
 use proto::etcdserverpb::{
-    AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, InternalRaftRequest,
+    AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
+    AuthUserGrantRoleRequest, InternalRaftRequest,
 };
 use replica::{Proposer, Replica, Witness};
 use settings::Password;
@@ -25,6 +29,7 @@ use types::{ErrorKind, Revision};
 use crate::access::Access;
 use crate::audit::{Audit, AuditRecord, Subject};
 use crate::status;
+use steps::{Progress, Step};
 
 /// The pause after a failed attempt, during which the cluster may elect a leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -41,9 +46,9 @@ pub struct FirstUser {
     pub is_bootstrap_member: bool,
 }
 
-/// Returns the path of the marker file, which exists from the bootstrap until `root` is created. For a member
-/// that restarts after publishing its name and client URLs, the marker is the only sign that `root` is still
-/// to be created.
+/// Returns the path of the marker file, which exists from the bootstrap until the users are created. For a
+/// member that restarts after publishing its name and client URLs, the marker is the only sign that they are
+/// still to be created.
 fn marker(first: &FirstUser) -> PathBuf {
     first.replica.config.member_dir().join("first-user.pending")
 }
@@ -52,24 +57,39 @@ fn is_pending(first: &FirstUser) -> bool {
     RealDisk.exists(&marker(first)).unwrap_or(false)
 }
 
-/// The root password is missing after an interrupted bootstrap. The path is that of the marker file.
+/// A password is missing after an interrupted bootstrap.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "the bootstrap of this cluster was interrupted before user root was created; set a valid \
-     ETCD_ROOT_PASSWORD or ETCD_ROOT_PASSWORD_FILE again. To serve without authentication, unset both and \
-     delete {0} if it exists"
-)]
-pub struct PasswordMissing(PathBuf);
+pub enum PasswordMissing {
+    #[error(
+        "the bootstrap of this cluster was interrupted before user root was created; set a valid \
+         ETCD_ROOT_PASSWORD or ETCD_ROOT_PASSWORD_FILE again. To serve without authentication, unset both \
+         and ETCD_INITIAL_USERS, and delete {marker} if it exists"
+    )]
+    Root { marker: PathBuf },
+    #[error(
+        "the bootstrap of this cluster was interrupted before the initial users were created; set a valid \
+         {} again",
+        .variables.join(" or ")
+    )]
+    InitialUser { variables: [String; 2] },
+}
 
-/// Refuses to start if the bootstrap was interrupted and the password is no longer set, because the member
-/// would then serve every client without authentication.
+/// Refuses to start if the bootstrap was interrupted and a password is no longer set. The member would then
+/// serve every client without authentication, or lack a user for good.
 pub fn check(first: &FirstUser) -> Result<(), PasswordMissing> {
     let config = &first.replica.config;
-    let is_due = is_pending(first) || first.is_bootstrap_member && config.is_root_password_invalid;
-    if !is_due || config.root_password.is_some() || config.leaves_root_to_script {
+    let wants_root = config.is_root_password_invalid || !config.initial_users.is_empty();
+    let is_due = is_pending(first) || first.is_bootstrap_member && wants_root;
+    if !is_due || config.leaves_root_to_script {
         return Ok(());
     }
-    Err(PasswordMissing(marker(first)))
+    if config.root_password.is_none() {
+        return Err(PasswordMissing::Root { marker: marker(first) });
+    }
+    match config.initial_users.iter().find(|user| user.password.is_none()) {
+        Some(user) => Err(PasswordMissing::InitialUser { variables: user.password_variables() }),
+        None => Ok(()),
+    }
 }
 
 /// Writes the marker file if this member has to create `root`. Must be called before the member publishes its
@@ -83,37 +103,58 @@ pub fn begin(first: &FirstUser) {
     }
 }
 
-/// Creates `root` if that is due, and returns once clients may be served. The member must have caught up.
+/// Creates `root` and the initial users if that is due, and returns once clients may be served. The member
+/// must have caught up.
 pub fn create(first: &FirstUser) -> LocalBoxFuture<'_, ()> {
     Box::pin(async move {
-        let Some(password) = &first.replica.config.root_password else {
-            return;
-        };
-        let is_pending = is_pending(first);
-        if (first.is_bootstrap_member || is_pending) && !first.replica.config.leaves_root_to_script {
-            while let Err(error) = attempt(first, password).await {
-                match error {
-                    ErrorKind::Stopped => return,
-                    // Another bootstrap member has enabled authentication between two steps.
-                    ErrorKind::UserEmpty => {}
-                    error => {
-                        warn!(%error, "failed to create user root; retrying");
-                        tokio::time::sleep(RETRY_PAUSE).await;
+        let config = &first.replica.config;
+        if let Some(password) = &config.root_password {
+            let is_pending = is_pending(first);
+            if (first.is_bootstrap_member || is_pending) && !config.leaves_root_to_script {
+                while let Err(error) = attempt(first, password).await {
+                    match error {
+                        ErrorKind::Stopped => return,
+                        // Another bootstrap member has enabled authentication between two steps.
+                        ErrorKind::UserEmpty => {}
+                        error => {
+                            warn!(%error, "failed to create user root; retrying");
+                            tokio::time::sleep(RETRY_PAUSE).await;
+                        }
                     }
                 }
+                while let Err(error) = attempt_initial_users(first, password).await {
+                    if error == ErrorKind::Stopped {
+                        return;
+                    }
+                    warn!(%error, "failed to create the initial users; retrying");
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+            }
+            if is_pending && let Err(error) = RealDisk.remove(&marker(first)) {
+                warn!(%error, "cannot remove first-user.pending");
             }
         }
-        if is_pending && let Err(error) = RealDisk.remove(&marker(first)) {
-            warn!(%error, "cannot remove first-user.pending");
-        }
-        if is_password_unused(&first.replica) {
-            warn!(
-                cure = "it takes effect only when a cluster is bootstrapped. Unset it, or run `etcdctl user \
-                    add root` and `etcdctl auth enable`",
-                "ETCD_ROOT_PASSWORD is set, but authentication is disabled"
-            );
-        }
+        warn_about_unused_settings(&first.replica);
     })
+}
+
+fn warn_about_unused_settings(replica: &Replica) {
+    if is_password_unused(replica) {
+        warn!(
+            cure = "it takes effect only when a cluster is bootstrapped. Unset it, or run `etcdctl user add \
+                root` and `etcdctl auth enable`",
+            "ETCD_ROOT_PASSWORD is set, but authentication is disabled"
+        );
+    }
+    let auth = replica.status.auth();
+    for user in replica.config.initial_users.iter().filter(|user| !auth.has_user(user.name.as_bytes())) {
+        warn!(
+            user = user.name,
+            cure = "the flag takes effect only when a cluster is bootstrapped. Remove the user from it, or \
+                run `etcdctl user add NAME --readwrite=PREFIX`",
+            "a user of --initial-users does not exist"
+        );
+    }
 }
 
 /// Whether a root password is configured while authentication is off. An operator may then wrongly believe
@@ -122,31 +163,101 @@ pub fn is_password_unused(replica: &Replica) -> bool {
     replica.config.root_password.is_some() && !replica.status.auth_enabled()
 }
 
+fn is_used(replica: &Replica) -> bool {
+    replica.mvcc.current() > Revision::FIRST || !replica.leases().view().is_empty()
+}
+
 async fn attempt(first: &FirstUser, password: &Password) -> Result<(), ErrorKind> {
     first.replica.reads().barrier().await?;
     let auth_changes = first.replica.status.auth().revision() - Auth::default().revision();
-    let is_used = first.replica.mvcc.current() > Revision::FIRST || !first.replica.leases().view().is_empty();
-    if is_used || auth_changes > AUTH_CHANGES || first.replica.status.auth_enabled() {
+    if is_used(&first.replica) || auth_changes > AUTH_CHANGES || first.replica.status.auth_enabled() {
         return Ok(());
     }
+    let nobody = &Principal::default();
     if auth_changes == 0 {
-        let user = AuthUserAddRequest {
-            name: ROOT.into(),
-            hashed_password: auth::hash_in_request(&first.access.passwords.hash(password.0.clone()).await?),
-            ..Default::default()
-        };
-        propose(first, "UserAdd", user, |entry| &mut entry.auth_user_add).await?;
+        add_user(first, nobody, ROOT, password).await?;
     }
     if !is_password_of_root(first, password).await {
         return Ok(());
     }
-    let role = AuthRoleAddRequest { name: ROOT.into() };
-    propose(first, "RoleAdd", role, |entry| &mut entry.auth_role_add).await?;
-    let grant = AuthUserGrantRoleRequest { user: ROOT.into(), role: ROOT.into() };
-    propose(first, "UserGrantRole", grant, |entry| &mut entry.auth_user_grant_role).await?;
-    propose(first, "AuthEnable", AuthEnableRequest {}, |entry| &mut entry.auth_enable).await?;
+    add_role(first, nobody, ROOT).await?;
+    grant_role(first, nobody, ROOT).await?;
+    propose(first, nobody, "AuthEnable", AuthEnableRequest {}, |entry| &mut entry.auth_enable).await?;
     tracing::info!("created user root and enabled authentication");
     Ok(())
+}
+
+async fn attempt_initial_users(first: &FirstUser, root_password: &Password) -> Result<(), ErrorKind> {
+    let users = &first.replica.config.initial_users;
+    if users.is_empty() {
+        return Ok(());
+    }
+    first.replica.reads().barrier().await?;
+    if !first.replica.status.auth_enabled() || !is_password_of_root(first, root_password).await {
+        return Ok(());
+    }
+
+    let mut has_begun = false;
+    loop {
+        let auth = first.replica.status.auth();
+        let step = match steps::progress(users, &auth) {
+            Progress::Next(step) if has_begun || !is_used(&first.replica) => step,
+            Progress::Complete if has_begun => {
+                tracing::info!("created the initial users");
+                return Ok(());
+            }
+            Progress::Diverged if has_begun => {
+                warn!(
+                    cure = "give all members the same list. `etcdctl user get NAME --detail` shows what a \
+                        user has",
+                    "the initial users are incomplete, because users or roles were changed meanwhile"
+                );
+                return Ok(());
+            }
+            Progress::Next(_) | Progress::Complete | Progress::Diverged => return Ok(()),
+        };
+        has_begun = true;
+
+        let root = &auth.identity(ROOT);
+        match step {
+            Step::AddUser(user) => match &user.password {
+                Some(password) => add_user(first, root, &user.name, password).await?,
+                // Only a member that was told to join starts without the passwords.
+                None => return Ok(()),
+            },
+            Step::AddRole(name) => add_role(first, root, name).await?,
+            Step::GrantRole(name) => grant_role(first, root, name).await?,
+            Step::GrantPrefix { role, prefix } => grant_prefix(first, root, role, prefix).await?,
+        }
+    }
+}
+
+async fn add_user(
+    first: &FirstUser,
+    by: &Principal,
+    name: &str,
+    password: &Password,
+) -> Result<(), ErrorKind> {
+    let hashed_password = auth::hash_in_request(&first.access.passwords.hash(password.0.clone()).await?);
+    let user = AuthUserAddRequest { name: name.into(), hashed_password, ..Default::default() };
+    propose(first, by, "UserAdd", user, |entry| &mut entry.auth_user_add).await
+}
+
+async fn add_role(first: &FirstUser, by: &Principal, name: &str) -> Result<(), ErrorKind> {
+    let role = AuthRoleAddRequest { name: name.into() };
+    propose(first, by, "RoleAdd", role, |entry| &mut entry.auth_role_add).await
+}
+
+/// Grants the role `name` to the user `name`.
+async fn grant_role(first: &FirstUser, by: &Principal, name: &str) -> Result<(), ErrorKind> {
+    let grant = AuthUserGrantRoleRequest { user: name.into(), role: name.into() };
+    propose(first, by, "UserGrantRole", grant, |entry| &mut entry.auth_user_grant_role).await
+}
+
+async fn grant_prefix(first: &FirstUser, by: &Principal, role: &str, prefix: &str) -> Result<(), ErrorKind> {
+    let grant =
+        AuthRoleGrantPermissionRequest { name: role.into(), perm: Some(steps::read_and_write(prefix)) };
+    propose(first, by, "RoleGrantPermission", grant, |entry| &mut entry.auth_role_grant_permission).await
 }
 
 async fn is_password_of_root(first: &FirstUser, password: &Password) -> bool {
@@ -161,6 +272,7 @@ async fn is_password_of_root(first: &FirstUser, password: &Password) -> bool {
 /// Proposes `request` and writes an audit line for it. `field` selects the request's field in the log entry.
 async fn propose<R: Subject>(
     first: &FirstUser,
+    by: &Principal,
     method: &'static str,
     request: R,
     field: fn(&mut InternalRaftRequest) -> &mut Option<R>,
@@ -172,12 +284,8 @@ async fn propose<R: Subject>(
     let mut entry = InternalRaftRequest::default();
     *field(&mut entry) = Some(request);
     let witness = record.as_ref().map(|record| record as &dyn Witness);
-    let result = first
-        .replica
-        .proposals()
-        .propose_as(Proposer::user(Principal::default(), witness), entry)
-        .await
-        .map(drop);
+    let result =
+        first.replica.proposals().propose_as(Proposer::user(by.clone(), witness), entry).await.map(drop);
     if let Some(record) = &record {
         record.end_with(&result.map_err(status));
     }

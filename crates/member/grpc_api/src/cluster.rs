@@ -46,7 +46,7 @@ impl cluster_server::Cluster for Cluster {
         if request.linearizable {
             self.replica.reads().barrier().await.map_err(status)?;
         }
-        self.access.require_user(&head).await.map_err(status)?;
+        self.access.may_see_members(&head).await.map_err(status)?;
         let members = self.replica.status.replicated().members.clone();
         Ok(Response::new(MemberListResponse {
             header: Some(self.replica.header_without_revision()),

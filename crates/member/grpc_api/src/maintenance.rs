@@ -85,7 +85,7 @@ impl maintenance_server::Maintenance for Maintenance {
     async fn status(&self, request: Request<StatusRequest>) -> Reply<StatusResponse> {
         let (head, _) = access::split(request);
         self.access.admit_on_learner(&head)?;
-        self.access.require_user(&head).await.map_err(status)?;
+        self.access.may_see_members(&head).await.map_err(status)?;
 
         let (raft, replicated) = (self.replica.status.raft(), self.replica.status.replicated());
         let downgrade = replicated.versions.downgrade();

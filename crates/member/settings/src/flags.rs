@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use prefix_usage::quota::Rules;
 
-use crate::{ClusterState, Gates, NameSet, Url};
+use crate::{ClusterState, Gates, NameSet, Url, UserPrefixes};
 use value::{DiscoveryFallback, KeptHistory, Origins, V2Deprecation, Value};
 
 pub use value::{ValueKind, file, parse_time, positive, without_url_extras};
@@ -312,6 +312,11 @@ flags! {
         are exempt. (Keelson)";
     bcrypt_cost: u64 = "10", Served, "Bcrypt cost for password hashes, 4 to 31.";
     auth_token_ttl: u64 = "300", Served, "Seconds until an unused simple token expires.";
+    initial_users: UserPrefixes = "", Served, "Users that a new cluster gets, each with a prefix that it may \
+        read and write, as in 'patroni=/service/'. Needs ETCD_ROOT_PASSWORD and KEELSON_PASSWORD_NAME. \
+        (Keelson)";
+    public_member_list: bool = "false", Served, "Let callers without a login list the members and get their \
+        status. (Keelson)";
 }
 "Archive" {
     archive_url: String = "", Served, "Back up every revision to file:///DIRECTORY, or to s3://, gs:// or \

@@ -78,6 +78,8 @@ impl Config {
             root_password: None,
             is_root_password_invalid: false,
             leaves_root_to_script: false,
+            initial_users: flags.initial_users.users(),
+            public_member_list: flags.public_member_list,
             fsync: !flags.unsafe_no_fsync,
             has_stable_inodes: !flags.unsafe_no_inode_check,
             max_txn_ops: flags.max_txn_ops as usize,

@@ -6,6 +6,7 @@
 pub mod flags;
 mod from_flags;
 mod gates;
+mod initial_users;
 mod memory;
 mod name_set;
 mod shared;
@@ -28,6 +29,7 @@ pub use gates::{Gate, Gates, Stage};
 pub use initial_cluster::{
     InitialCluster, InitialClusterError, Scheme, Url, UrlError, parse_initial_cluster, show_cluster,
 };
+pub use initial_users::{InitialUser, PASSWORD_VARIABLE_PREFIX, UserPrefixes};
 pub use memory::MemoryLimit;
 pub use name_set::NameSet;
 pub use threads::Threads;
@@ -213,6 +215,10 @@ pub struct Config {
     pub is_root_password_invalid: bool,
     /// Whether a wrapper script creates the user `root`, so that the server must not.
     pub leaves_root_to_script: bool,
+    /// The users that this member creates after `root` if it bootstraps a cluster, sorted by name.
+    pub initial_users: Vec<InitialUser>,
+    /// Whether callers without a login may list the members and get this member's status.
+    pub public_member_list: bool,
 
     pub auto_compaction: AutoCompaction,
     /// The history that the leader keeps when it compacts a store that nears its quota.

@@ -18,6 +18,8 @@ pub fn masked(name: &str, value: &str) -> String {
         _ if has_secret_key(value) => MASK.into(),
         // A TLS secret can be any text, so only the name of an existing file is known not to be one.
         _ if name.contains("tls-secret") && !value.is_empty() && !Path::new(value).exists() => MASK.into(),
+        // Somebody may write `NAME:PASSWORD` here, as for etcdctl. That is logged before it is refused.
+        _ if name.ends_with("initial-users") && value.split(',').any(has_password_in_name) => MASK.into(),
         _ if !name.ends_with("token") && is_encoded(value) => MASK.into(),
         Some((user, _)) => format!("{user}:{MASK}"),
         None if name.ends_with("-password") && !value.is_empty() => MASK.into(),
@@ -35,6 +37,11 @@ pub fn file_name_without_key<'a>(flag: &str, value: &'a str) -> &'a str {
     let names_file = flag.ends_with("file") || flag.ends_with("key");
     let is_key = || has_secret_key(value) || is_encoded(value) && !Path::new(value).exists();
     if names_file && is_key() { KEY_AS_FILE } else { value }
+}
+
+/// Whether an item `NAME=PREFIX` has a colon before its prefix.
+fn has_password_in_name(item: &str) -> bool {
+    item.split('=').next().is_some_and(|name| name.contains(':'))
 }
 
 /// Whether `text` contains an archive (age) secret key or a PEM private key.

@@ -14,6 +14,8 @@ mod config;
 mod flags;
 mod healthcheck;
 mod host_names;
+mod initial_users;
+mod password;
 mod permissions;
 mod proxies;
 mod root_password;
@@ -175,7 +177,7 @@ fn check_config(settings: &Settings, output_format: OutputFormat) -> Result<(), 
     plan.advise();
     let _ = stdout().write_all(check::show(settings, &config, output_format).as_bytes());
     check_start(settings, &config)?;
-    root_password::from_environment(&config, has_data(&config)).map_err(|error| error.to_string())?;
+    read_passwords(&mut config)?;
     tls_secret::apply(&settings.flags, &mut config)?;
     server::check(&config).map_err(|error| config::explain_start_error(settings, &error))?;
     plan.check()?;
@@ -197,6 +199,16 @@ fn check_start(settings: &Settings, config: &Config) -> Result<(), String> {
         Some(problem) if !has_data => Err(problem),
         _ => Ok(()),
     }
+}
+
+/// Fills in the passwords of the users that a bootstrap creates.
+fn read_passwords(config: &mut Config) -> Result<(), String> {
+    let has_data = has_data(config);
+    config.root_password =
+        root_password::from_environment(config, has_data).map_err(|error| error.to_string())?;
+    config.is_root_password_invalid = config.root_password.is_none() && root_password::is_configured();
+    config.leaves_root_to_script = root_password::is_for_script();
+    initial_users::read_passwords(config, has_data)
 }
 
 /// Whether the member has WAL files. An unreadable directory counts as having data, and startup reports the
@@ -255,18 +267,13 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
         return failed_to_verify(&problem);
     }
 
-    // The password may be in a file, which the server could not read after confining itself.
-    config.root_password = match root_password::from_environment(&config, has_data(&config)) {
-        Ok(password) => password,
+    // A password may be in a file, which the server could not read after confining itself.
+    if let Err(error) = read_passwords(&mut config) {
         // Log at level `fatal`: etcd would start with this environment, so a script may be waiting for either
         // readiness or a `fatal` log line.
-        Err(error) => {
-            error!(level = "fatal", %error, "failed to start etcd");
-            return ExitCode::FAILURE;
-        }
-    };
-    config.is_root_password_invalid = config.root_password.is_none() && root_password::is_configured();
-    config.leaves_root_to_script = root_password::is_for_script();
+        error!(level = "fatal", error, "failed to start etcd");
+        return ExitCode::FAILURE;
+    }
 
     if let Err(error) = tls_secret::apply(&settings.flags, &mut config) {
         error!(level = "fatal", error, "failed to start etcd");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use prefix_usage::quota::Rules;
 use types::go::{self, NumberError};
 
-use crate::{ClusterState, Gates, NameSet, Url};
+use crate::{ClusterState, Gates, NameSet, Url, UserPrefixes};
 
 /// The type of a flag's value, which decides how the value is written in a configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -220,6 +220,18 @@ impl Value for Rules {
 
     fn parse(text: &str) -> Result<Self, String> {
         Rules::parse(text)
+    }
+
+    fn merge(&mut self, later: Self) {
+        self.extend(later);
+    }
+}
+
+impl Value for UserPrefixes {
+    const KIND: ValueKind = ValueKind::List;
+
+    fn parse(text: &str) -> Result<Self, String> {
+        UserPrefixes::parse(text)
     }
 
     fn merge(&mut self, later: Self) {

@@ -5,6 +5,7 @@ mod command_line;
 mod demo;
 mod discovery;
 mod first_user;
+mod initial_users;
 mod logs;
 mod routes;
 mod settings;
