@@ -39,7 +39,7 @@ jobs:
         run: grep -xF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: |
           git config --global --add safe.directory "$PWD"
-          apt-get update && apt-get install -y iproute2
+          .ci/install packages
           rustup component add llvm-tools
           cargo xtask release programs
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
@@ -82,14 +82,13 @@ jobs:
       - name: Prepare
         run: |
           git config --global --add safe.directory "$PWD"
-          apt-get update && apt-get install -y buildah debhelper gh iproute2 jq lsof net-tools
-          micromamba create -y -p /opt/tools -c conda-forge check-jsonschema kubernetes-helm=4 syft
-          ln -s /opt/tools/bin/{check-jsonschema,helm,syft} /usr/local/bin/
+          .ci/install release
           chmod +x target/programs/*/etcd*
           echo "IMAGE_REPOSITORY=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_ENV"
+          echo "SOURCE_URL=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" >>"$GITHUB_ENV"
       - name: Pack and check
         run: |
-          SOURCE_URL=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY cargo xtask release pack
+          cargo xtask release pack
           KEELSON_ZEABUR_SCHEMA=$PWD/target/zeabur/schema cargo xtask release check
       - name: Keep the files of a rehearsal
         if: github.event_name != 'push'
@@ -104,6 +103,7 @@ jobs:
           GH_TOKEN: ${{ github.token }}
           STORAGE_DRIVER: vfs
         run: |
+          source .ci/path.sh
           buildah login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
           helm registry login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
           cargo xtask release push
@@ -125,6 +125,4 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
-        run: |
-          gh release create "$GITHUB_REF_NAME" --verify-tag --title "Keelson ${GITHUB_REF_NAME#v}" \
-            --notes "See CHANGELOG.md." target/artifacts/*
+        run: cargo xtask release publish
