@@ -179,6 +179,24 @@ mod tests {
     }
 
     #[test]
+    fn copies_of_an_authority_differ_in_their_serial_and_verify_the_same_members() {
+        let secret = "0123456789abcdef0123456789abcdef";
+        let new_copy = || authority(secret, Port::Client).unwrap().parsed().unwrap();
+        assert_ne!(new_copy().serial, new_copy().serial);
+
+        // This copy is from 0.7.0, whose serial numbers came from the key.
+        let released = crate::pem::read(include_bytes!("../tests/client-ca-of-0.7.0.crt"));
+        let released = Certificate::read(&released.certificates()[0]).unwrap();
+        let derived = Derived::issue(&Secrets::parse(secret).unwrap(), Port::Client, &[]).unwrap();
+        let member = derived.issued().parsed().unwrap();
+        let algorithms = rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms;
+        for copy in [new_copy(), released] {
+            let purpose = crate::Purpose::Server("localhost");
+            assert_eq!(Authorities::new(vec![copy]).check(&member, &[], purpose, 0, &algorithms), Ok(()));
+        }
+    }
+
+    #[test]
     fn derivation_relies_on_the_rejection_of_scalars_out_of_range() {
         for scalar in [[0; 32], [0xff; 32]] {
             assert!(PrivateKey::from_private_key(&ECDH_P256, &scalar).is_err());

@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 use std::ops::Range;
 
-use KeyUsagePurpose::{CrlSign, DigitalSignature, KeyCertSign, KeyEncipherment};
+use KeyUsagePurpose::{CrlSign, DigitalSignature, KeyCertSign};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
+    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, SerialNumber,
 };
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::PrivateKeyDer;
@@ -14,6 +14,9 @@ use rustls::sign::CertifiedKey;
 use x509_parser::time::ASN1Time;
 
 use crate::Certificate;
+
+/// RFC 5280 allows 20 bytes, one of which the sign may take.
+const SERIAL_BYTES: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IssueError {
@@ -65,7 +68,8 @@ impl<'a> NewCertificate<'a> {
             hosts,
             validity,
             is_authority: false,
-            usage: &[DigitalSignature, KeyEncipherment],
+            // RFC 8813 forbids `keyEncipherment` for elliptic curves.
+            usage: &[DigitalSignature],
             purpose: None,
         }
     }
@@ -83,7 +87,7 @@ impl<'a> NewCertificate<'a> {
             hosts,
             validity,
             is_authority: true,
-            usage: &[DigitalSignature, KeyEncipherment, CrlSign],
+            usage: &[DigitalSignature, CrlSign],
             purpose: Some(ExtendedKeyUsagePurpose::ServerAuth),
         }
     }
@@ -113,6 +117,7 @@ impl<'a> NewCertificate<'a> {
         let time = |seconds| ASN1Time::from_timestamp(seconds).map_err(|_| IssueError::Time(seconds));
         let (kind, name) = self.subject.clone();
         let mut params = CertificateParams::default();
+        params.serial_number = Some(random_serial()?);
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(kind, name);
         params.subject_alt_names =
@@ -156,6 +161,14 @@ impl IssuedCertificate {
         let key = PrivateKeyDer::Pkcs8(self.key.serialize_der().into());
         CertifiedKey::from_der(chain, key, &default_provider()).map_err(|_| IssueError::Cryptography)
     }
+}
+
+/// By default, the serial number comes from the key. Two certificates of one derived authority would then
+/// have the same number and different signatures, which NSS refuses.
+fn random_serial() -> Result<SerialNumber, IssueError> {
+    let mut bytes = [0; SERIAL_BYTES];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| IssueError::Cryptography)?;
+    Ok(SerialNumber::from_slice(&bytes))
 }
 
 fn alternative_name(host: &str) -> Result<SanType, IssueError> {
@@ -204,6 +217,16 @@ mod tests {
     fn issued_certificates_have_p256_keys() {
         let issued = NewCertificate::member("m1", &[], 0..1).issue(None).unwrap();
         assert_eq!(KeyPair::from_pem(&issued.key_pem()).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);
+    }
+
+    #[test]
+    fn issued_certificates_do_not_allow_key_encipherment() {
+        for new in [NewCertificate::member("m1", &[], 0..1), NewCertificate::self_signed("etcd", &[], 0..1)] {
+            let issued = new.issue(None).unwrap();
+            let (_, parsed) = x509_parser::parse_x509_certificate(issued.certificate.der()).unwrap();
+            let usage = parsed.key_usage().unwrap().unwrap().value;
+            assert!(usage.digital_signature() && !usage.key_encipherment());
+        }
     }
 
     #[test]
