@@ -17,6 +17,7 @@ x-settings: &settings
   # Further names and addresses by which clients reach the members. It is passed on if it is set.
   ETCD_TLS_EXTRA_NAMES:
   # The client port takes both schemes. Before you publish it beyond the loopback, remove the first URL, and advertise https.
+  # In a container, etcdctl then needs --endpoints=https://127.0.0.1:2379, and takes the CA from the secret.
   ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379,https://0.0.0.0:2379
   ETCD_LISTEN_PEER_URLS: https://0.0.0.0:2380
   ETCD_INITIAL_CLUSTER: etcd1=https://etcd1:2380,etcd2=https://etcd2:2380,etcd3=https://etcd3:2380

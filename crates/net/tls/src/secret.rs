@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{env, fmt};
 
 use crate::IssueError;
@@ -75,6 +75,13 @@ impl Secrets {
             (None, Some(file)) => (FILE_SOURCE, read_text(file)?),
         };
         Secrets::parse(&text).map(Some).map_err(|fault| SecretError::Invalid { place, fault })
+    }
+
+    /// Like [`Self::load`], for a tool beside a member: without `file`, it reads the one that the member's
+    /// variable names.
+    pub fn load_for_tool(file: Option<PathBuf>) -> Result<Option<Self>, SecretError> {
+        let of_member = env::var_os("ETCD_TLS_SECRET_FILE").filter(|path| !path.is_empty());
+        Secrets::load(file.or(of_member.map(PathBuf::from)).as_deref())
     }
 
     /// Parses secrets that are separated by commas or white space.

@@ -44,9 +44,7 @@ pub struct SecretSource {
 
 impl SecretSource {
     fn load(self) -> Result<Secrets, Failure> {
-        let from_variable = std::env::var_os("ETCD_TLS_SECRET_FILE").filter(|path| !path.is_empty());
-        let file = self.tls_secret_file.or(from_variable.map(PathBuf::from));
-        Secrets::load(file.as_deref())?.ok_or_else(|| {
+        Secrets::load_for_tool(self.tls_secret_file)?.ok_or_else(|| {
             Failure::new(1, "no TLS secret is given").advice("Set --tls-secret-file or KEELSON_TLS_SECRET.")
         })
     }

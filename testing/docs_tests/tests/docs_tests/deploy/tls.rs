@@ -22,6 +22,17 @@ pub(crate) fn compose_has_tls(programs: &Programs) -> Told {
             fails curl -fsS http://$host:2380/members
             fails curl -fsS --insecure https://$host:2380/members
         done
+
+        # In a member's container, etcdctl takes the CA from the secret, unless --cacert names another.
+        export ETCDCTL_ENDPOINTS=https://etcd1:2379
+        ETCD_TLS_SECRET_FILE=tls.secret eventually etcdctl get key
+        KEELSON_TLS_SECRET=$(cat tls.secret) eventually etcdctl get key
+        ETCD_TLS_SECRET_FILE=missing eventually etcdctl --cacert=ca.crt get key
+        etcdutl tls keygen other.secret
+        etcdutl tls ca --tls-secret-file=other.secret >other.crt
+        is_refused() { (fails etcdctl --dial-timeout=1s get key $@ 2>&1) | grep 'unknown authority'; }
+        ETCD_TLS_SECRET_FILE=other.secret eventually is_refused
+        ETCD_TLS_SECRET_FILE=tls.secret eventually is_refused --cacert=other.crt
     ";
     Ok(sandbox::run(programs, &prelude, &commands(script))?)
 }
