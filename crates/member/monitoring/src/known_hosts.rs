@@ -5,8 +5,9 @@
 //! still carry the site's host name, which gives them away.
 //!
 //! Known names are those that can't belong to another site: IP addresses, `localhost`, the hosts of this
-//! member's URLs, and the names in `--host-whitelist`. With TLS, the browser has compared the name with the
-//! certificate.
+//! member's URLs, and the names in `--console-hosts`. With TLS, the browser has compared the name with the
+//! certificate. Names in `--host-whitelist` count too, but no advice may name that flag: its first name makes
+//! the client port refuse all others.
 
 use connections::TlsClient;
 use http::request::Parts;
@@ -16,9 +17,9 @@ use crate::request_checks::host;
 
 pub(crate) const UNKNOWN_HOST: &str = "this server does not know the host name in the address of the page, \
                                 so another web site could have sent this request (DNS rebinding)\n\
-                                add the name to --host-whitelist, or use an IP address or TLS\n";
+                                add the name to --console-hosts, or use an IP address or TLS\n";
 
-/// The host names of this member's URLs, and those in `--host-whitelist`.
+/// The host names of this member's URLs, and those in `--console-hosts` and `--host-whitelist`.
 pub(crate) struct KnownHosts(Vec<String>);
 
 impl KnownHosts {
@@ -31,7 +32,7 @@ impl KnownHosts {
         ];
         let own = urls.into_iter().flatten().map(|url| url.host().to_ascii_lowercase());
         let listed = config.host_whitelist.names().iter().filter(|_| !config.host_whitelist.is_all());
-        KnownHosts(own.chain(listed.cloned()).collect())
+        KnownHosts(own.chain(listed.chain(&config.console_hosts).cloned()).collect())
     }
 
     /// Whether the host name of a request is known to be this server's.
@@ -47,6 +48,7 @@ impl KnownHosts {
 mod tests {
     use http::Request;
     use settings::NameSet;
+    use settings::flags::{Flag, Flags};
 
     use super::*;
 
@@ -65,5 +67,19 @@ mod tests {
         }
         // By default, `--host-whitelist` allows all names, which says nothing about whose they are.
         assert!(!is_known("etcd.example", &Config::default()));
+    }
+
+    #[test]
+    fn console_hosts_take_names_and_urls_but_no_wildcards() {
+        let parse = |text: &str| {
+            let mut flags = Flags::default();
+            (Flag::find("console-hosts").unwrap().set)(&mut flags, text).map(|()| flags.console_hosts.0)
+        };
+        assert!(parse("").unwrap().is_empty());
+        let names = parse("A.example, b.example:2381,https://c.example/console/#keys,").unwrap();
+        assert_eq!(names, ["a.example", "b.example", "c.example"]);
+        for text in ["*", "*.example", "a.example b.example", "a.example;b", "a.example，b", "https://"] {
+            assert!(parse(text).unwrap_err().contains("is not a host name"), "{text}");
+        }
     }
 }

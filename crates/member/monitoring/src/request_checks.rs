@@ -23,6 +23,9 @@ use http::request::Parts;
 use http::uri::Authority;
 use settings::{Config, NameSet};
 
+const ONLY_FOR_CONSOLE: &str =
+    "if --host-whitelist was set only for the console, rename it to --console-hosts";
+
 pub(crate) struct RequestChecks {
     hosts: NameSet,
     origins: NameSet,
@@ -49,12 +52,13 @@ impl RequestChecks {
         if self.hosts.contains(&host) {
             return None;
         }
-        tracing::warn!(%host, "rejected an HTTP request whose host is not in --host-whitelist");
+        tracing::warn!(%host, cure = ONLY_FOR_CONSOLE, "rejected an HTTP request whose host is not in --host-whitelist");
         let body = format!(
             "\netcd does not serve requests for this host name on a plain HTTP port, because a web page\n\
              could have made your browser send them (DNS rebinding, CVE-2018-5702).\n\n\
              To allow them, do one of these:\n\
              - add {host:?} to --host-whitelist (a comma-separated list of all names and addresses)\n\
+             - {ONLY_FOR_CONSOLE}\n\
              - use TLS\n\n"
         );
         Some(text(StatusCode::MISDIRECTED_REQUEST, body))

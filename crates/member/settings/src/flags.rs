@@ -12,7 +12,7 @@ use std::time::Duration;
 use prefix_usage::quota::Rules;
 
 use crate::{ClusterState, Gates, NameSet, Url, UserPrefixes};
-use value::{DiscoveryFallback, KeptHistory, Origins, V2Deprecation, Value};
+use value::{DiscoveryFallback, HostNames, KeptHistory, Origins, V2Deprecation, Value};
 
 pub use value::{ValueKind, file, parse_time, positive, without_url_extras};
 
@@ -388,6 +388,8 @@ flags! {
     confine_files: bool = "true", Served, "Deny the process access to files that it does not need, if the \
         Linux kernel supports Landlock. (Keelson)";
     console: bool = "true", Served, "Serve the web console on --listen-metrics-urls. (Keelson)";
+    console_hosts: HostNames = "", Served, "Further host names under which browsers open the console, such \
+        as a public domain. No client is restricted by them. (Keelson)";
     console_writes: bool = "false", Served, "Let logged-in users change keys in the console. (Keelson)";
     strict_flags: bool = "false", Served, "Reject flags that etcd has removed, instead of translating them. \
         (Keelson)";

@@ -68,6 +68,7 @@ impl Config {
             confine_files: flags.confine_files,
             is_embedded: false,
             console: flags.console,
+            console_hosts: flags.console_hosts.0.clone(),
             console_writes: flags.console_writes,
             public_prefix_metrics: flags.public_prefix_metrics,
             memory_limit: MemoryLimit::default(),

@@ -180,6 +180,8 @@ pub struct Config {
     pub is_embedded: bool,
     /// Whether the metrics port serves the web console.
     pub console: bool,
+    /// Host names in lower case that the console accepts beside the member's own (`--console-hosts`).
+    pub console_hosts: Vec<String>,
     /// Whether users can change keys in the console (`--console-writes`).
     pub console_writes: bool,
     /// The memory limit of the process's cgroup. It is not a flag: the server fills it in at startup.

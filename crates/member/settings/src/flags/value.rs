@@ -202,6 +202,36 @@ impl Value for NameSet {
     }
 }
 
+/// Host names in lower case. Unlike a [`NameSet`], it has no wildcard, and an empty list has no name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostNames(pub Vec<String>);
+
+impl Value for HostNames {
+    const KIND: ValueKind = ValueKind::List;
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
+        items.map(host_name).collect::<Result<_, _>>().map(HostNames)
+    }
+}
+
+/// Returns the host of `item`, which may be a whole URL, because people copy it from a browser.
+fn host_name(item: &str) -> Result<String, String> {
+    let url = if item.contains("://") { item.to_owned() } else { format!("http://{item}") };
+    let url = url.parse::<http::Uri>().ok();
+    let is_name = |host: &&str| {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._[:]".contains(c);
+        !host.is_empty() && host.chars().all(is_allowed)
+    };
+    match url.as_ref().and_then(http::Uri::host).filter(is_name) {
+        Some(host) => Ok(host.to_ascii_lowercase()),
+        None => Err(format!(
+            "{item:?} is not a host name; list whole names in ASCII, without wildcards and separated by \
+             commas, such as a.example,b.example"
+        )),
+    }
+}
+
 impl Value for Gates {
     const KIND: ValueKind = ValueKind::Text;
 

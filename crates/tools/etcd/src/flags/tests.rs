@@ -57,6 +57,7 @@ fn flag_table_has_etcds_flags_and_ours() {
         "compact-when-full",
         "confine-files",
         "console",
+        "console-hosts",
         "console-writes",
         "fail-lost-writes-early",
         "full-disk-alarm",

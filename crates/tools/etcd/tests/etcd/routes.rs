@@ -394,6 +394,33 @@ async fn metrics_have_the_first_write_of_each_prefix_in_a_series_of_its_own() {
 }
 
 #[tokio::test]
+async fn advice_for_an_unknown_console_host_opens_the_console_and_keeps_json_clients() {
+    let binary = binaries::built().unwrap().join("etcd");
+    let send = async |at, host: &str, method, target, body| {
+        let socket = TcpStream::connect(at).await.unwrap();
+        http::exchange(socket, at, method, target, &format!("Host: {host}\r\n"), body).await.unwrap()
+    };
+    let keys = async |server: &Server, host| {
+        send(server.ports.at(server.ports.metrics), host, "GET", "/console/keys", "").await
+    };
+
+    let server = Server::start(&binary, &[]).await.unwrap();
+    let permitted = keys(&server, "127.0.0.1").await.status;
+    let refusal = keys(&server, "console.example").await;
+    assert_eq!(refusal.status[..3], *"421");
+    let advice = String::from_utf8_lossy(&refusal.body).into_owned();
+    let flag = advice.split([' ', ',']).find(|word| word.starts_with("--")).unwrap();
+
+    let server = Server::start(&binary, &[format!("{flag}=console.example")]).await.unwrap();
+    assert_eq!(keys(&server, "console.example").await.status, permitted);
+    assert_eq!(keys(&server, "other.example").await.status, refusal.status);
+    for host in ["127.0.0.1", "etcd1.internal"] {
+        let put = send(server.address(), host, "POST", "/v3/kv/put", r#"{"key":"aw=="}"#).await;
+        assert_eq!(put.status, "200 OK", "{host}");
+    }
+}
+
+#[tokio::test]
 async fn host_whitelist_for_the_console_keeps_health_at_the_own_url() {
     let (binary, flag) = (binaries::built().unwrap().join("etcd"), "--host-whitelist=console.example");
     let server = Server::start(&binary, &[flag.to_owned()]).await.unwrap();
