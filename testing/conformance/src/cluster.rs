@@ -21,9 +21,13 @@ use crate::cluster::relays::LinkState;
 use crate::grpc_client::{channel, with_timeout};
 use crate::login::User;
 
+pub mod faults;
+pub mod kept_data;
+pub mod lease_holder;
 pub mod namespaces;
 pub mod network;
 pub mod relays;
+pub mod slow_disk;
 
 /// A cluster. When it is dropped, the processes are killed and their directories are removed.
 #[derive(Debug)]

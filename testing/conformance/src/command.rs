@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
+use testkit::server::Server;
 use testkit::tools::Tools;
 
 /// Runs a command to its end. Returns its standard output, or an error with its standard error output.
@@ -49,4 +50,35 @@ pub async fn convert_to_etcd(tools: &Tools, data_dir: &Path, target: Option<&str
     let mut arguments = vec!["convert", &data_dir, "--to=bolt"];
     arguments.extend(target.as_deref());
     run_on_thread(&etcdutl, &arguments).await.map(drop)
+}
+
+/// The findings of our `etcdctl doctor` for these servers, as JSON.
+pub fn doctor(tools: &Tools, servers: &[&Server]) -> Result<String, String> {
+    prepare_doctor(tools, servers)()
+}
+
+/// Like [`doctor`], for a cluster whose relays run on this thread.
+pub async fn doctor_on_thread(tools: &Tools, server: &Server) -> Result<String, String> {
+    let report = tokio::task::spawn_blocking(prepare_doctor(tools, &[server])).await;
+    report.map_err(|error| error.to_string())?
+}
+
+fn prepare_doctor(tools: &Tools, servers: &[&Server]) -> impl FnOnce() -> Result<String, String> + use<> {
+    let endpoints: Vec<String> = servers.iter().map(|server| server.endpoint()).collect();
+    let mut command = Command::new(tools.with_our_tools().etcdctl);
+    command.args(["--endpoints", &endpoints.join(","), "doctor", "-w", "json"]);
+    move || {
+        let output = command.output().map_err(|error| error.to_string())?;
+        Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    }
+}
+
+/// The flags with which a restore makes the data of this server.
+pub fn member_flags(server: &Server) -> [String; 4] {
+    [
+        format!("--data-dir={}", server.data_dir().display()),
+        format!("--name={}", server.name()),
+        format!("--initial-cluster={}={}", server.name(), server.peer_url()),
+        format!("--initial-advertise-peer-urls={}", server.peer_url()),
+    ]
 }

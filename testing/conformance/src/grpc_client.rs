@@ -1,8 +1,13 @@
 //! Connections and timeouts for gRPC calls.
 
+use std::io::Write;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use testkit::raw_grpc::framed;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -37,4 +42,11 @@ pub async fn is_ready_for_grpc(address: SocketAddr) -> bool {
         stream.read_u8().await
     };
     matches!(timeout(CONNECT_TIMEOUT, first_byte).await, Ok(Ok(0)))
+}
+
+/// A gRPC message, compressed with gzip.
+pub fn compressed(message: &[u8]) -> Bytes {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+    encoder.write_all(message).expect("memory takes everything");
+    framed(1, &encoder.finish().expect("memory takes everything"))
 }

@@ -33,14 +33,19 @@
 //! ```
 
 pub mod browser;
+pub mod callers;
 pub mod cluster;
 pub mod command;
 pub mod crash;
+pub mod files;
 pub mod grpc_client;
 pub mod history;
 pub mod load;
 pub mod login;
+pub mod members;
 pub mod mistakes;
+pub mod observe;
 pub mod script;
 pub mod small_disk;
 pub mod trial;
+pub mod users;

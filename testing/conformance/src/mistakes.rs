@@ -204,3 +204,24 @@ fn save_logs(site: &Site) -> io::Result<PathBuf> {
     }
     Ok(directory)
 }
+
+pub fn parallel_sequences() -> usize {
+    trial::number("KEELSON_MISTAKE_PARALLEL", 3)
+}
+
+pub fn selected_seeds(usual: &str) -> Result<Vec<u64>, String> {
+    let seeds = std::env::var("KEELSON_MISTAKE_SEEDS").unwrap_or(usual.into());
+    parse_seeds(&seeds).ok_or(format!("not a list of seeds: {seeds:?}"))
+}
+
+/// Parses numbers and ranges, which exclude their end. `None` if there is no seed.
+fn parse_seeds(text: &str) -> Option<Vec<u64>> {
+    let mut seeds = Vec::new();
+    for part in text.split(',') {
+        match part.split_once("..") {
+            Some((first, end)) => seeds.extend(first.parse::<u64>().ok()?..end.parse().ok()?),
+            None => seeds.push(part.parse().ok()?),
+        }
+    }
+    (!seeds.is_empty()).then_some(seeds)
+}

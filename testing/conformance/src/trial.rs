@@ -26,6 +26,8 @@ use testkit::server;
 use testkit::tools::{RECORDED_VERSION, Tools};
 use tokio::runtime::Runtime;
 
+use crate::cluster::namespaces::Namespaces;
+
 /// Trials spend most of their time waiting for the timers of servers.
 const TRIALS_PER_CORE: usize = 2;
 
@@ -48,7 +50,7 @@ impl<E: fmt::Display> From<E> for TrialError {
 }
 
 /// Makes a trial count as ignored unless the real etcd has the version with which the scripts are recorded.
-pub fn require_recorded_version(tools: &Tools) -> Result<(), TrialError> {
+pub fn require_recorded_version(tools: &Tools) -> TrialResult {
     if tools.reference_version.as_deref() == Ok(RECORDED_VERSION) {
         Ok(())
     } else {
@@ -56,7 +58,7 @@ pub fn require_recorded_version(tools: &Tools) -> Result<(), TrialError> {
     }
 }
 
-type Work = Box<dyn FnOnce(&Tools) -> Result<(), TrialError> + Send>;
+type Work = Box<dyn FnOnce(&Tools) -> TrialResult + Send>;
 
 pub struct Trial {
     name: String,
@@ -70,15 +72,15 @@ impl Trial {
         name: impl Into<String>,
         work: impl AsyncFnOnce(&Tools) -> TrialResult + Send + 'static,
     ) -> Self {
-        Self::old(name, |tools| runtime()?.block_on(work(tools)))
+        Self::blocking(name, |tools| runtime()?.block_on(work(tools)))
     }
 
-    /// Like [`Trial::new`], for work that starts its own runtime.
-    pub fn old<E: Into<TrialError>>(
+    /// A trial that runs scripts. Their runner is synchronous, and has its own runtime.
+    pub fn blocking(
         name: impl Into<String>,
-        work: impl FnOnce(&Tools) -> Result<(), E> + Send + 'static,
+        work: impl FnOnce(&Tools) -> TrialResult + Send + 'static,
     ) -> Self {
-        Self { name: name.into(), needs_etcd: false, work: Box::new(|tools| work(tools).map_err(Into::into)) }
+        Self { name: name.into(), needs_etcd: false, work: Box::new(work) }
     }
 
     /// Adds a group as the first part of the name.
@@ -96,18 +98,11 @@ impl Trial {
         name: &str,
         work: impl AsyncFn(&Tools, &Path) -> TrialResult + Clone + Send + 'static,
     ) -> [Self; 2] {
-        Self::on_both(name, move |tools, binary| runtime()?.block_on(work(tools, binary)))
-    }
-
-    /// Like [`Trial::on_each`], for work that starts its own runtime.
-    pub fn on_both<E: Into<TrialError>>(
-        name: &str,
-        work: impl Fn(&Tools, &Path) -> Result<(), E> + Clone + Send + 'static,
-    ) -> [Self; 2] {
         let theirs = work.clone();
         [
-            Self::old(name, move |tools| work(tools, &tools.ours)),
-            Self::old(format!("{name} (etcd)"), move |tools| theirs(tools, &tools.reference)).with_etcd(),
+            Self::new(name, async move |tools| work(tools, &tools.ours).await),
+            Self::new(format!("{name} (etcd)"), async move |tools| theirs(tools, &tools.reference).await)
+                .with_etcd(),
         ]
     }
 
@@ -152,14 +147,34 @@ fn run_one(work: Work, tools: &Tools) -> Result<Completion, Failed> {
     let logs = tempfile::Builder::new().prefix("keelson-logs-").tempdir()?;
     server::move_logs_to(logs.path());
 
-    // Unwinding drops the trial's servers, which ends their processes.
-    let failure = match panic::catch_unwind(AssertUnwindSafe(|| work(tools))) {
-        Ok(Ok(())) => return Ok(Completion::Completed),
-        Ok(Err(TrialError::Unsupported(reason))) => return Ok(Completion::ignored_with(reason)),
-        Ok(Err(TrialError::Failed(error))) => error,
-        Err(_) => LAST_PANIC.take().unwrap_or_else(|| "another thread has panicked".to_owned()),
-    };
-    Err(format!("{failure}\nThe servers' logs are in {}", logs.keep().display()).into())
+    match catch_panic(|| work(tools)) {
+        Ok(()) => Ok(Completion::Completed),
+        Err(TrialError::Unsupported(reason)) => Ok(Completion::ignored_with(reason)),
+        Err(TrialError::Failed(error)) => {
+            Err(format!("{error}\nThe servers' logs are in {}", logs.keep().display()).into())
+        }
+    }
+}
+
+/// Runs a part of a trial in a network of its own, and blocks until it ends. The trial counts as ignored if
+/// this machine has no namespaces.
+pub fn in_namespaces(work: impl AsyncFnOnce(Namespaces) -> TrialResult + Send) -> TrialResult {
+    Namespaces::check_support().map_err(TrialError::Unsupported)?;
+    let logs = server::log_directory();
+    Namespaces::run(|namespaces| {
+        if let Some(logs) = logs {
+            server::move_logs_to(&logs);
+        }
+        Ok(catch_panic(|| runtime()?.block_on(work(namespaces))))
+    })?
+}
+
+/// Unwinding drops the trial's servers, which ends their processes.
+fn catch_panic(work: impl FnOnce() -> TrialResult) -> TrialResult {
+    panic::catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
+        let report = LAST_PANIC.take().unwrap_or_else(|| "another thread has panicked".to_owned());
+        Err(TrialError::Failed(report))
+    })
 }
 
 thread_local! {
@@ -176,9 +191,29 @@ fn record_panics() {
 }
 
 /// The runtime for a trial's futures.
-pub fn runtime() -> Result<Runtime, String> {
+pub(crate) fn runtime() -> Result<Runtime, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|e| e.to_string())
+}
+
+/// # Panics
+/// If `text` lacks `part`.
+#[track_caller]
+pub fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "expected {part:?} in {text:?}");
+}
+
+/// # Panics
+/// Unless `result` is an error that has `part`.
+#[track_caller]
+pub fn assert_fails_with(result: Result<impl fmt::Debug, String>, part: &str) {
+    let has_failed_so = result.as_ref().is_err_and(|error| error.contains(part));
+    assert!(has_failed_so, "expected an error with {part:?}, got {result:?}");
+}
+
+/// Converts an error for an attempt of [`testkit::eventually`].
+pub fn text(error: impl ToString) -> String {
+    error.to_string()
 }
 
 /// Reads a number from an environment variable.

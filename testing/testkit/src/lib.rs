@@ -36,7 +36,7 @@ pub mod tools;
 mod wait;
 
 #[cfg(feature = "server")]
-pub use wait::eventually;
+pub use wait::{ensure, eventually};
 
 /// Makes two tests of each function, which takes the path of a server binary: one test runs this workspace's
 /// server, the other the real etcd. The second one is ignored unless it is requested (`cargo xtask compare`).

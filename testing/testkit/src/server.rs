@@ -29,6 +29,11 @@ pub fn move_logs_to(directory: &Path) {
     LOG_DIRECTORY.set(Some(directory.to_owned()));
 }
 
+/// The directory that this thread has given to [`move_logs_to`].
+pub fn log_directory() -> Option<PathBuf> {
+    LOG_DIRECTORY.with_borrow(Clone::clone)
+}
+
 /// A server process with a temporary directory. When it is dropped, the process is killed and the directory
 /// is removed.
 #[derive(Debug)]
@@ -335,7 +340,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.kill();
-        if let Some(directory) = LOG_DIRECTORY.with_borrow(Clone::clone) {
+        if let Some(directory) = log_directory() {
             // Names repeat within a test. A server that was never started has no log.
             let unique = self.directory().file_name().unwrap_or_default().display();
             let _ = fs::rename(self.log(), directory.join(format!("{}{unique}.log", self.name())));

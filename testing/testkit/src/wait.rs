@@ -26,3 +26,8 @@ pub async fn eventually<T>(
         }
     }
 }
+
+/// A condition within an attempt of [`eventually`], where an assertion would end the test.
+pub fn ensure(holds: bool, otherwise: &str) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(otherwise.to_owned()) }
+}

@@ -9,12 +9,14 @@ use crate::script::compare::{Step, compare};
 use crate::script::differences::DIFFERENCES;
 use crate::script::pairing::Agreement;
 use crate::script::{self, Script, session, tool_differences};
-use crate::trial::{Trial, TrialError, require_recorded_version};
+use crate::trial::{Trial, require_recorded_version};
 
 /// Trials that our server and our tools respond as the scripts in a directory have recorded.
 pub fn against_recordings(directory: &str) -> Vec<Trial> {
     let trial = |script: Script| {
-        Trial::old(script.name.clone(), move |tools| check(&script, &tools.with_our_tools(), &tools.ours))
+        Trial::blocking(script.name.clone(), move |tools| {
+            Ok(check(&script, &tools.with_our_tools(), &tools.ours)?)
+        })
     };
     script::in_directory(directory).into_iter().map(trial).collect()
 }
@@ -27,9 +29,9 @@ pub fn with_etcd(directory: &str) -> Vec<Trial> {
         if script.runs_tools() {
             trials.extend(pairs_with_etcd(&script));
         }
-        trials.push(Trial::old(format!("{} as recorded", script.name), move |tools| {
+        trials.push(Trial::blocking(format!("{} as recorded", script.name), move |tools| {
             require_recorded_version(tools)?;
-            check_recording(&script, tools).map_err(TrialError::Failed)
+            Ok(check_recording(&script, tools)?)
         }));
     }
     trials.into_iter().map(Trial::with_etcd).collect()
@@ -42,15 +44,15 @@ fn pairs_with_etcd(script: &Arc<Script>) -> [Trial; 2] {
     [("with the tools of etcd", true), ("with the server of etcd", false)].map(|(suffix, has_our_server)| {
         let script = script.clone();
         let agreement = agreement.clone();
-        Trial::old(format!("{} {suffix}", script.name), move |tools| {
+        Trial::blocking(format!("{} {suffix}", script.name), move |tools| {
             let clients = if has_our_server { tools.clone() } else { tools.with_our_tools() };
             let server = if has_our_server { &tools.ours } else { &tools.reference };
             if require_recorded_version(tools).is_ok() {
-                return check(&script, &clients, server);
+                return Ok(check(&script, &clients, server)?);
             }
 
             let agreement = agreement.get_or_init(|| Agreement::find(&script, tools, &tools.reference));
-            agreement.as_ref()?.check(&script, &clients, server)
+            Ok(agreement.as_ref()?.check(&script, &clients, server)?)
         })
     })
 }

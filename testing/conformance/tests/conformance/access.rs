@@ -9,7 +9,8 @@ mod table;
 
 use std::collections::{BTreeSet, HashMap};
 
-use conformance::trial::{self, Trial};
+use conformance::callers::{AuthServer, CALLERS, Outcome};
+use conformance::trial::{Trial, TrialResult};
 use prost::Message;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, AuthUserListRequest};
@@ -18,10 +19,9 @@ use tonic::Code;
 use self::paths::{HTTP, ROUTES, WITHOUT_ROUTE};
 use self::requests::range;
 use self::table::{ALARM, AUTH_DISABLE, LEASE_REVOKE, RANGE, Row, table};
-use crate::callers::{AuthServer, CALLERS, Outcome};
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let mut trials = vec![Trial::old("table_covers_every_rpc", |_| check_table_is_complete())];
+    let mut trials = vec![Trial::new("table_covers_every_rpc", async |_| check_table_is_complete())];
     trials.extend(on_each(
         "rpcs_and_http_paths_admit_the_right_callers",
         &["--client-cert-auth"],
@@ -46,7 +46,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     trials
 }
 
-fn check_table_is_complete() -> Result<(), String> {
+fn check_table_is_complete() -> TrialResult {
     let table = table();
     let rows: BTreeSet<_> = table.iter().map(|row| row.call).collect();
     let calls: BTreeSet<_> = proto::RPCS.iter().copied().collect();
@@ -54,14 +54,12 @@ fn check_table_is_complete() -> Result<(), String> {
     let missing: Vec<_> = calls.difference(&rows).collect();
     let unknown: Vec<_> = rows.difference(&calls).collect();
     let unrouted: Vec<_> = calls.symmetric_difference(&routed).collect();
-    if missing.is_empty() && unknown.is_empty() && unrouted.is_empty() {
-        Ok(())
-    } else {
-        Err(format!(
-            "calls without a row: {missing:?}; rows without a call: {unknown:?}; calls without a route, or \
+    assert!(
+        missing.is_empty() && unknown.is_empty() && unrouted.is_empty(),
+        "calls without a row: {missing:?}; rows without a call: {unknown:?}; calls without a route, or \
          routes without a call: {unrouted:?}"
-        ))
-    }
+    );
+    Ok(())
 }
 
 /// The server under test.
@@ -77,7 +75,7 @@ fn on_each<F>(name: &str, flags: &'static [&str], work: fn(AuthServer, TestedSer
 where
     F: Future<Output = Result<Vec<String>, String>> + 'static,
 {
-    Trial::on_both(name, move |tools, binary| {
+    Trial::on_each(name, async move |tools, binary| {
         let tested = if binary == tools.ours {
             TestedServer::Ours
         } else if tools.reference_minor()? == "3.7" {
@@ -85,12 +83,11 @@ where
         } else {
             TestedServer::EtcdBefore3_7
         };
-        let dir = tempfile::tempdir().map_err(|e| e.to_string())?;
-        let report = trial::runtime()?.block_on(async {
-            let server = AuthServer::open(binary, dir.path(), flags).await?;
-            work(server, tested).await
-        })?;
-        if report.is_empty() { Ok(()) } else { Err(report.join("\n")) }
+        let dir = tempfile::tempdir()?;
+        let server = AuthServer::open(binary, dir.path(), flags).await?;
+        let report = work(server, tested).await?;
+        assert!(report.is_empty(), "{}", report.join("\n"));
+        Ok(())
     })
 }
 

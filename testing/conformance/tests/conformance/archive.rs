@@ -11,64 +11,61 @@ use std::path::{Path, PathBuf};
 
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
-use conformance::command::{etcdctl, run};
-use conformance::trial::{self, Trial};
+use conformance::command::{doctor, etcdctl, member_flags, run};
+use conformance::trial::{Trial, TrialResult, assert_fails_with, text};
 use serde_json::Value;
 use tempfile::TempDir;
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{ensure, eventually, http};
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("directory_restores_random_revisions_after_kills_and_compactions", |tools: &Tools| {
-            trial::runtime()?.block_on(load::check(&tools.with_our_tools(), &Place::directory(tools)?, None))
+        Trial::new("directory_restores_random_revisions_after_kills_and_compactions", async |tools| {
+            load::check(&tools.with_our_tools(), &Place::directory(tools)?, None).await
         }),
-        Trial::old("s3_restores_random_revisions_after_faults_of_the_bucket", |tools: &Tools| {
+        Trial::new("s3_restores_random_revisions_after_faults_of_the_bucket", async |tools| {
             s3::with_bucket(tools, async |place, relay| {
                 load::check(&tools.with_our_tools(), place, Some(relay)).await
             })
         }),
-        Trial::old("s3_errors_name_their_cause_and_no_secret", |tools: &Tools| {
+        Trial::new("s3_errors_name_their_cause_and_no_secret", async |tools| {
             s3::with_bucket(tools, async |place, _| s3::check_errors(tools, place))
         }),
-        Trial::old("web_page_is_no_empty_archive", stand_in::web_page),
-        Trial::old(
+        Trial::new("web_page_is_no_empty_archive", stand_in::web_page),
+        Trial::new(
             "storage_with_one_write_a_second_to_a_name_passes_the_probe",
             stand_in::one_write_a_second,
         ),
-        Trial::old("learner_archives_a_cluster_of_etcd_which_restores_the_backups", |tools: &Tools| {
-            trial::runtime()?.block_on(archive_as_learner(tools))
-        })
-        .with_etcd(),
-        Trial::old("restore_brings_back_keys_users_and_leases_and_adds_a_history", |tools: &Tools| {
-            trial::runtime()?.block_on(lose_everything(&tools.with_our_tools()))
+        Trial::new("learner_archives_a_cluster_of_etcd_which_restores_the_backups", archive_as_learner)
+            .with_etcd(),
+        Trial::new("restore_brings_back_keys_users_and_leases_and_adds_a_history", async |tools| {
+            lose_everything(&tools.with_our_tools()).await
         }),
-        Trial::old("damaged_object_is_named_and_a_failed_restore_leaves_nothing", |tools: &Tools| {
-            trial::runtime()?.block_on(damage_an_object(&tools.with_our_tools()))
+        Trial::new("damaged_object_is_named_and_a_failed_restore_leaves_nothing", async |tools| {
+            damage_an_object(&tools.with_our_tools()).await
         }),
-        Trial::old("restored_members_are_equal_or_form_no_cluster", |tools: &Tools| {
-            trial::runtime()?.block_on(restore::three_members(&tools.with_our_tools()))
+        Trial::new("restored_members_are_equal_or_form_no_cluster", async |tools| {
+            restore::three_members(&tools.with_our_tools()).await
         }),
-        Trial::old(
-            "rehearsal_is_named_and_keeps_its_source_and_its_backup_adds_no_history",
-            |tools: &Tools| trial::runtime()?.block_on(restore::after_a_rehearsal(&tools.with_our_tools())),
-        ),
-        Trial::old("killed_restore_is_not_served_and_can_be_repeated", |tools: &Tools| {
-            trial::runtime()?.block_on(restore::after_a_kill(&tools.with_our_tools()))
+        Trial::new("rehearsal_is_named_and_keeps_its_source_and_its_backup_adds_no_history", async |tools| {
+            restore::after_a_rehearsal(&tools.with_our_tools()).await
         }),
-        Trial::old("if_empty_needs_a_flag_only_if_a_variable_differs", |tools: &Tools| {
-            trial::runtime()?.block_on(restore::with_variables(&tools.with_our_tools()))
+        Trial::new("killed_restore_is_not_served_and_can_be_repeated", async |tools| {
+            restore::after_a_kill(&tools.with_our_tools()).await
         }),
-        Trial::old("no_member_begins_anew_while_the_volume_is_not_mounted", |tools: &Tools| {
-            trial::runtime()?.block_on(members::lose_the_volume(&tools.with_our_tools()))
+        Trial::new("if_empty_needs_a_flag_only_if_a_variable_differs", async |tools| {
+            restore::with_variables(&tools.with_our_tools()).await
         }),
-        Trial::old("archive_in_the_data_directory_is_noted", |tools: &Tools| {
-            trial::runtime()?.block_on(archive_in_data_dir(&tools.with_our_tools()))
+        Trial::new("no_member_begins_anew_while_the_volume_is_not_mounted", async |tools| {
+            members::lose_the_volume(&tools.with_our_tools()).await
         }),
-        Trial::old("key_in_place_of_its_file_is_never_shown", |tools: &Tools| {
-            trial::runtime()?.block_on(give_key_as_file(&tools.with_our_tools()))
+        Trial::new("archive_in_the_data_directory_is_noted", async |tools| {
+            archive_in_data_dir(&tools.with_our_tools()).await
+        }),
+        Trial::new("key_in_place_of_its_file_is_never_shown", async |tools| {
+            give_key_as_file(&tools.with_our_tools()).await
         }),
     ]
 }
@@ -82,19 +79,15 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    fn new(
-        tools: &Tools,
-        url: Option<&str>,
-        variables: Vec<(&'static str, String)>,
-    ) -> Result<Place, String> {
-        let dir = tempfile::tempdir().map_err(text)?;
+    fn new(tools: &Tools, url: Option<&str>, variables: Vec<(&'static str, String)>) -> TrialResult<Place> {
+        let dir = tempfile::tempdir()?;
         let url = url.map_or(format!("file://{}/archive", dir.path().display()), str::to_owned);
         let place = Place { dir, url, variables, etcdutl: tools.with_our_tools().etcdutl };
         run(&place.etcdutl, &["archive", "keygen", &place.path("key")])?;
         Ok(place)
     }
 
-    fn directory(tools: &Tools) -> Result<Place, String> {
+    fn directory(tools: &Tools) -> TrialResult<Place> {
         Place::new(tools, None, Vec::new())
     }
 
@@ -132,41 +125,16 @@ impl Place {
     }
 
     /// Waits until the newest history can restore a revision, and returns its spans.
-    async fn wait_for(&self, revision: i64) -> Result<Vec<Value>, String> {
-        eventually("the archive has the revision", async || {
+    async fn wait_for(&self, revision: i64) -> TrialResult<Vec<Value>> {
+        Ok(eventually("the archive has the revision", async || {
             let listed = self.etcdutl("list", &["-w", "json"]).await?;
             let histories: Vec<Value> = serde_json::from_str(&listed).map_err(text)?;
             let spans = histories.last().and_then(|it| it["spans"].as_array()).cloned().unwrap_or_default();
             let last = spans.last().and_then(|span| span["last"]["revision"].as_i64());
             if last >= Some(revision) { Ok(spans) } else { Err(listed) }
         })
-        .await
+        .await?)
     }
-}
-
-fn text(error: impl ToString) -> String {
-    error.to_string()
-}
-
-fn expect(holds: bool, otherwise: &str) -> Result<(), String> {
-    holds.then_some(()).ok_or_else(|| otherwise.to_owned())
-}
-
-fn expect_error(result: Result<String, String>, part: &str) -> Result<(), String> {
-    expect(
-        result.as_ref().is_err_and(|error| error.contains(part)),
-        &format!("expected {part:?}, got {result:?}"),
-    )
-}
-
-/// The flags with which a restore makes the data of this server.
-pub(crate) fn member_flags(server: &Server) -> [String; 4] {
-    [
-        format!("--data-dir={}", server.data_dir().display()),
-        format!("--name={}", server.name()),
-        format!("--initial-cluster={}={}", server.name(), server.peer_url()),
-        format!("--initial-advertise-peer-urls={}", server.peer_url()),
-    ]
 }
 
 fn new_server(binary: &Path) -> Result<Server, String> {
@@ -174,7 +142,7 @@ fn new_server(binary: &Path) -> Result<Server, String> {
     Server::new(binary, &[], ports, MemberConfig::alone(ports))
 }
 
-async fn archive_as_learner(tools: &Tools) -> Result<(), String> {
+async fn archive_as_learner(tools: &Tools) -> TrialResult {
     let place = Place::directory(tools)?;
     let mut cluster = Cluster::start(Network::relayed()?, &[tools.reference.as_path()], &[]).await?;
     let learner = cluster.add(&tools.ours, true).await?;
@@ -187,18 +155,19 @@ async fn archive_as_learner(tools: &Tools) -> Result<(), String> {
     writer.sample_and_compact(2).await?;
     writer.check_restores(tools, &place, &tools.reference).await?;
     let status = etcdctl(&tools.with_our_tools(), cluster.address(0), &["archive", "check"]).await?;
-    expect(status.contains("passed"), &status)
+    assert!(status.contains("passed"), "{status}");
+    Ok(())
 }
 
-async fn lose_everything(tools: &Tools) -> Result<(), String> {
+async fn lose_everything(tools: &Tools) -> TrialResult {
     let (place, mut server) = (Place::directory(tools)?, new_server(&tools.ours)?);
     let (address, flags) = (server.address(), member_flags(&server));
     let ctl = async |line: &str| etcdctl(tools, address, &line.split(' ').collect::<Vec<_>>()).await;
     let restore = async |more: &str| {
         place.etcdutl("restore", &[&flags.each_ref().map(String::as_str)[..], &[more]].concat()).await
     };
-    fs::create_dir(place.path("archive")).map_err(text)?;
-    expect(restore("--if-empty").await?.contains("the archive is empty"), "an empty archive is restored")?;
+    fs::create_dir(place.path("archive"))?;
+    assert!(restore("--if-empty").await?.contains("the archive is empty"), "an empty archive is restored");
     place.add_to(&mut server);
     server.launch().await?;
     let granted = ctl("lease grant 1000").await?;
@@ -215,30 +184,30 @@ async fn lose_everything(tools: &Tools) -> Result<(), String> {
     place.wait_for(2).await?;
     ctl("--user=root:secret del key").await?;
     ctl("--user=root:secret compact 3").await?;
-    expect_error(ctl("archive status").await, "user name is empty")?;
+    assert_fails_with(ctl("archive status").await, "user name is empty");
     server.stop().await?;
-    expect(restore("--if-empty").await?.contains("Nothing was restored"), "data is restored over data")?;
-    expect_error(restore("--revision=2").await, "not empty")?;
+    assert!(restore("--if-empty").await?.contains("Nothing was restored"), "data is restored over data");
+    assert_fails_with(restore("--revision=2").await, "not empty");
 
     server.remove_data()?;
     server.launch().await?;
     eventually("the empty cluster is refused", async || {
-        let report = crate::replacement::doctor(tools, &[&server])?;
-        expect(report.contains("archive-fails") && report.contains("another history"), &report)
+        let report = doctor(tools, &[&server])?;
+        ensure(report.contains("archive-fails") && report.contains("another history"), &report)
     })
     .await?;
     server.kill();
     server.remove_data()?;
-    expect_error(restore("--revision=4").await, "the latest is revision 3")?;
-    expect_error(restore("--at=2020-01-01 12:00").await, "the earliest is revision")?;
+    assert_fails_with(restore("--revision=4").await, "the latest is revision 3");
+    assert_fails_with(restore("--at=2020-01-01 12:00").await, "the earliest is revision");
     restore("--revision=2").await?;
     server.launch().await?;
-    expect_error(ctl("get key").await, "user name is empty")?;
+    assert_fails_with(ctl("get key").await, "user name is empty");
     let left = ctl(&format!("--user=root:secret lease timetolive {lease} --keys")).await?;
-    expect(left.contains("TTL(1000s)") && left.contains("[key]"), &left)?;
-    expect_error(ctl("--user=root:secret get key --rev=2").await, "compacted")?;
+    assert!(left.contains("TTL(1000s)") && left.contains("[key]"), "{left}");
+    assert_fails_with(ctl("--user=root:secret get key --rev=2").await, "compacted");
     place.wait_for(1_000_000_002).await?;
-    expect(ctl("--user=root:secret archive status").await.is_err(), "status passes beside another history")?;
+    assert!(ctl("--user=root:secret archive status").await.is_err(), "status passes beside another history");
     place.etcdutl("choose", &["--history=2"]).await?;
     let earlier = ctl(&format!(
         "--user=root:secret get key --rev=2 --from={} --archive-key-file={}",
@@ -246,25 +215,26 @@ async fn lose_everything(tools: &Tools) -> Result<(), String> {
         place.path("key")
     ))
     .await?;
-    expect(earlier.contains("precious"), "the parent is not read")?;
+    assert!(earlier.contains("precious"), "the parent is not read");
     let mut without_flag = tokio::process::Command::new(&tools.etcdctl);
     without_flag.args(["get", "key", "--rev=2", "--from", &place.url]);
     let output = without_flag.env("ETCD_ARCHIVE_KEY_FILE", place.path("key")).output();
-    let output = output.await.map_err(text)?;
-    expect(output.stdout == b"key\nprecious\n", &format!("the variable is not read: {output:?}"))?;
+    let output = output.await?;
+    assert_eq!(output.stdout, b"key\nprecious\n", "the variable is not read: {output:?}");
     let plan = ctl(&format!(
         "--user=root:secret undo key --rev=2 --history=1 --dry-run --from={} --archive-key-file={}",
         place.url,
         place.path("key")
     ))
     .await?;
-    expect(plan.contains("from which this cluster was restored"), &plan)?;
+    assert!(plan.contains("from which this cluster was restored"), "{plan}");
     let status = ctl("--user=root:secret archive status").await?;
-    expect(status.contains("002-"), &status)?;
-    place.etcdutl("verify", &[]).await.map(drop)
+    assert!(status.contains("002-"), "{status}");
+    place.etcdutl("verify", &[]).await?;
+    Ok(())
 }
 
-async fn archive_in_data_dir(tools: &Tools) -> Result<(), String> {
+async fn archive_in_data_dir(tools: &Tools) -> TrialResult {
     let mut server = new_server(&tools.ours)?;
     server.launch().await?;
     server.stop().await?;
@@ -273,29 +243,31 @@ async fn archive_in_data_dir(tools: &Tools) -> Result<(), String> {
     eventually("status and log have the warning", async || {
         let status = etcdctl(tools, server.address(), &["archive", "status"]).await?;
         let warning = "the archive is in the data directory";
-        expect(status.contains(warning) && server.has_logged(warning), &status)
+        ensure(status.contains(warning) && server.has_logged(warning), &status)
     })
-    .await
+    .await?;
+    Ok(())
 }
 
-async fn give_key_as_file(tools: &Tools) -> Result<(), String> {
+async fn give_key_as_file(tools: &Tools) -> TrialResult {
     let (place, mut server) = (Place::directory(tools)?, new_server(&tools.ours)?);
-    let key = fs::read_to_string(place.path("key")).map_err(text)?;
+    let key = fs::read_to_string(place.path("key"))?;
     let secret = key.lines().last().unwrap_or_default();
     server.add_flag(format!("--archive-url={}", place.url));
     server.set_variable("ETCD_ARCHIVE_KEY_FILE", &key);
     server.launch().await?;
     let report = eventually("doctor names the mistake", async || {
-        let report = crate::replacement::doctor(tools, &[&server])?;
-        expect(report.contains("a secret key was given"), &report).map(|()| report)
+        let report = doctor(tools, &[&server])?;
+        ensure(report.contains("a secret key was given"), &report).map(|()| report)
     })
     .await?;
     let refused = etcdctl(tools, server.address(), &["--debug", "--key", secret, "get", "key"]).await;
-    expect(refused.is_err_and(|it| it.contains("not its content")), "etcdctl takes a key for a file")?;
-    expect(!report.contains(secret) && !server.has_logged(secret), "the key is shown")
+    assert!(refused.is_err_and(|it| it.contains("not its content")), "etcdctl takes a key for a file");
+    assert!(!report.contains(secret) && !server.has_logged(secret), "the key is shown");
+    Ok(())
 }
 
-async fn damage_an_object(tools: &Tools) -> Result<(), String> {
+async fn damage_an_object(tools: &Tools) -> TrialResult {
     let (place, mut server) = (Place::directory(tools)?, new_server(&tools.ours)?);
     place.add_to(&mut server);
     server.launch().await?;
@@ -314,26 +286,26 @@ async fn damage_an_object(tools: &Tools) -> Result<(), String> {
     };
     let history = list(&place.dir.path().join("archive"))?.pop().ok_or("no history")?;
     for base in list(&history.join("bases"))? {
-        fs::write(base.join("000000"), "damaged").map_err(text)?;
+        fs::write(base.join("000000"), "damaged")?;
     }
-    expect_error(place.etcdutl("verify", &[]).await, "/000000 is damaged")?;
+    assert_fails_with(place.etcdutl("verify", &[]).await, "/000000 is damaged");
     let before = list(place.dir.path())?;
     for target in ["--data-dir", "--output"] {
-        expect_error(
+        assert_fails_with(
             place.etcdutl("restore", &[target, &place.path("restored")]).await,
             "/000000 is damaged",
-        )?;
-        expect(list(place.dir.path())? == before, "a failed restore has left files")?;
+        );
+        assert_eq!(list(place.dir.path())?, before, "a failed restore has left files");
     }
     server.launch().await?;
     eventually("the member names the object, and adds a base", async || {
-        expect(server.has_logged("/000000 is damaged"), &server.log_end())?;
+        ensure(server.has_logged("/000000 is damaged"), &server.log_end())?;
         ctl(&["archive", "check"]).await
     })
     .await?;
     place.etcdutl("restore", &["--output", &place.path("restored")]).await?;
-    let metrics =
-        http::request(server.ports.at(server.ports.metrics), "GET", "/metrics", "").await.map_err(text)?;
+    let metrics = http::request(server.ports.at(server.ports.metrics), "GET", "/metrics", "").await?;
     let metrics = String::from_utf8_lossy(&metrics.body);
-    expect(metrics.contains("\nkeelson_archive_last_revision 2\n"), "the metrics lack the archive")
+    assert!(metrics.contains("\nkeelson_archive_last_revision 2\n"), "the metrics lack the archive");
+    Ok(())
 }

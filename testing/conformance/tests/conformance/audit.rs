@@ -9,7 +9,7 @@ use std::process::Command;
 use bytes::Bytes;
 use conformance::command::etcdctl;
 use conformance::grpc_client::channel;
-use conformance::trial::{self, Trial};
+use conformance::trial::{Trial, TrialResult, text};
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -24,7 +24,7 @@ use testkit::ports::Ports;
 use testkit::raw_grpc::{self, framed, uncompressed};
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{ensure, eventually, http};
 
 /// Every value and password in these trials. No line may have it, as text or in Base64.
 const SECRET: &str = "s3cr3t";
@@ -33,25 +33,22 @@ const SECRET_BASE64: &str = "czNjcjN0";
 const PUT: &str = "/etcdserverpb.KV/Put";
 
 pub(crate) fn trials() -> Vec<Trial> {
-    fn new(name: &str, work: impl AsyncFn(&Tools) -> Result<(), String> + Send + 'static) -> Trial {
-        Trial::old(name, move |tools| trial::runtime()?.block_on(work(tools)))
-    }
     vec![
-        new("has_writes_and_administrative_calls_but_no_reads", commands),
-        new("has_the_executed_branches_of_nested_transactions", nested),
-        new("has_refused_calls_with_their_user", refused),
-        new("has_the_result_of_a_call_whose_client_has_left", abandoned),
-        new("has_the_keys_that_the_end_of_a_lease_has_deleted", ended_leases),
-        new("has_no_password_that_was_typed_as_a_name", mistyped_login),
-        new("has_certificate_names", certificate_names),
-        new("keeps_keys_as_text_in_bounded_lines", unusual_keys),
-        new("has_calls_of_the_gateway_and_its_websockets", http_calls::gateway),
-        new("has_locks_and_elections", http_calls::locks),
-        new("has_writes_and_logins_of_the_console", http_calls::console),
-        new("is_rotated_under_confinement", file::rotated),
-        new("is_created_again_under_confinement", file::removed),
-        new("drops_lines_while_its_reader_stalls", file::stalled),
-        new("path_is_checked_before_the_start", file::checked),
+        Trial::new("has_writes_and_administrative_calls_but_no_reads", commands),
+        Trial::new("has_the_executed_branches_of_nested_transactions", nested),
+        Trial::new("has_refused_calls_with_their_user", refused),
+        Trial::new("has_the_result_of_a_call_whose_client_has_left", abandoned),
+        Trial::new("has_the_keys_that_the_end_of_a_lease_has_deleted", ended_leases),
+        Trial::new("has_no_password_that_was_typed_as_a_name", mistyped_login),
+        Trial::new("has_certificate_names", certificate_names),
+        Trial::new("keeps_keys_as_text_in_bounded_lines", unusual_keys),
+        Trial::new("has_calls_of_the_gateway_and_its_websockets", http_calls::gateway),
+        Trial::new("has_locks_and_elections", http_calls::locks),
+        Trial::new("has_writes_and_logins_of_the_console", http_calls::console),
+        Trial::new("is_rotated_under_confinement", file::rotated),
+        Trial::new("is_created_again_under_confinement", file::removed),
+        Trial::new("drops_lines_while_its_reader_stalls", file::stalled),
+        Trial::new("path_is_checked_before_the_start", file::checked),
     ]
 }
 
@@ -88,26 +85,18 @@ impl AuditLog {
 
 fn lines_of(path: &Path) -> Result<Vec<Value>, String> {
     let content = std::fs::read_to_string(path).map_err(text)?;
-    check(!content.contains(SECRET) && !content.contains(SECRET_BASE64), "no secrets", &content)?;
+    assert!(!content.contains(SECRET) && !content.contains(SECRET_BASE64), "a secret is in {content}");
     let complete = content.split_inclusive('\n').filter(|line| line.ends_with('\n'));
     complete.map(|line| serde_json::from_str(line).map_err(text)).collect()
 }
 
-fn text(error: impl ToString) -> String {
-    error.to_string()
-}
-
-fn check(holds: bool, expected: &str, found: impl std::fmt::Debug) -> Result<(), String> {
-    holds.then_some(()).ok_or_else(|| format!("expected {expected}: {found:?}"))
-}
-
 /// A server that is not started yet.
-fn server(tools: &Tools, flags: &[&str]) -> Result<Server, String> {
+fn server(tools: &Tools, flags: &[&str]) -> TrialResult<Server> {
     let (ports, flags) = (Ports::free(), flags.iter().map(text).collect::<Vec<_>>());
-    Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))
+    Ok(Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))?)
 }
 
-async fn start(tools: &Tools, flags: &[&str]) -> Result<(Server, AuditLog), String> {
+async fn start(tools: &Tools, flags: &[&str]) -> TrialResult<(Server, AuditLog)> {
     let mut server = server(tools, flags)?;
     let log = AuditLog::of(&mut server);
     server.launch().await?;
@@ -121,7 +110,7 @@ async fn run(tools: &Tools, server: &Server, command: &str) -> Result<String, St
 }
 
 /// Creates root, and ann who may write `/app/`. Returns a token of ann.
-async fn enable_auth(tools: &Tools, server: &Server) -> Result<String, String> {
+async fn enable_auth(tools: &Tools, server: &Server) -> TrialResult<String> {
     for command in [
         "user add root:s3cr3t",
         "user grant-role root root",
@@ -135,8 +124,8 @@ async fn enable_auth(tools: &Tools, server: &Server) -> Result<String, String> {
     }
     let login = json!({"name": "ann", "password": SECRET}).to_string();
     let response = http::request(server.address(), "POST", "/v3/auth/authenticate", &login).await;
-    let response: Value = serde_json::from_slice(&response.map_err(text)?.body).map_err(text)?;
-    response["token"].as_str().map(text).ok_or_else(|| response.to_string())
+    let response: Value = serde_json::from_slice(&response?.body)?;
+    Ok(response["token"].as_str().map(text).ok_or_else(|| response.to_string())?)
 }
 
 fn put(key: impl Into<Bytes>) -> PutRequest {
@@ -148,20 +137,20 @@ fn puts(keys: &[&str]) -> Value {
     keys.iter().map(|key| json!({"op": "put", "key": key})).collect()
 }
 
-async fn ended_leases(tools: &Tools) -> Result<(), String> {
+async fn ended_leases(tools: &Tools) -> TrialResult {
     let (server, log) = start(tools, &["--unsafe-no-fsync"]).await?;
     let mut kv = KvClient::new(channel(server.address()));
     let mut leases = LeaseClient::new(channel(server.address()));
     let leased = |key, lease| PutRequest { lease, ..put(key) };
     let deletion = |key| json!([{"op": "delete", "key": key}]);
     for id in 1..=50 {
-        leases.lease_grant(LeaseGrantRequest { ttl: 600, id }).await.map_err(text)?;
-        kv.put(leased("raced", id)).await.map_err(text)?;
+        leases.lease_grant(LeaseGrantRequest { ttl: 600, id }).await?;
+        kv.put(leased("raced", id)).await?;
         let delete = DeleteRangeRequest { key: "raced".into(), ..Default::default() };
         let (deleted, revoked) =
             tokio::join!(kv.delete_range(delete), leases.lease_revoke(LeaseRevokeRequest { id }));
-        revoked.map_err(text)?;
-        let (keys, revision) = match deleted.map_err(text)?.into_inner().deleted {
+        revoked?;
+        let (keys, revision) = match deleted?.into_inner().deleted {
             0 => (deletion("raced"), json!(2 * id + 1)),
             _ => (json!([]), Value::Null),
         };
@@ -178,19 +167,21 @@ async fn ended_leases(tools: &Tools) -> Result<(), String> {
         "method": "LeaseExpire", "via": "member", "keys": deletion("expires"), "revision": revision,
         "result": "OK"
     });
-    log.has(line).await.map(drop)
+    log.has(line).await?;
+    Ok(())
 }
 
-async fn mistyped_login(tools: &Tools) -> Result<(), String> {
+async fn mistyped_login(tools: &Tools) -> TrialResult {
     let (server, log) = start(tools, &[]).await?;
     enable_auth(tools, &server).await?;
     let login = json!({"name": format!("ann:{SECRET}"), "password": "x"}).to_string();
-    http::request(server.address(), "POST", "/v3/auth/authenticate", &login).await.map_err(text)?;
+    http::request(server.address(), "POST", "/v3/auth/authenticate", &login).await?;
     log.has(json!({"method": "Authenticate", "name": null, "result": "InvalidArgument"})).await?;
-    check(!server.has_logged(SECRET), "no password in the log", server.log_end())
+    assert!(!server.has_logged(SECRET), "expected no password in the log: {:?}", server.log_end());
+    Ok(())
 }
 
-async fn commands(tools: &Tools) -> Result<(), String> {
+async fn commands(tools: &Tools) -> TrialResult {
     let (mut server, log) = start(tools, &[]).await?;
     let granted = run(tools, &server, "lease grant 600").await?;
     let lease = granted.split(' ').nth(1).unwrap_or_default();
@@ -241,7 +232,8 @@ async fn commands(tools: &Tools) -> Result<(), String> {
     for (command, fields) in &calls {
         run(tools, &server, command).await?;
         let line = log.has(fields.clone()).await?;
-        check(line["result"] == "OK" && line["time"].is_string(), "success", &line)?;
+        assert_eq!(line["result"], "OK", "expected success: {line:?}");
+        assert!(line["time"].is_string(), "expected success: {line:?}");
     }
     let added = log.has(json!({"method": "MemberAdd"})).await?;
     let member = added["member"].as_str().unwrap_or_default();
@@ -252,7 +244,8 @@ async fn commands(tools: &Tools) -> Result<(), String> {
     server.stop().await?;
     log.has(json!({"method": "MemberRemove", "member": member})).await?;
     let lines = log.lines()?;
-    check(lines.len() == calls.len() + 2, "one line for each call", &lines)
+    assert_eq!(lines.len(), calls.len() + 2, "expected one line for each call: {lines:?}");
+    Ok(())
 }
 
 /// A transaction whose comparison holds or fails.
@@ -267,7 +260,7 @@ fn txn(holds: bool, success: Vec<Operation>, failure: Vec<Operation>) -> TxnRequ
     TxnRequest { compare: vec![compare], success: ops(success), failure: ops(failure) }
 }
 
-async fn nested(tools: &Tools) -> Result<(), String> {
+async fn nested(tools: &Tools) -> TrialResult {
     let (mut server, log) = start(tools, &[]).await?;
     let mut kv = KvClient::new(channel(server.address()));
     let write = |key: &'static str| Operation::RequestPut(put(key));
@@ -293,17 +286,18 @@ async fn nested(tools: &Tools) -> Result<(), String> {
         ),
     ];
     for (request, fields) in cases {
-        kv.txn(request).await.map_err(text)?;
+        kv.txn(request).await?;
         log.has(fields).await?;
     }
     let reads = txn(true, vec![nest(true, read.clone(), read)], vec![]);
-    kv.txn(reads).await.map_err(text)?;
+    kv.txn(reads).await?;
     drop(kv);
     server.stop().await?;
-    check(log.lines()?.len() == 3, "no line for reads", log.lines())
+    assert_eq!(log.lines()?.len(), 3, "expected no line for reads: {:?}", log.lines());
+    Ok(())
 }
 
-async fn refused(tools: &Tools) -> Result<(), String> {
+async fn refused(tools: &Tools) -> TrialResult {
     let flags = ["--max-request-bytes=200000", "--quota-backend-bytes=400000"];
     let (server, log) = start(tools, &flags).await?;
     let token = enable_auth(tools, &server).await?;
@@ -334,7 +328,7 @@ async fn refused(tools: &Tools) -> Result<(), String> {
             (&*token, framed(0, b"\xff"), json!({"user": "ann", "result": "Internal"})),
         ];
         for (token, message, fields) in cases {
-            std::fs::write(&log.0, "").map_err(text)?;
+            std::fs::write(&log.0, "")?;
             let headers = [("token", token), ("grpc-encoding", encoding)];
             // The server may reset the stream of a request that it does not read.
             let _ = raw_grpc::call(server.address(), PUT, &headers, &[message], false, 1).await;
@@ -346,7 +340,7 @@ async fn refused(tools: &Tools) -> Result<(), String> {
     let error = "etcdserver: mvcc: database space exceeded";
     log.has(json!({"user": "ann", "error": error, "keys": puts(&["/app/full"]), "revision": null})).await?;
     for command in ["--user=ann:s3cr3t-not get /app/", "--user=ann:s3cr3t user delete root"] {
-        check(run(tools, &server, command).await.is_err(), "a refusal", command)?;
+        assert!(run(tools, &server, command).await.is_err(), "expected a refusal: {command:?}");
     }
     log.has(json!({"method": "Authenticate", "user": "", "name": "ann", "result": "InvalidArgument"}))
         .await?;
@@ -364,7 +358,7 @@ async fn metric(server: &Server, name: &'static str) -> Result<f64, String> {
 }
 
 /// The leader of two members has no quorum while the other is frozen, so its client gives up first.
-async fn abandoned(tools: &Tools) -> Result<(), String> {
+async fn abandoned(tools: &Tools) -> TrialResult {
     let mut logs = Vec::new();
     let mut pair =
         Server::start_pair(&tools.ours, |pair| logs.extend(pair.iter_mut().map(AuditLog::of))).await?;
@@ -378,7 +372,7 @@ async fn abandoned(tools: &Tools) -> Result<(), String> {
         })
         .await?;
         let (key, log) = (format!("/late/{attempt}"), &logs[leader]);
-        std::fs::write(&log.0, "").map_err(text)?;
+        std::fs::write(&log.0, "")?;
         pair[1 - leader].freeze()?;
         let (message, headers) = (uncompressed(&put(key.clone())), [("grpc-timeout", "200m")]);
         // The server may reset the stream at the deadline.
@@ -387,7 +381,7 @@ async fn abandoned(tools: &Tools) -> Result<(), String> {
         let line = log.has(json!({"method": "Put"})).await?;
         let get = format!("get {key} -w json");
         let stored = eventually("a read", async || run(tools, &pair[leader], &get).await).await?;
-        let stored: Value = serde_json::from_str(&stored).map_err(text)?;
+        let stored: Value = serde_json::from_str(&stored)?;
         let revision = &stored["kvs"][0]["mod_revision"];
         let is_timed_out = |it: &raw_grpc::Response| it.grpc_status().0 == "4";
         if revision.is_null() || response.is_ok_and(|it| !is_timed_out(&it)) {
@@ -395,27 +389,29 @@ async fn abandoned(tools: &Tools) -> Result<(), String> {
         }
         let is_exact =
             line["result"] == "OK" && line["revision"] == *revision && line["keys"] == puts(&[&key]);
-        check(
-            is_exact && line["abandoned"] == true,
-            "an abandoned write with its revision",
-            (&line, &stored),
-        )?;
+        assert!(is_exact, "expected an abandoned write with its revision: {:?}", (&line, &stored));
+        assert_eq!(
+            line["abandoned"],
+            true,
+            "expected an abandoned write with its revision: {:?}",
+            (&line, &stored)
+        );
 
         pair[1 - leader].kill();
         eventually("no leader", async || {
             let has_leader = metric(&pair[leader], "etcd_server_has_leader").await?;
-            check(has_leader == 0.0, "0", has_leader)
+            ensure(has_leader == 0.0, "it has a leader")
         })
         .await?;
         let (message, headers) = (uncompressed(&put("/alone")), [("hasleader", "true")]);
         raw_grpc::call(pair[leader].address(), PUT, &headers, &[message], false, 1).await?;
         let fields = json!({"keys": puts(&["/alone"]), "error": "etcdserver: no leader", "abandoned": null});
-        return log.has(fields).await.map(drop);
+        return Ok(log.has(fields).await.map(drop)?);
     }
-    Err(format!("no write is logged as applied: {:?}", logs.iter().map(AuditLog::lines).collect::<Vec<_>>()))
+    panic!("no write is logged as applied: {:?}", logs.iter().map(AuditLog::lines).collect::<Vec<_>>())
 }
 
-async fn certificate_names(tools: &Tools) -> Result<(), String> {
+async fn certificate_names(tools: &Tools) -> TrialResult {
     let mut server = server(tools, &["--client-cert-auth"])?;
     let (log, directory) = (AuditLog::of(&mut server), server.directory().to_owned());
     let authority = Authority::new("ca")?;
@@ -437,7 +433,7 @@ async fn certificate_names(tools: &Tools) -> Result<(), String> {
         command.arg(format!("--endpoints={url}")).current_dir(&directory);
         command.args(["--cacert=ca.pem", "--cert=root.pem", "--key=root.key"]);
         let output = command.args(words).output().map_err(text)?;
-        check(output.status.success(), "success", &output)?;
+        ensure(output.status.success(), &format!("{output:?}"))?;
         String::from_utf8(output.stdout).map_err(text)
     };
     with_certificate(&["put", "/before", SECRET])?;
@@ -448,14 +444,14 @@ async fn certificate_names(tools: &Tools) -> Result<(), String> {
     eventually("top shows callers by name to root's certificate", async || {
         with_certificate(&["--user=ann:s3cr3t", "put", "/app/1", SECRET])?;
         let top = with_certificate(&["top", "--once"])?;
-        check(top.contains("ann (root) 127.0.0.1"), "user and certificate", top)
+        ensure(top.contains("ann (root) 127.0.0.1"), &top)
     })
     .await?;
     log.has(json!({"keys": puts(&["/app/1"]), "certificate": "root", "user": "ann"})).await?;
     Ok(())
 }
 
-async fn unusual_keys(tools: &Tools) -> Result<(), String> {
+async fn unusual_keys(tools: &Tools) -> TrialResult {
     let (server, log) = start(tools, &[]).await?;
     let mut kv = KvClient::new(channel(server.address()));
     for (key, shown) in [
@@ -464,16 +460,19 @@ async fn unusual_keys(tools: &Tools) -> Result<(), String> {
         (b"\xff", r"\xff"),
         (br"\xff", r"\x5cxff"),
     ] {
-        kv.put(put(key)).await.map_err(text)?;
+        kv.put(put(key)).await?;
         log.has(json!({"keys": puts(&[shown]), "user": ""})).await?;
     }
     let long = |number: u8| Operation::RequestPut(put([vec![number], vec![1; 5000]].concat()));
-    kv.txn(txn(true, (0..100).map(long).collect(), (0..100).map(long).collect())).await.map_err(text)?;
+    kv.txn(txn(true, (0..100).map(long).collect(), (0..100).map(long).collect())).await?;
     let line = log.has(json!({"method": "Txn", "result": "OK"})).await?;
     let listed = line["keys"].as_array().map_or(0, Vec::len);
-    check(listed > 0 && line["keys_left_out"] == 200 - listed, "all keys listed or counted", &line)?;
-    let content = std::fs::read_to_string(&log.0).map_err(text)?;
+    assert!(listed > 0, "expected all keys listed or counted: {line:?}");
+    assert_eq!(line["keys_left_out"], 200 - listed, "expected all keys listed or counted: {line:?}");
+    let content = std::fs::read_to_string(&log.0)?;
     let is_plain = |line: &str| !line.contains(|c: char| c.is_control() || c == '\u{2028}');
     let is_bounded = content.lines().all(|line| line.len() < 64 << 10 && is_plain(line));
-    check(is_bounded && content.lines().count() == 5, "five short lines", content)
+    assert!(is_bounded, "expected five short lines: {content:?}");
+    assert_eq!(content.lines().count(), 5, "expected five short lines: {content:?}");
+    Ok(())
 }

@@ -3,17 +3,15 @@
 use std::fs;
 
 use conformance::command::etcdctl;
-use conformance::trial::{self, Trial};
+use conformance::files::{files_ending, flip_bit};
+use conformance::members::{LAST, Members, has_keys, wipe};
+use conformance::observe::{wait_for_exit_without_quorum, wait_for_health};
+use conformance::trial::{Trial, TrialResult};
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{ensure, eventually, http};
 use tokio::net::TcpStream;
-
-use crate::damage::{expect, files_ending, flip_bit};
-use crate::lineages::{has_keys, wait_for_health};
-use crate::lost_data::{LAST, Members};
-use crate::replacement::wipe;
 
 const ADD_AT_ONCE: &str = "--strict-reconfig-check=false";
 const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
@@ -23,67 +21,44 @@ const WAIT_TO_JOIN: &str = "--join-timeout=1h";
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("member_that_knows_its_cluster_bootstraps_none_after_a_restart", |tools| {
-            trial::runtime()?.block_on(restart_all_during_the_wait(tools))
-        }),
-        Trial::old("new_token_bootstraps_a_cluster_beside_the_old_one", |tools| {
-            trial::runtime()?.block_on(bootstrap_with_a_new_token(tools))
-        }),
-        Trial::old("bootstrap_member_with_another_name_replaces_no_member", |tools| {
-            trial::runtime()?.block_on(start_stranger_at_a_members_url(tools))
-        }),
-        Trial::old("first_member_waits_for_a_cluster_that_was_restored_without_it", |tools| {
-            trial::runtime()?.block_on(wipe_first_of_a_restored_cluster(tools))
-        }),
-        Trial::old("new_flags_overrule_the_cluster_that_a_member_remembers", |tools| {
-            trial::runtime()?.block_on(join_another_cluster_after_waiting(tools))
-        }),
-        Trial::old("moved_member_is_confirmed_by_members_that_only_its_flags_list", |tools| {
-            trial::runtime()?.block_on(move_all_while_one_is_down(tools))
-        }),
-        Trial::old("cluster_of_one_warns_of_other_members_in_its_flags", |tools| {
-            trial::runtime()?.block_on(list_others_after_running_alone(tools))
-        }),
-        Trial::old("cluster_of_one_that_has_moved_advises_member_update", |tools| {
-            trial::runtime()?.block_on(move_a_cluster_of_one(tools))
-        }),
-        Trial::old("member_bootstraps_no_cluster_beside_a_silent_pod", |tools| {
-            trial::runtime()?.block_on(start_beside_a_silent_pod(tools))
-        }),
-        Trial::old("force_new_cluster_is_ignored_without_data", |tools| {
-            trial::runtime()?.block_on(force_without_data(tools))
-        }),
-        Trial::old("force_new_cluster_is_refused_beside_a_quorum", |tools| {
-            trial::runtime()?.block_on(force_beside_a_quorum(tools))
-        }),
-        Trial::old("confined_member_restarts_with_its_jwt_key_and_unix_socket", |tools| {
-            trial::runtime()?.block_on(restart_under_confinement(tools))
-        }),
-        Trial::old("member_that_joins_by_a_snapshot_waits_for_no_timeout", |tools| {
-            trial::runtime()?.block_on(join_by_a_snapshot(tools))
-        }),
-        Trial::old("join_timeout_lets_a_member_start_before_it_is_added", |tools| {
-            trial::runtime()?.block_on(start_before_the_addition(tools))
-        }),
-        Trial::old("join_timeout_accepts_other_members_than_the_flags_list", |tools| {
-            trial::runtime()?.block_on(join_after_another_addition(tools))
-        }),
-        Trial::old("join_timeout_joins_a_cluster_of_another_size", |tools| {
-            trial::runtime()?.block_on(scale_like_a_stateful_set(tools))
-        }),
-        Trial::old("join_timeout_joins_members_that_were_restored", |tools| {
-            trial::runtime()?.block_on(restore_two_of_three(tools))
-        }),
-        Trial::old("join_timeout_ends_with_the_usual_error", |tools| {
-            trial::runtime()?.block_on(start_without_an_addition(tools))
-        }),
-        Trial::old("wait_for_all_bootstrap_members_prevents_a_second_cluster", |tools| {
-            trial::runtime()?.block_on(lose_two_directories_while_the_third_is_away(tools))
-        }),
+        Trial::new(
+            "member_that_knows_its_cluster_bootstraps_none_after_a_restart",
+            restart_all_during_the_wait,
+        ),
+        Trial::new("new_token_bootstraps_a_cluster_beside_the_old_one", bootstrap_with_a_new_token),
+        Trial::new("bootstrap_member_with_another_name_replaces_no_member", start_stranger_at_a_members_url),
+        Trial::new(
+            "first_member_waits_for_a_cluster_that_was_restored_without_it",
+            wipe_first_of_a_restored_cluster,
+        ),
+        Trial::new(
+            "new_flags_overrule_the_cluster_that_a_member_remembers",
+            join_another_cluster_after_waiting,
+        ),
+        Trial::new(
+            "moved_member_is_confirmed_by_members_that_only_its_flags_list",
+            move_all_while_one_is_down,
+        ),
+        Trial::new("cluster_of_one_warns_of_other_members_in_its_flags", list_others_after_running_alone),
+        Trial::new("cluster_of_one_that_has_moved_advises_member_update", move_a_cluster_of_one),
+        Trial::new("member_bootstraps_no_cluster_beside_a_silent_pod", start_beside_a_silent_pod),
+        Trial::new("force_new_cluster_is_ignored_without_data", force_without_data),
+        Trial::new("force_new_cluster_is_refused_beside_a_quorum", force_beside_a_quorum),
+        Trial::new("confined_member_restarts_with_its_jwt_key_and_unix_socket", restart_under_confinement),
+        Trial::new("member_that_joins_by_a_snapshot_waits_for_no_timeout", join_by_a_snapshot),
+        Trial::new("join_timeout_lets_a_member_start_before_it_is_added", start_before_the_addition),
+        Trial::new("join_timeout_accepts_other_members_than_the_flags_list", join_after_another_addition),
+        Trial::new("join_timeout_joins_a_cluster_of_another_size", scale_like_a_stateful_set),
+        Trial::new("join_timeout_joins_members_that_were_restored", restore_two_of_three),
+        Trial::new("join_timeout_ends_with_the_usual_error", start_without_an_addition),
+        Trial::new(
+            "wait_for_all_bootstrap_members_prevents_a_second_cluster",
+            lose_two_directories_while_the_third_is_away,
+        ),
     ]
 }
 
-async fn start_beside_a_silent_pod(tools: &Tools) -> Result<(), String> {
+async fn start_beside_a_silent_pod(tools: &Tools) -> TrialResult {
     let mut members = Members::new([tools.ours.as_path()], &[WAIT_TO_JOIN.to_owned()])?;
     let possible = format!("{},m2=http://localhost:{}", members.initial_cluster(), Ports::free().peer);
     members.0[0].set_variable("KEELSON_POSSIBLE_MEMBERS", &possible);
@@ -91,16 +66,17 @@ async fn start_beside_a_silent_pod(tools: &Tools) -> Result<(), String> {
     wait_for_reason(&members.0[0], "a pod that was scaled away").await
 }
 
-async fn force_without_data(tools: &Tools) -> Result<(), String> {
+async fn force_without_data(tools: &Tools) -> TrialResult {
     let mut members = Members::new([tools.ours.as_path(); 3], &[WAIT_FOR_ALL.to_owned()])?;
     members.0[0].add_flag("--force-new-cluster".to_owned());
     members.0[0].spawn()?;
-    wait_for_health(&members.0[0], &[WAIT_FOR_ALL]).await.map(drop)
+    wait_for_health(&members.0[0], &[WAIT_FOR_ALL]).await?;
+    Ok(())
 }
 
-async fn lose_two_directories_while_the_third_is_away(tools: &Tools) -> Result<(), String> {
+async fn lose_two_directories_while_the_third_is_away(tools: &Tools) -> TrialResult {
     const REMINDER: &str = "waiting for another member to confirm this member's ID";
-    async fn start_without_the_first(members: &mut Members) -> Result<(), String> {
+    async fn start_without_the_first(members: &mut Members) -> TrialResult {
         // A member logs the flag after many rounds of requests. Without the flag, it would take part after
         // one.
         let reminders = |server: &Server| {
@@ -111,7 +87,7 @@ async fn lose_two_directories_while_the_third_is_away(tools: &Tools) -> Result<(
         members.0[1..].iter_mut().try_for_each(Server::spawn)?;
         for (server, before) in members.0[1..].iter().zip(before) {
             eventually("the member logs what it waits for", async || {
-                expect(reminders(server) > before, &server.log_end())
+                ensure(reminders(server) > before, &server.log_end())
             })
             .await?;
             wait_for_health(server, &[WAIT_FOR_ALL]).await?;
@@ -136,13 +112,13 @@ async fn lose_two_directories_while_the_third_is_away(tools: &Tools) -> Result<(
     start_without_the_first(&mut members).await?;
     members.0[0].spawn()?;
     for server in &mut members.0[1..] {
-        crate::lineages::wait_for_exit_without_quorum(server).await?;
+        wait_for_exit_without_quorum(server).await?;
     }
     Ok(())
 }
 
 /// The cluster begins with one member. All later ones have flags that would bootstrap a cluster of three.
-async fn scale_like_a_stateful_set(tools: &Tools) -> Result<(), String> {
+async fn scale_like_a_stateful_set(tools: &Tools) -> TrialResult {
     let flags = [WAIT_TO_JOIN, WAIT_FOR_ALL, REPLACE_AT_ONCE, ADD_AT_ONCE].map(String::from);
     let mut members = Members::new([tools.ours.as_path(); 3], &flags)?;
     let (tools, three) = (&tools.with_our_tools(), members.initial_cluster());
@@ -186,15 +162,16 @@ async fn scale_like_a_stateful_set(tools: &Tools) -> Result<(), String> {
     members.0[0].kill();
     wait_for_reason(&members.0[2], "waits for its cluster to have a quorum").await?;
     members.0[0].launch().await?;
-    expect(stores_aside(&members.0[2]) == 0, "the data was moved early")?;
+    assert_eq!(stores_aside(&members.0[2]), 0, "the data was moved early");
     set(&format!("{one},m3={}", members.0[2].peer_url())).await?;
     members.0[2].ready().await?;
     has_keys(tools, &members, 2, "before\nkept\n").await?;
-    expect(stores_aside(&members.0[2]) == 1, "the old data is not kept")
+    assert_eq!(stores_aside(&members.0[2]), 1, "the old data is not kept");
+    Ok(())
 }
 
 /// `archive restore --if-empty` skips the last pod if the others already wait for it.
-async fn restore_two_of_three(tools: &Tools) -> Result<(), String> {
+async fn restore_two_of_three(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
     let source = Server::start(&tools.ours, &[]).await?;
     let backup = source.directory().join("backup.db").display().to_string();
@@ -208,28 +185,30 @@ async fn restore_two_of_three(tools: &Tools) -> Result<(), String> {
         wait_for_reason(&members.0[number], "a new cluster begins only when all").await?;
     }
     members.0[LAST].launch().await?;
-    has_keys(tools, &members, LAST, "saved\nkept\n").await
+    has_keys(tools, &members, LAST, "saved\nkept\n").await?;
+    Ok(())
 }
 
 /// A member that is not started yet, whose flags list `first` and itself.
-fn joiner(tools: &Tools, first: &Server) -> Result<Server, String> {
+fn joiner(tools: &Tools, first: &Server) -> TrialResult<Server> {
     let ports = Ports::free();
     let member = MemberConfig {
         initial_cluster: format!("{}={},new={}", first.name(), first.peer_url(), ports.peer_url()),
         joins: true,
         ..MemberConfig::discovered("new", ports)
     };
-    Server::new(&tools.ours, &[], ports, member)
+    Ok(Server::new(&tools.ours, &[], ports, member)?)
 }
 
-async fn add_learner(tools: &Tools, first: &Server, peer_url: &str) -> Result<(), String> {
+async fn add_learner(tools: &Tools, first: &Server, peer_url: &str) -> TrialResult {
     let urls = format!("--peer-urls={peer_url}");
     let words = ["member", "add", "new", "--learner", &urls];
-    etcdctl(tools, first.address(), &words).await.map(drop)
+    etcdctl(tools, first.address(), &words).await?;
+    Ok(())
 }
 
 /// Waits until `/readyz` fails with this reason, and checks that `/livez` passes.
-async fn wait_for_reason(server: &Server, reason: &str) -> Result<(), String> {
+async fn wait_for_reason(server: &Server, reason: &str) -> TrialResult {
     let get = async |path: &str| {
         let response = http::request(server.ports.at(server.ports.metrics), "GET", path, "").await;
         response.map_err(|error| error.to_string())
@@ -237,21 +216,24 @@ async fn wait_for_reason(server: &Server, reason: &str) -> Result<(), String> {
     eventually("/readyz has the reason", async || {
         let response = get("/readyz").await?;
         let body = String::from_utf8_lossy(&response.body);
-        expect(response.status.starts_with("503") && body.contains(reason), &body)
+        ensure(response.status.starts_with("503") && body.contains(reason), &body)
     })
     .await?;
-    expect(get("/livez").await?.status == "200 OK", "/livez fails")
+    assert_eq!(get("/livez").await?.status, "200 OK", "/livez fails");
+    Ok(())
 }
 
-async fn expect_error(server: &mut Server, error: &str) -> Result<(), String> {
+async fn expect_error(server: &mut Server, error: &str) -> TrialResult {
     server.spawn()?;
     let (status, log) = (server.wait_for_exit().await?, server.log_end());
     let last = log.lines().last().unwrap_or_default();
-    expect(status.code() == Some(1) && last.contains(error), &log)
+    assert_eq!(status.code(), Some(1), "{log}");
+    assert!(last.contains(error), "{log}");
+    Ok(())
 }
 
 /// A restored cluster sends each new member a snapshot, which can cover that member's own publication.
-async fn join_by_a_snapshot(tools: &Tools) -> Result<(), String> {
+async fn join_by_a_snapshot(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
     let mut members = Members::start([tools.ours.as_path()]).await?;
     let backup = members.0[0].directory().join("backup.db").display().to_string();
@@ -266,12 +248,13 @@ async fn join_by_a_snapshot(tools: &Tools) -> Result<(), String> {
     new.add_flag("--election-timeout=50000".to_owned());
     add_learner(tools, &members.0[0], &new.peer_url()).await?;
     new.spawn()?;
-    eventually("the member serves", async || expect(new.has_logged("ready to serve"), &new.log_end()))
+    eventually("the member serves", async || ensure(new.has_logged("ready to serve"), &new.log_end()))
         .await?;
-    expect(new.has_logged("applied snapshot") && !new.has_logged("request timed out"), &new.log_end())
+    assert!(new.has_logged("applied snapshot") && !new.has_logged("request timed out"), "{}", new.log_end());
+    Ok(())
 }
 
-async fn start_before_the_addition(tools: &Tools) -> Result<(), String> {
+async fn start_before_the_addition(tools: &Tools) -> TrialResult {
     const REASONS: [&str; 2] = ["waits for another member to respond", "waits to be added"];
     let ports = Ports::free();
     let mut first = Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))?;
@@ -287,10 +270,11 @@ async fn start_before_the_addition(tools: &Tools) -> Result<(), String> {
     new.ready().await?;
     let lines = new.log_lines();
     let counts = REASONS.map(|reason| lines.iter().filter(|line| line.contains(reason)).count());
-    expect(counts == [1, 1], &lines.join("\n"))
+    assert_eq!(counts, [1, 1], "{}", lines.join("\n"));
+    Ok(())
 }
 
-async fn join_after_another_addition(tools: &Tools) -> Result<(), String> {
+async fn join_after_another_addition(tools: &Tools) -> TrialResult {
     let flags = ["--max-learners=2".to_owned(), ADD_AT_ONCE.to_owned()];
     let first = Server::start(&tools.ours, &flags).await?;
     let mut new = joiner(tools, &first)?;
@@ -301,12 +285,13 @@ async fn join_after_another_addition(tools: &Tools) -> Result<(), String> {
     new.spawn()?;
     eventually("the member has started", async || {
         let list = etcdctl(tools, first.address(), &["member", "list"]).await?;
-        expect(list.contains(", started, new, "), &list)
+        ensure(list.contains(", started, new, "), &list)
     })
-    .await
+    .await?;
+    Ok(())
 }
 
-async fn start_without_an_addition(tools: &Tools) -> Result<(), String> {
+async fn start_without_an_addition(tools: &Tools) -> TrialResult {
     let first = Server::start(&tools.ours, &[]).await?;
     let mut new = joiner(tools, &first)?;
     new.add_flag("--join-timeout=600ms".to_owned());
@@ -316,11 +301,12 @@ async fn start_without_an_addition(tools: &Tools) -> Result<(), String> {
     new.add_flag(WAIT_TO_JOIN.to_owned());
     new.spawn()?;
     wait_for_reason(&new, "waits to be added").await?;
-    new.stop().await.map(drop)
+    new.stop().await?;
+    Ok(())
 }
 
 /// The wiped first member of a grown cluster is not replaced yet, and then starts while the others are down.
-async fn restart_all_during_the_wait(tools: &Tools) -> Result<(), String> {
+async fn restart_all_during_the_wait(tools: &Tools) -> TrialResult {
     let mut members = Members::grow(tools, &tools.ours, &[ADD_AT_ONCE.to_owned()]).await?;
     members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
     wipe(&mut members.0[0])?;
@@ -336,32 +322,34 @@ async fn restart_all_during_the_wait(tools: &Tools) -> Result<(), String> {
     members.0[0].spawn()?;
     wait_for_health(&members.0[0], &["the members of its cluster do not respond"]).await?;
     eventually("the client port refuses connections", async || {
-        expect(TcpStream::connect(members.0[0].address()).await.is_err(), "it accepts one")
+        ensure(TcpStream::connect(members.0[0].address()).await.is_err(), "it accepts one")
     })
     .await?;
-    expect(files_ending(&directory, "")? == files, "the start has created files")?;
+    assert_eq!(files_ending(&directory, "")?, files, "the start has created files");
     members.0[1..].iter_mut().try_for_each(Server::spawn)?;
     members.0[0].ready().await?;
-    has_keys(tools, &members, 0, "before\nkept\n").await
+    has_keys(tools, &members, 0, "before\nkept\n").await?;
+    Ok(())
 }
 
-async fn list_others_after_running_alone(tools: &Tools) -> Result<(), String> {
+async fn list_others_after_running_alone(tools: &Tools) -> TrialResult {
     const WARNING: &str = "this member is a cluster of one, although --initial-cluster lists others";
     let mut server = Server::start(&tools.ours, &[]).await?;
     server.stop().await?;
-    expect(!server.has_logged(WARNING), "it warns without other members")?;
+    assert!(!server.has_logged(WARNING), "it warns without other members");
     let own = format!("{}={}", server.name(), server.peer_url());
     server.add_flag(format!("--initial-cluster={own},other=http://127.0.0.1:1"));
     server.launch().await?;
-    eventually("the member warns", async || expect(server.has_logged(WARNING), &server.log_end())).await
+    eventually("the member warns", async || ensure(server.has_logged(WARNING), &server.log_end())).await?;
+    Ok(())
 }
 
 /// The printed command is run as it is.
-async fn move_a_cluster_of_one(tools: &Tools) -> Result<(), String> {
+async fn move_a_cluster_of_one(tools: &Tools) -> TrialResult {
     const WARNING: &str = "this member is listed with other URLs";
     let mut old = Server::start(&tools.ours, &[]).await?;
     old.stop().await?;
-    expect(!old.has_logged(WARNING), "it warns before it has moved")?;
+    assert!(!old.has_logged(WARNING), "it warns before it has moved");
     let moved = Server::start_with_data(&tools.ours, &old.data_dir(), Ports::free()).await?;
     let warning = eventually("the member warns", async || {
         let mut lines = moved.log_lines().into_iter();
@@ -372,11 +360,12 @@ async fn move_a_cluster_of_one(tools: &Tools) -> Result<(), String> {
     let words: Vec<_> = command.split(' ').skip(1).collect();
     etcdctl(tools, moved.address(), &words).await?;
     let listed = etcdctl(tools, moved.address(), &["member", "list"]).await?;
-    expect(listed.contains(&moved.peer_url()), &listed)
+    assert!(listed.contains(&moved.peer_url()), "{listed}");
+    Ok(())
 }
 
 /// Each machine in turn is emptied, and started with the new token.
-async fn bootstrap_with_a_new_token(tools: &Tools) -> Result<(), String> {
+async fn bootstrap_with_a_new_token(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.etcdctl(tools, 0, &["put", "old", "1"]).await?;
     for number in 0..=LAST {
@@ -394,13 +383,13 @@ async fn bootstrap_with_a_new_token(tools: &Tools) -> Result<(), String> {
     }
     for server in &members.0 {
         wait_for_health(server, &[r#""health":"true","reason":"""#]).await?;
-        expect(!server.has_logged("gives up"), &server.log_end())?;
+        assert!(!server.has_logged("gives up"), "{}", server.log_end());
     }
     Ok(())
 }
 
 /// The stranger's list has the URL of another member too, so it reaches the cluster.
-async fn start_stranger_at_a_members_url(tools: &Tools) -> Result<(), String> {
+async fn start_stranger_at_a_members_url(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     let id = members.id_of(tools, LAST).await?;
     let initial_cluster = members.initial_cluster().replace("m3=", "stranger=");
@@ -410,11 +399,12 @@ async fn start_stranger_at_a_members_url(tools: &Tools) -> Result<(), String> {
     last.add_flag(REPLACE_AT_ONCE.to_owned());
     last.spawn()?;
     wait_for_health(last, &["another name or other initial members"]).await?;
-    expect(members.id_of(tools, LAST).await? == id, "the member was replaced")
+    assert_eq!(members.id_of(tools, LAST).await?, id, "the member was replaced");
+    Ok(())
 }
 
 /// The restore has changed the cluster ID, and the first member's flags list only itself.
-async fn wipe_first_of_a_restored_cluster(tools: &Tools) -> Result<(), String> {
+async fn wipe_first_of_a_restored_cluster(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
     let mut members = Members::grow(tools, &tools.ours, &[ADD_AT_ONCE.to_owned()]).await?;
     let backup = members.0[0].directory().join("backup.db").display().to_string();
@@ -431,10 +421,11 @@ async fn wipe_first_of_a_restored_cluster(tools: &Tools) -> Result<(), String> {
     let replace = async || members.etcdctl(tools, 1, &["member", "replace", "m1"]).await;
     eventually("the member is replaced", replace).await?;
     members.0[0].ready().await?;
-    has_keys(tools, &members, 0, "saved\nkept\n").await
+    has_keys(tools, &members, 0, "saved\nkept\n").await?;
+    Ok(())
 }
 
-async fn join_another_cluster_after_waiting(tools: &Tools) -> Result<(), String> {
+async fn join_another_cluster_after_waiting(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     let other = Server::start(&tools.ours, &[]).await?;
     etcdctl(tools, other.address(), &["put", "other", "1"]).await?;
@@ -451,12 +442,13 @@ async fn join_another_cluster_after_waiting(tools: &Tools) -> Result<(), String>
         ..MemberConfig::discovered("m3", last.ports)
     });
     last.launch().await?;
-    has_keys(tools, &members, LAST, "other\n1\n").await
+    has_keys(tools, &members, LAST, "other\n1\n").await?;
+    Ok(())
 }
 
 /// While the last member is down, the others move to new peer URLs. So its log has no address at which a
 /// member runs.
-async fn move_all_while_one_is_down(tools: &Tools) -> Result<(), String> {
+async fn move_all_while_one_is_down(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
     members.0[LAST].stop().await?;
@@ -472,10 +464,11 @@ async fn move_all_while_one_is_down(tools: &Tools) -> Result<(), String> {
         members.join_existing_as(number);
         members.0[number].launch().await?;
     }
-    has_keys(tools, &members, LAST, "before\nkept\n").await
+    has_keys(tools, &members, LAST, "before\nkept\n").await?;
+    Ok(())
 }
 
-async fn force_beside_a_quorum(tools: &Tools) -> Result<(), String> {
+async fn force_beside_a_quorum(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.0[0].stop().await?;
     eventually("the others write", async || members.etcdctl(tools, 1, &["put", "later", "kept"]).await)
@@ -484,26 +477,28 @@ async fn force_beside_a_quorum(tools: &Tools) -> Result<(), String> {
     first.add_flag("--force-new-cluster".to_owned());
     first.spawn()?;
     let is_refused = !first.wait_for_exit().await?.success() && first.has_logged("but they have a quorum");
-    expect(is_refused, &first.log_end())?;
+    assert!(is_refused, "{}", first.log_end());
     first.add_flag("--force-new-cluster=false".to_owned());
     first.launch().await?;
-    has_keys(tools, &members, 0, "later\nkept\n").await
+    has_keys(tools, &members, 0, "later\nkept\n").await?;
+    Ok(())
 }
 
 /// The member opens its data twice, and can't read the key or bind the socket the second time.
-async fn restart_under_confinement(tools: &Tools) -> Result<(), String> {
+async fn restart_under_confinement(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
-    let elsewhere = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let elsewhere = tempfile::tempdir()?;
     let (key, socket) = (elsewhere.path().join("key"), elsewhere.path().join("socket:0"));
-    fs::write(&key, "a secret").map_err(|error| error.to_string())?;
+    fs::write(&key, "a secret")?;
     let last = &mut members.0[LAST];
     last.stop().await?;
     flip_bit(&last.data_dir().join("member/kv/MANIFEST"), 10)?;
     last.add_flag(format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display()));
     last.add_flag(format!("--listen-client-urls=http://{},unix://{}", last.endpoint(), socket.display()));
     last.launch().await?;
-    expect(last.has_logged("replaced the store"), &last.log_end())?;
-    tokio::net::UnixStream::connect(socket).await.map_err(|error| error.to_string())?;
-    has_keys(tools, &members, LAST, "before\nkept\n").await
+    assert!(last.has_logged("replaced the store"), "{}", last.log_end());
+    tokio::net::UnixStream::connect(socket).await?;
+    has_keys(tools, &members, LAST, "before\nkept\n").await?;
+    Ok(())
 }

@@ -1,15 +1,13 @@
 //! Properties of single calls that scripts can't express: compression, deadlines, revisions in streams, and
 //! the choice of lease IDs.
 
-use std::io::{Read, Write};
+use std::io::Read;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use conformance::grpc_client::channel;
-use conformance::trial::{self, Trial};
-use flate2::Compression;
+use conformance::grpc_client::{channel, compressed};
+use conformance::trial::{Trial, TrialResult};
 use flate2::read::GzDecoder;
-use flate2::write::GzEncoder;
 use grpc::etcdserverpb::lease_client::LeaseClient;
 use prost::Message;
 use proto::etcdserverpb::range_request::SortTarget;
@@ -25,17 +23,17 @@ use testkit::tools::Tools;
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("gzip_requests_get_gzip_responses", gzip),
-        Trial::old("message_limit_applies_to_the_decompressed_size", decompressed_size),
-        Trial::old("unknown_encodings_are_refused", unknown_encodings),
-        Trial::old("deeply_nested_txn_has_too_many_operations", nested_txn),
-        Trial::old("watch_stream_can_be_compressed", compressed_watch),
-        Trial::old("deadline_ends_a_call_and_removes_it_from_the_lock_queue", deadline),
-        Trial::old("deadline_ends_a_stream", stream_deadline),
-        Trial::old("malformed_deadlines_are_refused", malformed_deadlines),
-        Trial::old("range_stream_header_has_the_current_revision", range_stream),
-        Trial::old("range_stream_sorts_each_message", sorted_range_stream),
-        Trial::old("lease_ids_chosen_by_the_server_are_unused", lease_ids),
+        Trial::new("gzip_requests_get_gzip_responses", gzip),
+        Trial::new("message_limit_applies_to_the_decompressed_size", decompressed_size),
+        Trial::new("unknown_encodings_are_refused", unknown_encodings),
+        Trial::new("deeply_nested_txn_has_too_many_operations", nested_txn),
+        Trial::new("watch_stream_can_be_compressed", compressed_watch),
+        Trial::new("deadline_ends_a_call_and_removes_it_from_the_lock_queue", deadline),
+        Trial::new("deadline_ends_a_stream", stream_deadline),
+        Trial::new("malformed_deadlines_are_refused", malformed_deadlines),
+        Trial::new("range_stream_header_has_the_current_revision", range_stream),
+        Trial::new("range_stream_sorts_each_message", sorted_range_stream),
+        Trial::new("lease_ids_chosen_by_the_server_are_unused", lease_ids),
     ]
 }
 
@@ -43,12 +41,6 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const GZIP: (&str, &str) = ("grpc-encoding", "gzip");
-
-pub(crate) fn compressed(message: &[u8]) -> Bytes {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
-    encoder.write_all(message).expect("memory takes everything");
-    framed(1, &encoder.finish().expect("memory takes everything"))
-}
 
 fn decompressed((flag, message): &(u8, Bytes)) -> Vec<u8> {
     assert_eq!(*flag, 1, "it is compressed");
@@ -66,11 +58,9 @@ fn get(key: &str) -> RangeRequest {
 }
 
 /// Starts our server and runs `work` on it.
-fn with_server(tools: &Tools, work: impl AsyncFn(&Server) -> Result<(), String>) -> Result<(), String> {
-    trial::runtime()?.block_on(async {
-        let server = Server::start(&tools.ours, &[]).await?;
-        work(&server).await
-    })
+async fn with_server(tools: &Tools, work: impl AsyncFn(&Server) -> TrialResult) -> TrialResult {
+    let server = Server::start(&tools.ours, &[]).await?;
+    work(&server).await
 }
 
 async fn call(
@@ -82,7 +72,7 @@ async fn call(
     raw_grpc::call(at, path, headers, &[message], false, usize::MAX).await
 }
 
-fn gzip(tools: &Tools) -> Result<(), String> {
+async fn gzip(tools: &Tools) -> TrialResult {
     with_server(tools, async |server| {
         let at = server.address();
         // The larger value is compressed on another thread.
@@ -93,8 +83,7 @@ fn gzip(tools: &Tools) -> Result<(), String> {
             let found = call(at, RANGE, &[GZIP], compressed(&get("a").encode_to_vec())).await?;
             assert_eq!(found.grpc_status().0, "0");
             assert_eq!(found.headers.get("grpc-encoding").map(|value| value.as_bytes()), Some(&b"gzip"[..]));
-            let found = RangeResponse::decode(&decompressed(&found.messages[0])[..])
-                .map_err(|error| error.to_string())?;
+            let found = RangeResponse::decode(&decompressed(&found.messages[0])[..])?;
             assert_eq!(found.kvs[0].value, value);
         }
         // With this header, a message may still be uncompressed.
@@ -105,12 +94,13 @@ fn gzip(tools: &Tools) -> Result<(), String> {
         assert_eq!((found.messages[0].0, found.headers.get("grpc-encoding")), (0, None));
         Ok(())
     })
+    .await
 }
 
 /// The largest message with the default settings.
 const MESSAGE_BYTES_MAX: usize = (3 << 19) + (512 << 10);
 
-fn decompressed_size(tools: &Tools) -> Result<(), String> {
+async fn decompressed_size(tools: &Tools) -> TrialResult {
     with_server(tools, async |server| {
         let text = format!("grpc: received message after decompression larger than max {MESSAGE_BYTES_MAX}");
         for size in [MESSAGE_BYTES_MAX + 1, 256 << 20] {
@@ -127,9 +117,10 @@ fn decompressed_size(tools: &Tools) -> Result<(), String> {
         assert!(text.starts_with("grpc: failed to decompress the message: "), "{text}");
         Ok(())
     })
+    .await
 }
 
-fn unknown_encodings(tools: &Tools) -> Result<(), String> {
+async fn unknown_encodings(tools: &Tools) -> TrialResult {
     with_server(tools, async |server| {
         for encoding in ["deflate", "br"] {
             let refused =
@@ -143,11 +134,12 @@ fn unknown_encodings(tools: &Tools) -> Result<(), String> {
         assert_eq!(response.grpc_status().0, "0");
         Ok(())
     })
+    .await
 }
 
 /// The decoder gives up at a depth of 50. With a subtype, the call takes tonic's path instead of the direct
 /// one.
-fn nested_txn(tools: &Tools) -> Result<(), String> {
+async fn nested_txn(tools: &Tools) -> TrialResult {
     let nest = |inner, _| TxnRequest {
         success: vec![RequestOp { request: Some(request_op::Request::RequestTxn(inner)) }],
         ..TxnRequest::default()
@@ -163,6 +155,7 @@ fn nested_txn(tools: &Tools) -> Result<(), String> {
         }
         Ok(())
     })
+    .await
 }
 
 fn watch(key: &str) -> WatchRequest {
@@ -171,7 +164,7 @@ fn watch(key: &str) -> WatchRequest {
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
-fn compressed_watch(tools: &Tools) -> Result<(), String> {
+async fn compressed_watch(tools: &Tools) -> TrialResult {
     with_server(tools, async |server| {
         let at = server.address();
         call(at, PUT, &[], uncompressed(&put("a", "1"))).await?;
@@ -180,12 +173,13 @@ fn compressed_watch(tools: &Tools) -> Result<(), String> {
         let responses =
             stream.messages.iter().map(|message| WatchResponse::decode(&decompressed(message)[..]));
         let responses: Result<Vec<_>, _> = responses.collect();
-        let responses = responses.map_err(|error| error.to_string())?;
+        let responses = responses?;
         assert!(responses[0].created);
         let events: usize = responses.iter().map(|response| response.events.len()).sum();
         assert_eq!(events, 1);
         Ok(())
     })
+    .await
 }
 
 /// The gRPC status of a call whose deadline has passed.
@@ -193,13 +187,13 @@ fn deadline_exceeded() -> (String, String) {
     ("4".into(), "context deadline exceeded".into())
 }
 
-fn deadline(tools: &Tools) -> Result<(), String> {
+async fn deadline(tools: &Tools) -> TrialResult {
     with_server(tools, async |server| {
         let at = server.address();
         let mut leases = LeaseClient::new(channel(at));
         for id in [7, 8, 9] {
             let grant = LeaseGrantRequest { ttl: 3600, id };
-            leases.lease_grant(grant).await.map_err(|error| error.to_string())?;
+            leases.lease_grant(grant).await?;
         }
         let lock = |lease| uncompressed(&LockRequest { name: "l".into(), lease });
         let path = "/v3lockpb.Lock/Lock";
@@ -217,9 +211,10 @@ fn deadline(tools: &Tools) -> Result<(), String> {
         assert_eq!((locked?.grpc_status().0, unlocked?.grpc_status().0), ("0".into(), "0".into()));
         Ok(())
     })
+    .await
 }
 
-fn stream_deadline(tools: &Tools) -> Result<(), String> {
+async fn stream_deadline(tools: &Tools) -> TrialResult {
     with_server(tools, async |server| {
         let at = server.address();
         let timeout = [("grpc-timeout", "300m")];
@@ -235,9 +230,10 @@ fn stream_deadline(tools: &Tools) -> Result<(), String> {
         }
         Ok(())
     })
+    .await
 }
 
-fn malformed_deadlines(tools: &Tools) -> Result<(), String> {
+async fn malformed_deadlines(tools: &Tools) -> TrialResult {
     with_server(tools, async |server| {
         for (timeout, problem) in [
             ("S", "transport: timeout string is too short: \"S\""),
@@ -254,9 +250,10 @@ fn malformed_deadlines(tools: &Tools) -> Result<(), String> {
         }
         Ok(())
     })
+    .await
 }
 
-fn range_stream(tools: &Tools) -> Result<(), String> {
+async fn range_stream(tools: &Tools) -> TrialResult {
     with_server(tools, async |server| {
         let at = server.address();
         for _ in 0..7 {
@@ -266,7 +263,7 @@ fn range_stream(tools: &Tools) -> Result<(), String> {
             let range = RangeRequest { revision, count_only, ..get("a") };
             let response = call(at, "/etcdserverpb.KV/RangeStream", &[], uncompressed(&range)).await?;
             let last = response.messages.last().ok_or("no message")?;
-            let last = RangeStreamResponse::decode(&last.1[..]).map_err(|error| error.to_string())?;
+            let last = RangeStreamResponse::decode(&last.1[..])?;
             let last = last.range_response.unwrap_or_default();
             assert_eq!(last.header.unwrap_or_default().revision, 8, "{range:?}");
             if let (5, Some(kv)) = (revision, last.kvs.first()) {
@@ -275,10 +272,11 @@ fn range_stream(tools: &Tools) -> Result<(), String> {
         }
         Ok(())
     })
+    .await
 }
 
 /// Requests with a sort target but without a sort order.
-fn sorted_range_stream(tools: &Tools) -> Result<(), String> {
+async fn sorted_range_stream(tools: &Tools) -> TrialResult {
     with_server(tools, async |server| {
         let at = server.address();
         for (key, value) in [("a", "2"), ("b", "3"), ("c", "1"), ("a", "2")] {
@@ -296,7 +294,7 @@ fn sorted_range_stream(tools: &Tools) -> Result<(), String> {
                     RangeRequest { range_end: "d".into(), sort_target: target.into(), keys_only, ..get("a") };
                 let response = call(at, "/etcdserverpb.KV/RangeStream", &[], uncompressed(&range)).await?;
                 let first = response.messages.first().ok_or("no message")?;
-                let first = RangeStreamResponse::decode(&first.1[..]).map_err(|error| error.to_string())?;
+                let first = RangeStreamResponse::decode(&first.1[..])?;
                 let kvs = first.range_response.unwrap_or_default().kvs;
                 let found: Vec<u8> = kvs.iter().flat_map(|kv| kv.key.to_vec()).collect();
                 assert_eq!(found, keys.as_bytes(), "{range:?}");
@@ -305,10 +303,11 @@ fn sorted_range_stream(tools: &Tools) -> Result<(), String> {
         }
         Ok(())
     })
+    .await
 }
 
 /// The server uses consecutive IDs. Here the next ones are already in use.
-fn lease_ids(tools: &Tools) -> Result<(), String> {
+async fn lease_ids(tools: &Tools) -> TrialResult {
     const USED_IDS: i64 = 500;
     with_server(tools, async |server| {
         let mut leases = LeaseClient::new(channel(server.address()));
@@ -327,4 +326,5 @@ fn lease_ids(tools: &Tools) -> Result<(), String> {
         }
         Ok(())
     })
+    .await
 }

@@ -1,13 +1,12 @@
 //! What client libraries and scripts rely on, beyond the responses to single calls.
 
-use std::error::Error;
 use std::net::SocketAddr;
 
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::command::etcdctl;
 use conformance::grpc_client::channel;
-use conformance::trial::{self, Trial};
+use conformance::trial::{Trial, TrialResult};
 use futures_util::{StreamExt, stream};
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::lease_client::LeaseClient;
@@ -21,15 +20,10 @@ use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 use testkit::{eventually, http};
 
-type Outcome<T = ()> = Result<T, Box<dyn Error>>;
-
 pub(crate) fn trials() -> Vec<Trial> {
     macro_rules! trials {
         ($($work:ident),* $(,)?) => {
-            vec![$(Trial::old(stringify!($work), |tools: &Tools| {
-                let outcome = trial::runtime()?.block_on($work(&tools.with_our_tools()));
-                outcome.map_err(|error| error.to_string())
-            })),*]
+            vec![$(Trial::new(stringify!($work), async |tools| $work(&tools.with_our_tools()).await)),*]
         };
     }
     trials![
@@ -67,31 +61,31 @@ fn create(start_revision: i64) -> WatchRequest {
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
-async fn wait_for_line(server: &Server, text: &str) -> Outcome {
+async fn wait_for_line(server: &Server, text: &str) -> TrialResult {
     let logged = async || server.has_logged(text).then_some(()).ok_or_else(|| server.log_end());
     Ok(eventually(text, logged).await?)
 }
 
-async fn wait_for_limit(server: &Server, name: &str) -> Outcome {
+async fn wait_for_limit(server: &Server, name: &str) -> TrialResult {
     wait_for_line(server, &format!(r#""a limit was reached","limit":"{name}""#)).await
 }
 
 /// The exit status of `etcdctl` is ignored, and both its outputs are returned.
-async fn printed(tools: &Tools, endpoint: SocketAddr, words: &[&str]) -> Outcome<(String, String)> {
+async fn printed(tools: &Tools, endpoint: SocketAddr, words: &[&str]) -> TrialResult<(String, String)> {
     let mut command = tokio::process::Command::new(&tools.etcdctl);
     let output = command.arg(format!("--endpoints={endpoint}")).args(words).output().await?;
     Ok((String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?))
 }
 
 /// The IDs of the findings of `doctor`.
-async fn findings(tools: &Tools, endpoint: SocketAddr) -> Outcome<Vec<Value>> {
+async fn findings(tools: &Tools, endpoint: SocketAddr) -> TrialResult<Vec<Value>> {
     let (report, _) = printed(tools, endpoint, &["doctor", "-w", "json"]).await?;
     let report: Value = serde_json::from_str(&report)?;
     let findings = report["findings"].as_array().ok_or("no findings")?;
     Ok(findings.iter().map(|finding| finding["id"].clone()).collect())
 }
 
-async fn gateway_watch_can_resume_after_every_header(tools: &Tools) -> Outcome {
+async fn gateway_watch_can_resume_after_every_header(tools: &Tools) -> TrialResult {
     const LAST: i64 = 41;
     let server = Server::start(&tools.ours, &[]).await?;
     let mut kv = KvClient::new(channel(server.address()));
@@ -117,7 +111,7 @@ async fn gateway_watch_can_resume_after_every_header(tools: &Tools) -> Outcome {
     Ok(())
 }
 
-async fn gateway_watch_ends_with_an_error_when_the_member_stops(tools: &Tools) -> Outcome {
+async fn gateway_watch_ends_with_an_error_when_the_member_stops(tools: &Tools) -> TrialResult {
     // HTTP is on the usual port, where the test waits for the member's health.
     let ports = Ports::free();
     let address = ports.at(ports.client);
@@ -140,7 +134,7 @@ async fn gateway_watch_ends_with_an_error_when_the_member_stops(tools: &Tools) -
 }
 
 /// jetcd 0.8.5 closes a watcher by cancelling it and ending its side of the stream.
-async fn closed_watchers_free_their_streams(tools: &Tools) -> Outcome {
+async fn closed_watchers_free_their_streams(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &["--max-concurrent-streams=4".into()]).await?;
     let mut watches = WatchClient::new(channel(server.address()));
     for _ in 0..10 {
@@ -156,7 +150,7 @@ async fn closed_watchers_free_their_streams(tools: &Tools) -> Outcome {
     Ok(())
 }
 
-async fn limit_of_streams_is_logged(tools: &Tools) -> Outcome {
+async fn limit_of_streams_is_logged(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &["--max-concurrent-streams=1".into()]).await?;
     let mut watches = WatchClient::new(channel(server.address()));
     let _open = watches.watch(stream::iter([create(0)])).await?;
@@ -167,7 +161,7 @@ async fn limit_of_streams_is_logged(tools: &Tools) -> Outcome {
     .await
 }
 
-async fn limit_of_watchers_is_logged(tools: &Tools) -> Outcome {
+async fn limit_of_watchers_is_logged(tools: &Tools) -> TrialResult {
     const WATCHERS_MAX: usize = 100_000;
     let server = Server::start(&tools.ours, &[]).await?;
     let mut watches = WatchClient::new(channel(server.address()));
@@ -187,7 +181,7 @@ async fn limit_of_watchers_is_logged(tools: &Tools) -> Outcome {
     wait_for_limit(&server, "watchers of a stream").await
 }
 
-async fn limits_of_size_are_logged(tools: &Tools) -> Outcome {
+async fn limits_of_size_are_logged(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &["--max-request-bytes=10000".into()]).await?;
     let mut kv = KvClient::new(channel(server.address()));
     for (value_bytes, limit) in [(20_000, "request"), (600_000, "gRPC message")] {
@@ -199,7 +193,7 @@ async fn limits_of_size_are_logged(tools: &Tools) -> Outcome {
     wait_for_limit(&server, "JSON request").await
 }
 
-async fn limit_of_size_is_logged_within_a_stream(tools: &Tools) -> Outcome {
+async fn limit_of_size_is_logged_within_a_stream(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &["--max-request-bytes=10000".into()]).await?;
     let oversized = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
@@ -213,7 +207,7 @@ async fn limit_of_size_is_logged_within_a_stream(tools: &Tools) -> Outcome {
     wait_for_limit(&server, "gRPC message").await
 }
 
-async fn limit_of_logins_is_logged(tools: &Tools) -> Outcome {
+async fn limit_of_logins_is_logged(tools: &Tools) -> TrialResult {
     const LINE: &str = "refusing logins after too many wrong passwords";
     let server = Server::start(&tools.ours, &["--bcrypt-cost=4".into()]).await?;
     printed(tools, server.address(), &["user", "add", "root:secret"]).await?;
@@ -225,7 +219,7 @@ async fn limit_of_logins_is_logged(tools: &Tools) -> Outcome {
     wait_for_line(&server, LINE).await
 }
 
-async fn watch_from_a_future_revision_is_reported(tools: &Tools) -> Outcome {
+async fn watch_from_a_future_revision_is_reported(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
     let mut watches = WatchClient::new(channel(server.address()));
     let mut next = watches.watch(stream::iter([create(2)])).await?.into_inner();
@@ -240,7 +234,7 @@ async fn watch_from_a_future_revision_is_reported(tools: &Tools) -> Outcome {
     Ok(())
 }
 
-async fn leader_renews_a_lease_while_it_applies_a_long_entry(tools: &Tools) -> Outcome {
+async fn leader_renews_a_lease_while_it_applies_a_long_entry(tools: &Tools) -> TrialResult {
     const OPERATIONS: usize = 128;
     let flags = ["--election-timeout=5000".to_owned()];
     let cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
@@ -280,7 +274,7 @@ async fn leader_renews_a_lease_while_it_applies_a_long_entry(tools: &Tools) -> O
     Ok(overtaken?)
 }
 
-async fn member_without_a_leader_names_the_cause_and_logs_its_backlog(tools: &Tools) -> Outcome {
+async fn member_without_a_leader_names_the_cause_and_logs_its_backlog(tools: &Tools) -> TrialResult {
     let [left, mut other] = Server::start_pair(&tools.ours, |_| ()).await?;
     other.kill();
     let mut leases = LeaseClient::new(channel(left.address()));
@@ -297,7 +291,7 @@ async fn member_without_a_leader_names_the_cause_and_logs_its_backlog(tools: &To
     wait_for_limit(&left, "proposals not yet applied").await
 }
 
-async fn learner_can_be_defragmented(tools: &Tools) -> Outcome {
+async fn learner_can_be_defragmented(tools: &Tools) -> TrialResult {
     let mut cluster = Cluster::start(Network::relayed()?, &[&tools.ours], &[]).await?;
     let learner = cluster.add(&tools.ours, true).await?;
     let printed = etcdctl(tools, cluster.address(learner), &["defrag"]).await?;
@@ -305,14 +299,14 @@ async fn learner_can_be_defragmented(tools: &Tools) -> Outcome {
     Ok(())
 }
 
-async fn fields_of_a_status_have_the_term_once(tools: &Tools) -> Outcome {
+async fn fields_of_a_status_have_the_term_once(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
     let fields = etcdctl(tools, server.address(), &["endpoint", "status", "-w", "fields"]).await?;
     assert_eq!(fields.matches("RaftTerm").count(), 1, "{fields}");
     Ok(())
 }
 
-async fn second_voter_comes_with_a_warning(tools: &Tools) -> Outcome {
+async fn second_voter_comes_with_a_warning(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
     for (is_learner, is_warned) in [("--learner=true", false), ("--learner=false", true)] {
         let url = format!("--peer-urls=http://127.0.0.1:{}", Ports::next());
@@ -324,12 +318,11 @@ async fn second_voter_comes_with_a_warning(tools: &Tools) -> Outcome {
     Ok(())
 }
 
-async fn doctor_asks_a_member_about_those_that_it_cannot_reach(tools: &Tools) -> Outcome {
+async fn doctor_asks_a_member_about_those_that_it_cannot_reach(tools: &Tools) -> TrialResult {
     let closed = format!("--advertise-client-urls=http://127.0.0.1:{}", Ports::next());
     let [reached, hidden] = Server::start_pair(&tools.ours, |[_, hidden]| hidden.add_flag(closed)).await?;
     let is_out_of_reach = async || {
-        let ids = findings(tools, reached.address()).await;
-        let ids = ids.map_err(|error| error.to_string())?;
+        let ids = findings(tools, reached.address()).await.map_err(|error| format!("{error:?}"))?;
         let is_right = ids.contains(&"out-of-reach".into()) && !ids.contains(&"no-response".into());
         is_right.then_some(()).ok_or_else(|| format!("{ids:?}"))
     };

@@ -11,25 +11,21 @@
 //!   their order (1).
 //! * `KEELSON_FAULTS=KillLeader,Snapshot` selects faults.
 
-use conformance::cluster::namespaces;
+use conformance::cluster::faults::NetworkKind::{Namespaces, Relays};
+use conformance::cluster::faults::{self, ALL_FAULTS, Fault, Members, NetworkKind, SOME_FAULTS};
+use conformance::cluster::network::Network;
 use conformance::script;
-use conformance::trial::{self, Trial, TrialError, number};
+use conformance::trial::{self, Trial, TrialResult, number};
 use testkit::tools::Tools;
 
-use self::faults::NetworkKind::{Namespaces, Relays};
-use self::faults::{ALL_FAULTS, Fault, Members, NetworkKind, SOME_FAULTS};
-
 mod elections;
-pub(crate) mod faults;
 mod full_store;
 mod health;
-pub(crate) mod kept_data;
 mod lagging_peers;
-pub(crate) mod lease_holder;
 mod migration;
 mod missing_changes;
 mod renewals;
-pub(crate) mod slow_disk;
+mod slow_disk;
 mod users;
 
 pub(crate) fn trials() -> Vec<Trial> {
@@ -77,12 +73,14 @@ fn default_trials() -> Vec<Trial> {
     trials.extend(renewals::trials());
     trials.push(fill_store("full_store_opens_again_by_itself", 3));
     trials.push(fill_store("full_store_with_two_etcd_members_opens_again", 1));
-    trials.push(Trial::old("nospace_is_cleared_while_a_member_is_down", |tools| {
-        trial::runtime()?.block_on(full_store::fill_and_empty_while_a_member_is_down(tools))
-    }));
-    trials.push(Trial::old("uncompressed_copies_stop_no_writes_by_surprise", |tools| {
-        trial::runtime()?.block_on(full_store::fill_with_compressible_data(tools))
-    }));
+    trials.push(Trial::new(
+        "nospace_is_cleared_while_a_member_is_down",
+        full_store::fill_and_empty_while_a_member_is_down,
+    ));
+    trials.push(Trial::new(
+        "uncompressed_copies_stop_no_writes_by_surprise",
+        full_store::fill_with_compressible_data,
+    ));
     trials.push(slow_down_disk("leader_with_slow_disk_hands_over", 3));
     trials.push(slow_down_disk("leader_with_slow_disk_hands_over_to_etcd_member", 1));
     trials.push(return_after_compaction("returning_member_gets_only_missing_changes_despite_restart", 3));
@@ -93,25 +91,25 @@ fn default_trials() -> Vec<Trial> {
         ("follower_catches_up_from_a_restarted_leader", false),
         ("etcd_follower_catches_up_from_a_restarted_leader", true),
     ] {
-        let work = move |tools: &Tools| {
+        let work = async move |tools: &Tools| {
             let follower = if is_etcd { &tools.reference } else { &tools.ours };
             let binaries = [tools.ours.as_path(), &tools.ours, follower];
-            trial::runtime()?.block_on(lagging_peers::catch_up_from_restarted_leader(binaries))
+            lagging_peers::catch_up_from_restarted_leader(binaries).await
         };
-        trials.push(Trial::old(name, work).with_etcd_if(is_etcd));
+        trials.push(Trial::new(name, work).with_etcd_if(is_etcd));
     }
     trials.push(
-        Trial::old("snapshot_from_replaying_etcd_leader_is_used", |tools| {
-            trial::runtime()?.block_on(lagging_peers::receive_snapshot_from_replaying_leader(tools))
-        })
+        Trial::new(
+            "snapshot_from_replaying_etcd_leader_is_used",
+            lagging_peers::receive_snapshot_from_replaying_leader,
+        )
         .with_etcd(),
     );
-    trials.push(Trial::old("leader_reports_the_progress_of_a_new_member", |tools| {
-        trial::runtime()?.block_on(missing_changes::send_to_new(tools))
-    }));
-    trials.push(Trial::old("new_member_receives_and_stores_compressed_changes", |tools| {
-        trial::runtime()?.block_on(missing_changes::send_compressed(tools))
-    }));
+    trials.push(Trial::new("leader_reports_the_progress_of_a_new_member", missing_changes::send_to_new));
+    trials.push(Trial::new(
+        "new_member_receives_and_stores_compressed_changes",
+        missing_changes::send_compressed,
+    ));
     trials.extend(script::trials::with_etcd("cluster"));
     trials
 }
@@ -177,79 +175,77 @@ fn run_with_faults(
     members: Members,
     faults: impl FnOnce(u64) -> Result<Vec<Fault>, String> + Send + 'static,
 ) -> Trial {
-    let work = move |tools: &Tools| {
-        if network == Namespaces {
-            namespaces::Namespaces::check_support().map_err(TrialError::Unsupported)?;
-        }
+    let work = async move |tools: &Tools| {
         let seed = number("KEELSON_FAULT_SEED", 1) as u64;
         let faults = faults(seed)?;
-        let report = faults::run(tools, network, members, &faults, seed)?;
-        println!("{} faults: {report:?}", faults.len());
-        Ok::<_, TrialError>(())
+        match network {
+            Relays => inject(tools, Network::relayed()?, members, &faults, seed).await,
+            Namespaces => trial::in_namespaces(async |namespaces| {
+                inject(tools, Network::Namespaces(namespaces), members, &faults, seed).await
+            }),
+        }
     };
-    Trial::old(name, work).with_etcd_if(members.ours < 3)
+    Trial::new(name, work).with_etcd_if(members.ours < 3)
+}
+
+async fn inject(
+    tools: &Tools,
+    network: Network,
+    members: Members,
+    faults: &[Fault],
+    seed: u64,
+) -> TrialResult {
+    let report = faults::run(tools, network, members, faults, seed).await?;
+    println!("{} faults: {report:?}", faults.len());
+    Ok(())
 }
 
 /// Changes users on all members of a cluster, `ours` of which are Keelson's.
 fn change_users(name: &str, ours: usize) -> Trial {
-    let work = move |tools: &Tools| {
-        let shared = users::change_at_all_members(tools, tools.member_binaries(ours));
-        trial::runtime()?.block_on(shared)
-    };
-    Trial::old(name, work).with_etcd_if(ours < 3)
+    let work =
+        async move |tools: &Tools| users::change_at_all_members(tools, tools.member_binaries(ours)).await;
+    Trial::new(name, work).with_etcd_if(ours < 3)
 }
 
 /// Changes users while members take snapshots after every `snapshot_count` entries.
 fn change_users_during_snapshots(name: &str, snapshot_count: usize) -> Trial {
-    let work = move |tools: &Tools| {
-        let kept = users::change_during_snapshots(tools, &tools.ours, snapshot_count);
-        trial::runtime()?.block_on(kept)
-    };
-    Trial::old(name, work)
+    let work =
+        async move |tools: &Tools| users::change_during_snapshots(tools, &tools.ours, snapshot_count).await;
+    Trial::new(name, work)
 }
 
 /// Fills the stores of a cluster, `ours` members of which are Keelson's, and deletes the keys.
 fn fill_store(name: &str, ours: usize) -> Trial {
-    let work = move |tools: &Tools| {
-        let filled = full_store::fill_and_empty(tools, tools.member_binaries(ours));
-        trial::runtime()?.block_on(filled)
-    };
-    Trial::old(name, work).with_etcd_if(ours < 3)
+    let work =
+        async move |tools: &Tools| full_store::fill_and_empty(tools, tools.member_binaries(ours)).await;
+    Trial::new(name, work).with_etcd_if(ours < 3)
 }
 
 /// Slows down the disk of the leader of three members, `ours` of which are Keelson's.
 fn slow_down_disk(name: &str, ours: usize) -> Trial {
-    let work = move |tools: &Tools| {
-        let moved = slow_disk::hand_over(tools, tools.member_binaries(ours));
-        trial::runtime()?.block_on(moved)
-    };
-    Trial::old(name, work).with_etcd_if(ours < 3)
+    let work = async move |tools: &Tools| slow_disk::hand_over(tools, tools.member_binaries(ours)).await;
+    Trial::new(name, work).with_etcd_if(ours < 3)
 }
 
 /// Stops a member until the others no longer have the log entries that it needs: one of etcd, if not all are
 /// ours.
 fn return_after_compaction(name: &str, ours: usize) -> Trial {
-    let work = move |tools: &Tools| {
-        let returned = async {
-            match ours {
-                3 => missing_changes::send_to_ours(tools).await,
-                _ => missing_changes::send_to_etcd(tools).await,
-            }
-        };
-        trial::runtime()?.block_on(returned)
+    let work = async move |tools: &Tools| match ours {
+        3 => missing_changes::send_to_ours(tools).await,
+        _ => missing_changes::send_to_etcd(tools).await,
     };
-    Trial::old(name, work).with_etcd_if(ours < 3)
+    Trial::new(name, work).with_etcd_if(ours < 3)
 }
 
 /// Replaces one of five members, the last `ours` of which are Keelson's, while the first one lags.
 fn join_beside_lagging_member(name: &str, ours: usize) -> Trial {
-    let work = move |tools: &Tools| {
+    let work = async move |tools: &Tools| {
         let binaries = std::array::from_fn(|number| {
             if number < 5 - ours { tools.reference.as_path() } else { tools.ours.as_path() }
         });
-        trial::runtime()?.block_on(lagging_peers::join_beside_lagging_member(binaries))
+        lagging_peers::join_beside_lagging_member(binaries).await
     };
-    Trial::old(name, work).with_etcd_if(ours < 5)
+    Trial::new(name, work).with_etcd_if(ours < 5)
 }
 
 fn fault_by_name(name: &str) -> Result<Fault, String> {
@@ -259,11 +255,11 @@ fn fault_by_name(name: &str) -> Result<Fault, String> {
 
 /// Migrates a cluster of etcd to Keelson and back.
 fn migrate(name: &str, members: usize) -> Trial {
-    let work = move |tools: &Tools| {
+    let work = async move |tools: &Tools| {
         let seed = number("KEELSON_FAULT_SEED", 1) as u64;
-        let report = trial::runtime()?.block_on(migration::migrate_and_back(tools, members, seed))?;
+        let report = migration::migrate_and_back(tools, members, seed).await?;
         println!("there and back: {report:?}");
-        Ok::<_, String>(())
+        Ok(())
     };
-    Trial::old(name, work).with_etcd()
+    Trial::new(name, work).with_etcd()
 }

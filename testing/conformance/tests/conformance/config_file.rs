@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use conformance::trial::{self, Trial};
+use conformance::trial::{Trial, TrialResult};
 use testkit::http;
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
@@ -22,11 +22,8 @@ fn with_addresses(file: &str, directory: &Path, ports: Ports) -> String {
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("config_file_has_the_same_effect_as_with_etcd", |tools| {
-            trial::runtime()?.block_on(compare_effects(tools))
-        })
-        .with_etcd(),
-        Trial::old("invalid_config_files_are_refused_except_known_ones", compare_refusals).with_etcd(),
+        Trial::new("config_file_has_the_same_effect_as_with_etcd", compare_effects).with_etcd(),
+        Trial::new("invalid_config_files_are_refused_except_known_ones", compare_refusals).with_etcd(),
     ]
 }
 
@@ -66,15 +63,13 @@ host-whitelist: 'a.example,127.0.0.1'
 ";
 
 /// Starts both servers with each file, and compares their behavior.
-pub(crate) async fn compare_effects(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn compare_effects(tools: &Tools) -> TrialResult {
     let json = json(MEMBER_SETTINGS, "\"max-txn-ops\": 2, \"enable-grpc-gateway\": true, \"cors\": \"\"");
     for file in [[MEMBER_SETTINGS, YAML].concat(), [MEMBER_SETTINGS, YAML_1_1].concat(), json] {
         let ports = Ports::free();
         let reference = visible_effects(&tools.reference, &file, ports).await?;
         let ours = visible_effects(&tools.ours, &file, ports).await?;
-        if reference != ours {
-            return Err(format!("of this file\n{file}\netcd makes\n{reference:#?}\nand ours\n{ours:#?}"));
-        }
+        assert_eq!(reference, ours, "of this file\n{file}\netcd makes\n{reference:#?}\nand ours\n{ours:#?}");
     }
     Ok(())
 }
@@ -87,10 +82,10 @@ fn json(lines: &str, more: &str) -> String {
 }
 
 /// Starts a server with a file, and returns those effects of the settings that clients can see.
-async fn visible_effects(binary: &Path, file: &str, ports: Ports) -> Result<Vec<String>, String> {
+async fn visible_effects(binary: &Path, file: &str, ports: Ports) -> TrialResult<Vec<String>> {
     let mut server = Server::new(binary, &[], ports, MemberConfig::alone(ports))?;
     let path = server.directory().join("etcd.yml");
-    fs::write(&path, with_addresses(file, server.directory(), ports)).map_err(|e| e.to_string())?;
+    fs::write(&path, with_addresses(file, server.directory(), ports))?;
     server.add_flag(format!("--config-file={}", path.display()));
     server.launch().await?;
     let member_list = ("/v3/cluster/member/list", "{}".to_owned());
@@ -112,8 +107,7 @@ async fn visible_effects(binary: &Path, file: &str, ports: Ports) -> Result<Vec<
             comparable_response(&server, "/v3/maintenance/status", headers, "").await?
         ));
     }
-    let metrics = http::request(ports.at(ports.metrics), "GET", "/metrics", "").await;
-    let metrics = metrics.map_err(|e| e.to_string())?;
+    let metrics = http::request(ports.at(ports.metrics), "GET", "/metrics", "").await?;
     let has = |name: &str| String::from_utf8_lossy(&metrics.body).contains(name);
     effects.push(format!("times of calls: {}", has("grpc_server_handling_seconds")));
     let log = fs::read_to_string(server.directory().join("own.log")).unwrap_or_default();
@@ -125,16 +119,10 @@ async fn visible_effects(binary: &Path, file: &str, ports: Ports) -> Result<Vec<
 
 /// Sends a request, and returns the part of the response that is the same for both servers. The fields of a
 /// status differ between releases, and so does the HTTP status of a request from a foreign origin.
-async fn comparable_response(
-    server: &Server,
-    path: &str,
-    headers: &str,
-    body: &str,
-) -> Result<String, String> {
+async fn comparable_response(server: &Server, path: &str, headers: &str, body: &str) -> TrialResult<String> {
     let at = server.address();
-    let stream = TcpStream::connect(at).await.map_err(|e| e.to_string())?;
-    let response = http::exchange(stream, at, "POST", path, headers, body).await;
-    let response = response.map_err(|e| e.to_string())?;
+    let stream = TcpStream::connect(at).await?;
+    let response = http::exchange(stream, at, "POST", path, headers, body).await?;
     let allowed = response.header("access-control-allow-origin");
     Ok(match headers {
         "" => format!("{} {}", response.status, String::from_utf8_lossy(&response.body).replace(", ", ",")),
@@ -161,28 +149,39 @@ const REFUSED: [(&str, bool); 12] = [
 
 /// Starts both servers with each invalid setting. Where ours accepts the setting, it ends as well, because
 /// its peer port is in use.
-pub(crate) fn compare_refusals(tools: &Tools) -> Result<(), String> {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").map_err(|e| e.to_string())?;
-    let port = listener.local_addr().map_err(|e| e.to_string())?.port();
-    let directory = tempfile::tempdir().map_err(|e| e.to_string())?;
+pub(crate) async fn compare_refusals(tools: &Tools) -> TrialResult {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let port = listener.local_addr()?.port();
+    let directory = tempfile::tempdir()?;
     let path = directory.path().join("etcd.yml");
     for (file, refused) in REFUSED {
         let ports = Ports { peer: port, ..Ports::free() };
         let text = with_addresses(&format!("{file}\n{MEMBER_SETTINGS}"), directory.path(), ports);
-        fs::write(&path, text).map_err(|e| e.to_string())?;
+        fs::write(&path, text)?;
         for (binary, refused) in [(&tools.reference, true), (&tools.ours, refused)] {
             let output = run(binary, &path)?;
             let log = String::from_utf8_lossy(&output.stderr);
-            if output.status.code() != Some(1) || log.contains("failed to verify flags") != refused {
-                return Err(format!("{file}: {} with {}:\n{log}", binary.display(), output.status));
-            }
+            assert_eq!(
+                output.status.code(),
+                Some(1),
+                "{file}: {} with {}:\n{log}",
+                binary.display(),
+                output.status
+            );
+            assert_eq!(
+                log.contains("failed to verify flags"),
+                refused,
+                "{file}: {} with {}:\n{log}",
+                binary.display(),
+                output.status
+            );
         }
     }
     Ok(())
 }
 
-fn run(binary: &Path, path: &Path) -> Result<Output, String> {
+fn run(binary: &Path, path: &Path) -> TrialResult<Output> {
     let mut command = Command::new(binary);
     command.arg(format!("--config-file={}", path.display()));
-    command.output().map_err(|e| e.to_string())
+    Ok(command.output()?)
 }

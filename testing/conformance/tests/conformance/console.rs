@@ -16,7 +16,7 @@ use conformance::browser::Browser;
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::command::etcdctl;
-use conformance::trial::{self, Trial, TrialError};
+use conformance::trial::{Trial, TrialResult};
 use serde_json::Value;
 use testkit::server::Server;
 use testkit::tools::Tools;
@@ -25,37 +25,37 @@ use tokio::net::TcpStream;
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("shows_the_next_leader", next_leader),
-        Trial::old("shows_certificates_and_disks_of_doctor", findings::certificate_and_disk),
-        Trial::old("shows_unreachable_addresses_of_doctor", findings::unreachable_address),
-        Trial::old("shows_keys_as_text", keys_as_text),
-        Trial::old("shows_details_only_to_root", details_of_root),
-        Trial::old("shows_keys_that_the_role_permits", permitted_keys),
-        Trial::old("changes_keys_only_with_its_flag", changed_keys),
-        Trial::old("creates_keys_by_keyboard", new_key::created_by_keyboard),
-        Trial::old("hides_details_from_unknown_hosts", unknown_hosts),
-        Trial::old("shows_live_changes_after_many_at_once", stored_values::many_changes),
-        Trial::old("shows_json_as_it_is_stored", stored_values::exact_json),
-        Trial::old("saves_the_line_ends_that_are_stored", stored_values::line_ends),
-        Trial::old("logout_clears_the_page", stored_values::logout),
-        Trial::old("details_and_metrics_need_no_quorum", no_quorum::details),
-        Trial::old("login_needs_no_quorum", no_quorum::login),
-        Trial::old("shows_events_with_times", overview::events),
-        Trial::old("shows_a_lone_peak_and_the_archive", overview::peak_and_archive),
-        Trial::old("is_found_by_the_log_and_the_root_path", overview::found),
-        Trial::old("etcdctl_shows_keys_with_a_certificate", local::certificate),
-        Trial::old("etcdctl_has_only_the_permissions_of_its_user", local::permissions),
-        Trial::old("etcdctl_refuses_other_callers", local::other_callers),
-        Trial::old("etcdctl_shows_members_in_go", local::members_in_go).with_etcd(),
-        Trial::old("etcdctl_finds_and_links_keys_by_keyboard", browsing::through_etcdctl),
-        Trial::old("finds_and_links_keys_by_keyboard", browsing::on_a_member),
-        Trial::old("history_shows_diffs_and_asks_before_an_undo", history::diff_and_undo),
-        Trial::old("history_undo_needs_its_plan_and_permissions", history::guards),
-        Trial::old("history_reads_times_in_the_zone_that_it_shows", history::time_zone),
-        Trial::old("history_undoes_the_deletion_of_a_namespace", history::namespace),
-        Trial::old("history_has_times_and_reads_the_archive", history::from_the_archive),
-        Trial::old("pictures", pictures::of_the_overview),
-        Trial::old("pictures_of_history", pictures::of_the_history),
+        Trial::new("shows_the_next_leader", next_leader),
+        Trial::new("shows_certificates_and_disks_of_doctor", findings::certificate_and_disk),
+        Trial::new("shows_unreachable_addresses_of_doctor", findings::unreachable_address),
+        Trial::new("shows_keys_as_text", keys_as_text),
+        Trial::new("shows_details_only_to_root", details_of_root),
+        Trial::new("shows_keys_that_the_role_permits", permitted_keys),
+        Trial::new("changes_keys_only_with_its_flag", changed_keys),
+        Trial::new("creates_keys_by_keyboard", new_key::created_by_keyboard),
+        Trial::new("hides_details_from_unknown_hosts", unknown_hosts),
+        Trial::new("shows_live_changes_after_many_at_once", stored_values::many_changes),
+        Trial::new("shows_json_as_it_is_stored", stored_values::exact_json),
+        Trial::new("saves_the_line_ends_that_are_stored", stored_values::line_ends),
+        Trial::new("logout_clears_the_page", stored_values::logout),
+        Trial::new("details_and_metrics_need_no_quorum", no_quorum::details),
+        Trial::new("login_needs_no_quorum", no_quorum::login),
+        Trial::new("shows_events_with_times", overview::events),
+        Trial::new("shows_a_lone_peak_and_the_archive", overview::peak_and_archive),
+        Trial::new("is_found_by_the_log_and_the_root_path", overview::found),
+        Trial::new("etcdctl_shows_keys_with_a_certificate", local::certificate),
+        Trial::new("etcdctl_has_only_the_permissions_of_its_user", local::permissions),
+        Trial::new("etcdctl_refuses_other_callers", local::other_callers),
+        Trial::new("etcdctl_shows_members_in_go", local::members_in_go).with_etcd(),
+        Trial::new("etcdctl_finds_and_links_keys_by_keyboard", browsing::through_etcdctl),
+        Trial::new("finds_and_links_keys_by_keyboard", browsing::on_a_member),
+        Trial::new("history_shows_diffs_and_asks_before_an_undo", history::diff_and_undo),
+        Trial::new("history_undo_needs_its_plan_and_permissions", history::guards),
+        Trial::new("history_reads_times_in_the_zone_that_it_shows", history::time_zone),
+        Trial::new("history_undoes_the_deletion_of_a_namespace", history::namespace),
+        Trial::new("history_has_times_and_reads_the_archive", history::from_the_archive),
+        Trial::new("pictures", pictures::of_the_overview),
+        Trial::new("pictures_of_history", pictures::of_the_history),
     ]
 }
 
@@ -74,48 +74,41 @@ fn has_role(cluster: &Cluster, number: usize, role: &str) -> String {
     format!("document.querySelector('[data-member={name}][data-role={role}]')")
 }
 
-fn next_leader(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let browser = Browser::start().await?;
-        let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
-        let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
-        browser.open(&url(console(cluster.server(follower)))).await?;
-        browser.wait_for(&has_role(&cluster, leader, "leader")).await?;
-        browser.wait_for("document.getElementById('status').textContent === 'Healthy'").await?;
-        cluster.kill(leader);
-        let next = cluster.leader().await?;
-        browser.wait_for(&has_role(&cluster, next, "leader")).await?;
-        browser.wait_for(&has_role(&cluster, leader, "unreachable")).await?;
-        browser
-            .wait_for("document.querySelector('#problems').textContent.includes('does not respond')")
-            .await?;
-        Ok(())
-    })
+async fn next_leader(tools: &Tools) -> TrialResult {
+    let browser = Browser::start().await?;
+    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
+    let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
+    browser.open(&url(console(cluster.server(follower)))).await?;
+    browser.wait_for(&has_role(&cluster, leader, "leader")).await?;
+    browser.wait_for("document.getElementById('status').textContent === 'Healthy'").await?;
+    cluster.kill(leader);
+    let next = cluster.leader().await?;
+    browser.wait_for(&has_role(&cluster, next, "leader")).await?;
+    browser.wait_for(&has_role(&cluster, leader, "unreachable")).await?;
+    browser.wait_for("document.querySelector('#problems').textContent.includes('does not respond')").await?;
+    Ok(())
 }
 
 /// A name that would run a script if it were HTML.
 const HTML: &str = "<img src=x onerror=document.title='owned'>";
 
-fn keys_as_text(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let browser = Browser::start().await?;
-        let server = Server::start(&tools.ours, &[]).await?;
-        let key = format!("/{HTML}/{HTML}/1");
-        etcdctl(tools, server.address(), &["put", &key, HTML]).await?;
-        browser.open(&url(console(&server))).await?;
-        let shows_key = format!("document.getElementById('prefixes').textContent.includes({HTML:?})");
-        browser.wait_for(&shows_key).await?;
-        let images = browser.run("return document.querySelectorAll('main img').length").await?;
-        let title = browser.run("return document.title").await?;
-        if images != 0 || title == "owned" {
-            return Err(format!("the key became HTML: {images} images, title {title}").into());
-        }
-        Ok(())
-    })
+async fn keys_as_text(tools: &Tools) -> TrialResult {
+    let browser = Browser::start().await?;
+    let server = Server::start(&tools.ours, &[]).await?;
+    let key = format!("/{HTML}/{HTML}/1");
+    etcdctl(tools, server.address(), &["put", &key, HTML]).await?;
+    browser.open(&url(console(&server))).await?;
+    let shows_key = format!("document.getElementById('prefixes').textContent.includes({HTML:?})");
+    browser.wait_for(&shows_key).await?;
+    let images = browser.run("return document.querySelectorAll('main img').length").await?;
+    let title = browser.run("return document.title").await?;
+    assert_eq!(images, 0, "the key became HTML: {images} images, title {title}");
+    assert_ne!(title, "owned", "the key became HTML: {images} images, title {title}");
+    Ok(())
 }
 
 /// Creates the users `root` and `ann`, who may read `/app/`, and turns authentication on.
-async fn enable_auth(tools: &Tools, server: &Server) -> Result<(), String> {
+async fn enable_auth(tools: &Tools, server: &Server) -> TrialResult {
     for command in [
         "user add root:rootpw",
         "user grant-role root root",
@@ -139,15 +132,16 @@ fn shows(text: &str) -> String {
 }
 
 /// Clicks the element that a selector finds and that has this text.
-async fn click(browser: &Browser, selector: &str, text: &str) -> Result<(), String> {
+async fn click(browser: &Browser, selector: &str, text: &str) -> TrialResult {
     let found = format!(
         "[...document.querySelectorAll({selector:?})].find((found) => found.textContent === {text:?})"
     );
     browser.wait_for(&found).await?;
-    browser.run(&format!("{found}.click()")).await.map(drop)
+    browser.run(&format!("{found}.click()")).await?;
+    Ok(())
 }
 
-async fn log_in(browser: &Browser, name: &str, password: &str) -> Result<(), String> {
+async fn log_in(browser: &Browser, name: &str, password: &str) -> TrialResult {
     browser.wait_for("!document.getElementById('login').hidden").await?;
     let script = format!(
         "document.getElementById('login').click();
@@ -155,90 +149,78 @@ async fn log_in(browser: &Browser, name: &str, password: &str) -> Result<(), Str
          document.getElementById('login-password').value = {password:?};
          document.getElementById('login-form').requestSubmit();"
     );
-    browser.run(&script).await.map(drop)
+    browser.run(&script).await?;
+    Ok(())
 }
 
-fn details_of_root(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let browser = Browser::start().await?;
-        let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
-        enable_auth(tools, &server).await?;
-        browser.open(&url(console(&server))).await?;
-        browser.wait_for(&shows("Log in as a user with the role root")).await?;
-        log_in(&browser, "ann", "wrong").await?;
-        browser.wait_for(&shows("The name or the password is wrong")).await?;
-        browser.run("document.getElementById('login-cancel').click()").await?;
-        log_in(&browser, "ann", "annpw").await?;
-        browser.wait_for(&shows("Only users with the role root see this")).await?;
-        browser.run("document.getElementById('login').click()").await?;
-        browser.wait_for(&shows("Log in as a user with the role root")).await?;
-        log_in(&browser, "root", "rootpw").await?;
-        browser.wait_for(&shows("/app/config/")).await?;
-        Ok(())
-    })
+async fn details_of_root(tools: &Tools) -> TrialResult {
+    let browser = Browser::start().await?;
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+    enable_auth(tools, &server).await?;
+    browser.open(&url(console(&server))).await?;
+    browser.wait_for(&shows("Log in as a user with the role root")).await?;
+    log_in(&browser, "ann", "wrong").await?;
+    browser.wait_for(&shows("The name or the password is wrong")).await?;
+    browser.run("document.getElementById('login-cancel').click()").await?;
+    log_in(&browser, "ann", "annpw").await?;
+    browser.wait_for(&shows("Only users with the role root see this")).await?;
+    browser.run("document.getElementById('login').click()").await?;
+    browser.wait_for(&shows("Log in as a user with the role root")).await?;
+    log_in(&browser, "root", "rootpw").await?;
+    browser.wait_for(&shows("/app/config/")).await?;
+    Ok(())
 }
 
-fn permitted_keys(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let browser = Browser::start().await?;
-        let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+async fn permitted_keys(tools: &Tools) -> TrialResult {
+    let browser = Browser::start().await?;
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+    enable_auth(tools, &server).await?;
+    browser.open(&format!("{}#keys", url(console(&server)))).await?;
+    browser.wait_for(&shows("Log in to see the keys")).await?;
+    log_in(&browser, "ann", "annpw").await?;
+    click(&browser, ".entries button", "/app/").await?;
+    click(&browser, ".entries button", "config/").await?;
+    click(&browser, ".entries button", "1").await?;
+    browser.wait_for(&shows("permitted-value")).await?;
+    click(&browser, ".path button", "All keys").await?;
+    browser.wait_for(&shows("/app/")).await?;
+    assert!(!browser.text().await?.contains("/other/"), "ann sees a key that her role does not permit");
+    let root = ["--user=root:rootpw", "put", "/app/config/1", "new-value"];
+    etcdctl(tools, server.address(), &root).await?;
+    browser.wait_for(&shows("new-value")).await?;
+    Ok(())
+}
+
+async fn changed_keys(tools: &Tools) -> TrialResult {
+    let browser = Browser::start().await?;
+    for allowed in [false, true] {
+        let flags = ["--bcrypt-cost=4".to_owned(), format!("--console-writes={allowed}")];
+        let server = Server::start(&tools.ours, &flags).await?;
         enable_auth(tools, &server).await?;
+        browser.open("about:blank").await?;
         browser.open(&format!("{}#keys", url(console(&server)))).await?;
-        browser.wait_for(&shows("Log in to see the keys")).await?;
-        log_in(&browser, "ann", "annpw").await?;
-        click(&browser, ".entries button", "/app/").await?;
-        click(&browser, ".entries button", "config/").await?;
-        click(&browser, ".entries button", "1").await?;
+        log_in(&browser, "root", "rootpw").await?;
+        for name in ["/app/", "config/", "1"] {
+            click(&browser, ".entries button", name).await?;
+        }
         browser.wait_for(&shows("permitted-value")).await?;
-        click(&browser, ".path button", "All keys").await?;
-        browser.wait_for(&shows("/app/")).await?;
-        if browser.text().await?.contains("/other/") {
-            return Err("ann sees a key that her role does not permit".to_owned().into());
+        if !allowed {
+            let buttons = browser.run("return document.querySelectorAll('.detail .buttons').length").await?;
+            browser.wait_for("document.querySelector('.above > button').hidden").await?;
+            assert_eq!(buttons, 0, "the page offers to change a key");
+            continue;
         }
-        let root = ["--user=root:rootpw", "put", "/app/config/1", "new-value"];
-        etcdctl(tools, server.address(), &root).await?;
-        browser.wait_for(&shows("new-value")).await?;
-        Ok(())
-    })
-}
-
-fn changed_keys(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let browser = Browser::start().await?;
-        for allowed in [false, true] {
-            let flags = ["--bcrypt-cost=4".to_owned(), format!("--console-writes={allowed}")];
-            let server = Server::start(&tools.ours, &flags).await?;
-            enable_auth(tools, &server).await?;
-            browser.open("about:blank").await?;
-            browser.open(&format!("{}#keys", url(console(&server)))).await?;
-            log_in(&browser, "root", "rootpw").await?;
-            for name in ["/app/", "config/", "1"] {
-                click(&browser, ".entries button", name).await?;
-            }
-            browser.wait_for(&shows("permitted-value")).await?;
-            if !allowed {
-                let buttons =
-                    browser.run("return document.querySelectorAll('.detail .buttons').length").await?;
-                browser.wait_for("document.querySelector('.above > button').hidden").await?;
-                if buttons != 0 {
-                    return Err("the page offers to change a key".to_owned().into());
-                }
-                continue;
-            }
-            click(&browser, ".detail button", "Edit").await?;
-            browser.run("document.querySelector('textarea').value = 'edited-value'").await?;
-            click(&browser, ".detail button", "Save").await?;
-            browser.wait_for(&shows("Write the new value of /app/config/1?")).await?;
-            click(&browser, "#confirm-dialog button", "Change it").await?;
-            browser.wait_for("document.querySelector('.detail pre')?.textContent === 'edited-value'").await?;
-            let get = ["--user=root:rootpw", "get", "/app/config/1", "--print-value-only"];
-            let value = etcdctl(tools, server.address(), &get).await?;
-            if value != "edited-value\n" {
-                return Err(format!("the value is {value:?}").into());
-            }
-        }
-        Ok(())
-    })
+        click(&browser, ".detail button", "Edit").await?;
+        browser.run("document.querySelector('textarea').value = 'edited-value'").await?;
+        click(&browser, ".detail button", "Save").await?;
+        browser.wait_for(&shows("Write the new value of /app/config/1?")).await?;
+        click(&browser, "#confirm-dialog button", "Change it").await?;
+        browser.wait_for("document.querySelector('.detail pre')?.textContent === 'edited-value'").await?;
+        let get = ["--user=root:rootpw", "get", "/app/config/1", "--print-value-only"];
+        let value = etcdctl(tools, server.address(), &get).await?;
+        assert_eq!(value, "edited-value\n", "the value is {value:?}");
+    }
+    Ok(())
 }
 
 /// Requests a path as a browser would that has this host name in its address bar.
@@ -251,27 +233,23 @@ async fn get(address: SocketAddr, host: &str, path: &str) -> Result<(String, Val
     Ok((response.status, body))
 }
 
-fn unknown_hosts(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let server = Server::start(&tools.ours, &[]).await?;
-        etcdctl(tools, server.address(), &["put", "/a/b/1", "1"]).await?;
-        let address = console(&server);
-        let has_prefix = async |host: &str, path: &str| {
-            let (status, body) = get(address, host, path).await?;
-            match status.as_str() {
-                "200 OK" => Ok(body["prefixes"][0]["prefix"] == "/a/b/"),
-                other => Err(other.to_owned()),
-            }
-        };
-        for path in ["/console/state", "/keelson/insight"] {
-            eventually("the prefix is counted", async || {
-                has_prefix("127.0.0.1", path).await?.then_some(()).ok_or("not yet".into())
-            })
-            .await?;
-            if has_prefix("evil.example", path).await? {
-                return Err(format!("{path} shows prefixes to a page of evil.example").into());
-            }
+async fn unknown_hosts(tools: &Tools) -> TrialResult {
+    let server = Server::start(&tools.ours, &[]).await?;
+    etcdctl(tools, server.address(), &["put", "/a/b/1", "1"]).await?;
+    let address = console(&server);
+    let has_prefix = async |host: &str, path: &str| {
+        let (status, body) = get(address, host, path).await?;
+        match status.as_str() {
+            "200 OK" => Ok(body["prefixes"][0]["prefix"] == "/a/b/"),
+            other => Err(other.to_owned()),
         }
-        Ok(())
-    })
+    };
+    for path in ["/console/state", "/keelson/insight"] {
+        eventually("the prefix is counted", async || {
+            has_prefix("127.0.0.1", path).await?.then_some(()).ok_or("not yet".into())
+        })
+        .await?;
+        assert!(!has_prefix("evil.example", path).await?, "{path} shows prefixes to a page of evil.example");
+    }
+    Ok(())
 }

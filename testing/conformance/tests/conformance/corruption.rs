@@ -9,22 +9,19 @@ use std::path::Path;
 
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
-use conformance::command::{convert_to_etcd, etcdctl};
+use conformance::command::{convert_to_etcd, doctor_on_thread, etcdctl};
 use conformance::grpc_client::channel;
-use conformance::trial::{self, Trial};
+use conformance::observe::{get, wait_for_health};
+use conformance::trial::{Trial, TrialResult};
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::*;
-use testkit::eventually;
 use testkit::tools::Tools;
+use testkit::{ensure, eventually};
 use tonic::Response;
-
-use crate::damage::{expect, get};
-use crate::lineages::wait_for_health;
-use crate::replacement::doctor_on_thread;
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
@@ -36,18 +33,14 @@ pub(crate) fn trials() -> Vec<Trial> {
         corrupt_member("alarm_names_our_member_after_a_compaction", Check::Compactions, 3),
         corrupt_member("alarm_names_an_etcd_member_after_a_compaction", Check::Compactions, 2),
         corrupt_member("initial_check_refuses_to_start_with_corrupt_data", Check::Initial, 3),
-        Trial::old("comparison_reports_differing_contents_until_endpoint_refetch", |tools: &Tools| {
-            trial::runtime()?.block_on(check_comparison(tools))
-        }),
+        Trial::new("comparison_reports_differing_contents_until_endpoint_refetch", check_comparison),
     ]
 }
 
 /// Three members, `ours` of which are Keelson's. The last one gets corrupt data.
 fn corrupt_member(name: &str, check: Check, ours: usize) -> Trial {
-    let work = move |tools: &Tools| {
-        trial::runtime()?.block_on(check_detection(tools, tools.member_binaries(ours), check))
-    };
-    Trial::old(name, work).with_etcd_if(ours < 3)
+    let work = async move |tools: &Tools| check_detection(tools, tools.member_binaries(ours), check).await;
+    Trial::new(name, work).with_etcd_if(ours < 3)
 }
 
 /// The key whose value is changed on one member.
@@ -90,7 +83,7 @@ impl Check {
 
 /// Starts three members, changes the data of the last one, and waits until the check finds it. It has to
 /// raise the alarm CORRUPT for this member only. With [`Check::Initial`], the member has to refuse to start.
-pub(crate) async fn check_detection(tools: &Tools, binaries: [&Path; 3], check: Check) -> Result<(), String> {
+pub(crate) async fn check_detection(tools: &Tools, binaries: [&Path; 3], check: Check) -> TrialResult {
     let flags: Vec<_> = check.flags().iter().map(|flag| (*flag).to_owned()).collect();
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;
     let corrupt = binaries.len() - 1;
@@ -105,7 +98,7 @@ pub(crate) async fn check_detection(tools: &Tools, binaries: [&Path; 3], check: 
     replace_value(&data.join("member/snap/db"))?;
     match (cluster.launch(corrupt).await, check) {
         (Err(refusal), Check::Initial) => return check_refusal(&refusal),
-        (Ok(()), Check::Initial) => return Err("a member with wrong data serves".into()),
+        (Ok(()), Check::Initial) => panic!("a member with wrong data serves"),
         (started, _) => started?,
     }
     match check {
@@ -120,10 +113,10 @@ pub(crate) async fn check_detection(tools: &Tools, binaries: [&Path; 3], check: 
 }
 
 /// The last member has a wrong value. That is reported, and the cluster goes on.
-async fn check_reports(tools: &Tools, cluster: &Cluster, is_ours: bool) -> Result<(), String> {
+async fn check_reports(tools: &Tools, cluster: &Cluster, is_ours: bool) -> TrialResult {
     eventually("doctor compares the hashes", async || {
         let report = doctor_on_thread(tools, cluster.server(0)).await?;
-        expect(report.contains("hashes-differ"), &report)
+        ensure(report.contains("hashes-differ"), &report)
     })
     .await?;
     if is_ours {
@@ -133,12 +126,13 @@ async fn check_reports(tools: &Tools, cluster: &Cluster, is_ours: bool) -> Resul
         compare_and_put(cluster).await?;
         wait_for_health(cluster.server(2), &["\"true\"", "CONTENTS DIFFER"]).await?;
     }
-    eventually("a write", async || put(cluster, "later", "").await).await
+    eventually("a write", async || put(cluster, "later", "").await).await?;
+    Ok(())
 }
 
 /// A member with a wrong value lags, and gets the changes that it lacks. Neither that nor the rolling hash
 /// shows the value.
-async fn check_comparison(tools: &Tools) -> Result<(), String> {
+async fn check_comparison(tools: &Tools) -> TrialResult {
     const DIFFERS: &str = "the contents of this member differ";
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"].map(str::to_owned);
     let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
@@ -165,25 +159,25 @@ async fn check_comparison(tools: &Tools) -> Result<(), String> {
     for _ in 0..2 {
         wait_for_health(cluster.server(corrupt), &["\"true\"", "CONTENTS DIFFER"]).await?;
         let metrics = get(cluster.server(corrupt), "/metrics").await?;
-        expect(metrics.contains("\nkeelson_contents_differ 1\n"), "the metric is not set")?;
+        assert!(metrics.contains("\nkeelson_contents_differ 1\n"), "the metric is not set");
         cluster.stop(corrupt).await?;
         cluster.launch(corrupt).await?;
     }
     let report = doctor_on_thread(tools, cluster.server(0)).await?;
-    expect(report.contains("contents-differ"), &report)?;
+    assert!(report.contains("contents-differ"), "{report}");
     let ours = tools.with_our_tools();
     let read = async |cluster: &Cluster| etcdctl(&ours, cluster.address(corrupt), &["get", KEY]).await;
-    expect(read(&cluster).await?.contains(CORRUPT_VALUE), "the member was overruled")?;
+    assert!(read(&cluster).await?.contains(CORRUPT_VALUE), "the member was overruled");
     eventually("the order is accepted", async || {
         etcdctl(&ours, cluster.address(corrupt), &["endpoint", "refetch", "--from=m2"]).await
     })
     .await?;
     let is_aside = |it: &fs::DirEntry| it.file_name().to_string_lossy().starts_with("kv.set-aside.");
-    let mut entries = fs::read_dir(data.join("member")).map_err(|error| error.to_string())?;
-    expect(
+    let mut entries = fs::read_dir(data.join("member"))?;
+    assert!(
         entries.any(|it| it.is_ok_and(|it| is_aside(&it))),
-        "`endpoint refetch` has not waited for the result",
-    )?;
+        "`endpoint refetch` has not waited for the result"
+    );
     eventually("the member has fetched the state", async || {
         put(&cluster, "meanwhile", "").await?;
         if cluster.server(corrupt).has_logged("replaced the store by the state of another member") {
@@ -193,30 +187,31 @@ async fn check_comparison(tools: &Tools) -> Result<(), String> {
         }
     })
     .await?;
-    expect(
+    assert!(
         (0..3).any(|it| cluster.server(it).has_logged("sent data of the store to a member")),
-        "no member has logged that it gave out its state",
-    )?;
+        "no member has logged that it gave out its state"
+    );
     cluster.ready(corrupt).await?;
     cluster.wait_for_equal_hashes().await?;
-    expect(read(&cluster).await?.contains(CORRECT_VALUE), "the value is still wrong")?;
+    assert!(read(&cluster).await?.contains(CORRECT_VALUE), "the value is still wrong");
     let health = get(cluster.server(corrupt), "/health").await?;
-    expect(!health.contains("CONTENTS DIFFER"), &health)?;
+    assert!(!health.contains("CONTENTS DIFFER"), "{health}");
     let alarms = request_alarm(&cluster, AlarmAction::Get, 0).await?;
     let accused: Vec<usize> = (0..3).filter(|it| cluster.server(*it).has_logged(DIFFERS)).collect();
-    let entries = fs::read_dir(data.join("member")).map_err(|error| error.to_string())?;
+    let entries = fs::read_dir(data.join("member"))?;
     let aside = entries.flatten().filter(is_aside);
     match (&alarms[..], &accused[..], aside.count(), cluster.id(corrupt) == id) {
         ([], [2], 1, true) => Ok(()),
-        found => Err(format!("alarms, differing members, stores moved aside, same ID: {found:?}")),
+        found => panic!("alarms, differing members, stores moved aside, same ID: {found:?}"),
     }
 }
 
-fn check_refusal(error: &str) -> Result<(), String> {
-    if error.contains("found data inconsistency with peers") { Ok(()) } else { Err(error.to_owned()) }
+fn check_refusal(error: &str) -> TrialResult {
+    assert!(error.contains("found data inconsistency with peers"), "{error}");
+    Ok(())
 }
 
-fn replace_value(db: &Path) -> Result<(), String> {
+fn replace_value(db: &Path) -> TrialResult {
     let mut bytes = fs::read(db).map_err(|e| format!("{}: {e}", db.display()))?;
     let offsets: Vec<_> = bytes
         .windows(CORRECT_VALUE.len())
@@ -228,9 +223,10 @@ fn replace_value(db: &Path) -> Result<(), String> {
         bytes[*at..at + CORRECT_VALUE.len()].copy_from_slice(CORRUPT_VALUE.as_bytes());
     }
     if offsets.is_empty() {
-        Err("the value is not in the file".into())
+        panic!("the value is not in the file")
     } else {
-        fs::write(db, bytes).map_err(|e| e.to_string())
+        fs::write(db, bytes)?;
+        Ok(())
     }
 }
 
@@ -241,7 +237,7 @@ async fn put(cluster: &Cluster, key: &str, value: &str) -> Result<(), String> {
 }
 
 /// Makes a transaction whose compare succeeds only with the correct value.
-async fn compare_and_put(cluster: &Cluster) -> Result<(), String> {
+async fn compare_and_put(cluster: &Cluster) -> TrialResult {
     let is_correct = Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Value.into(),
@@ -257,20 +253,22 @@ async fn compare_and_put(cluster: &Cluster) -> Result<(), String> {
         success: vec![write("right")],
         failure: vec![write("wrong")],
     };
-    without_response(KvClient::new(channel(cluster.address(0))).txn(request).await)
+    without_response(KvClient::new(channel(cluster.address(0))).txn(request).await)?;
+    Ok(())
 }
 
-async fn compact(cluster: &Cluster) -> Result<(), String> {
+async fn compact(cluster: &Cluster) -> TrialResult {
     put(cluster, "later", "").await?;
     let request = CompactionRequest { revision: 3, physical: true };
-    without_response(KvClient::new(channel(cluster.address(0))).compact(request).await)
+    without_response(KvClient::new(channel(cluster.address(0))).compact(request).await)?;
+    Ok(())
 }
 
 fn without_response<T>(response: Result<Response<T>, tonic::Status>) -> Result<(), String> {
     response.map(drop).map_err(|status| status.to_string())
 }
 
-async fn wait_for_alarm(cluster: &Cluster, corrupt: usize, is_etcd: bool) -> Result<(), String> {
+async fn wait_for_alarm(cluster: &Cluster, corrupt: usize, is_etcd: bool) -> TrialResult {
     let alarm = AlarmMember { member_id: cluster.id(corrupt), alarm: AlarmType::Corrupt.into() };
     let unnamed = AlarmMember { member_id: 0, ..alarm };
     eventually("the member that has it wrong is named", async || {
@@ -286,7 +284,8 @@ async fn wait_for_alarm(cluster: &Cluster, corrupt: usize, is_etcd: bool) -> Res
         }
         Err(format!("{alarms:?} instead of {alarm:?}"))
     })
-    .await
+    .await?;
+    Ok(())
 }
 
 async fn request_alarm(

@@ -3,20 +3,22 @@
 //! `KEELSON_CRASH_ROUNDS` sets the number of rounds (50), `KEELSON_CRASH_SEED` their random events (1).
 
 use conformance::crash;
-use conformance::trial::{self, Trial, number};
+use conformance::trial::{Trial, TrialResult, number};
 
 pub(crate) fn trials() -> Vec<Trial> {
     let rounds = number("KEELSON_CRASH_ROUNDS", 50);
     vec![
-        Trial::old("acknowledged_writes_survive_sigkill", move |tools| run(&tools.ours, rounds)),
-        Trial::old("etcd_passes_the_same_test", move |tools| run(&tools.reference, rounds.div_ceil(10)))
-            .with_etcd(),
+        Trial::new("acknowledged_writes_survive_sigkill", async move |tools| run(&tools.ours, rounds).await),
+        Trial::new("etcd_passes_the_same_test", async move |tools| {
+            run(&tools.reference, rounds.div_ceil(10)).await
+        })
+        .with_etcd(),
     ]
 }
 
-fn run(binary: &std::path::Path, rounds: usize) -> Result<(), String> {
+async fn run(binary: &std::path::Path, rounds: usize) -> TrialResult {
     let seed = number("KEELSON_CRASH_SEED", 1) as u64;
-    let writes = trial::runtime()?.block_on(crash::rounds(binary, rounds, seed))?;
+    let writes = crash::rounds(binary, rounds, seed).await?;
     println!("{rounds} rounds, {writes} writes acknowledged, all there");
     Ok(())
 }

@@ -1,16 +1,18 @@
 //! Members with flipped bits in their files.
 
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
-use conformance::command::{etcdctl, run};
+use conformance::command::{doctor, etcdctl, run};
+use conformance::files::{content, copy, files_ending, flip_bit};
 use conformance::grpc_client::channel;
 use conformance::load::Load;
-use conformance::trial::{self, Trial};
+use conformance::members::{Members, binaries};
+use conformance::observe::{get, wait_for_health};
+use conformance::trial::{Trial, TrialResult};
 use futures_util::{StreamExt, stream};
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::watch_client::WatchClient;
@@ -20,52 +22,28 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use testkit::server::Server;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{ensure, eventually, http};
 use tonic::{Code, Status};
-
-use crate::lineages::wait_for_health;
-use crate::lost_data::{Members, content, copy};
 
 const VICTIMS: [&str; 2] = ["victim/0", "victim/1"];
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("damaged_files_of_each_kind_are_repaired_under_load", |tools: &Tools| {
-            trial::runtime()?.block_on(damage_each_kind_of_file(tools))
-        }),
-        Trial::old("damaged_record_is_repaired_from_a_member_beside_etcd", |tools: &Tools| {
-            trial::runtime()?.block_on(damage_beside_etcd(tools))
-        })
-        .with_etcd(),
-        Trial::old("damaged_single_member_names_its_lost_keys", |tools: &Tools| {
-            trial::runtime()?.block_on(damage_a_single_member(tools))
-        }),
-        Trial::old("damaged_leader_hands_over_if_no_member_has_the_record", |tools: &Tools| {
-            trial::runtime()?.block_on(damage_all_copies(tools))
-        }),
-        Trial::old("damaged_leader_lets_a_lagging_member_catch_up", |tools: &Tools| {
-            trial::runtime()?.block_on(damage_what_a_member_lacks(tools))
-        }),
-        Trial::old("damaged_store_needs_a_donor_with_a_quorum", |tools: &Tools| {
-            trial::runtime()?.block_on(replace_a_store_without_a_quorum(tools))
-        }),
-        Trial::old("damaged_store_is_rebuilt_from_the_log_without_a_donor", |tools: &Tools| {
-            trial::runtime()?.block_on(rebuild_a_store(tools))
-        }),
-        Trial::old("no_entry_is_applied_after_one_that_needs_a_damaged_value", |tools: &Tools| {
-            trial::runtime()?.block_on(write_behind_a_failing_entry(tools))
-        }),
-        Trial::old("damaged_log_without_its_end_names_member_replace_before_recover", |tools: &Tools| {
-            trial::runtime()?.block_on(cut_the_log(tools))
-        }),
-        Trial::old("damaged_log_is_refused_and_names_member_replace", |tools: &Tools| {
-            trial::runtime()?.block_on(damage_the_log(tools))
-        }),
+        Trial::new("damaged_files_of_each_kind_are_repaired_under_load", damage_each_kind_of_file),
+        Trial::new("damaged_record_is_repaired_from_a_member_beside_etcd", damage_beside_etcd).with_etcd(),
+        Trial::new("damaged_single_member_names_its_lost_keys", damage_a_single_member),
+        Trial::new("damaged_leader_hands_over_if_no_member_has_the_record", damage_all_copies),
+        Trial::new("damaged_leader_lets_a_lagging_member_catch_up", damage_what_a_member_lacks),
+        Trial::new("damaged_store_needs_a_donor_with_a_quorum", replace_a_store_without_a_quorum),
+        Trial::new("damaged_store_is_rebuilt_from_the_log_without_a_donor", rebuild_a_store),
+        Trial::new("no_entry_is_applied_after_one_that_needs_a_damaged_value", write_behind_a_failing_entry),
+        Trial::new("damaged_log_without_its_end_names_member_replace_before_recover", cut_the_log),
+        Trial::new("damaged_log_is_refused_and_names_member_replace", damage_the_log),
     ]
 }
 
 /// The flags of a grown cluster's first member would bootstrap an empty cluster.
-async fn damage_the_log(tools: &Tools) -> Result<(), String> {
+async fn damage_the_log(tools: &Tools) -> TrialResult {
     let flags = ["--strict-reconfig-check=false".to_owned()];
     let mut members = Members::grow(tools, &tools.ours, &flags).await?;
     let first = &mut members.0[0];
@@ -74,11 +52,12 @@ async fn damage_the_log(tools: &Tools) -> Result<(), String> {
     let before = content(&first.data_dir())?;
     first.spawn()?;
     let is_refused = !first.wait_for_exit().await?.success() && first.has_logged("etcdctl member replace");
-    expect(is_refused, &first.log_end())?;
-    expect(content(&first.data_dir())? == before, "the directory has changed")
+    assert!(is_refused, "{}", first.log_end());
+    assert!(content(&first.data_dir())? == before, "the directory has changed");
+    Ok(())
 }
 
-async fn cut_the_log(tools: &Tools) -> Result<(), String> {
+async fn cut_the_log(tools: &Tools) -> TrialResult {
     let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 3], &[]).await?;
     let (wal, older) =
         (cluster.server(0).data_dir().join("member/wal"), cluster.server(0).directory().join("older"));
@@ -87,39 +66,41 @@ async fn cut_the_log(tools: &Tools) -> Result<(), String> {
     cluster.launch(0).await?;
     put_until_acknowledged(cluster.server(0), "key", Bytes::new()).await?;
     cluster.stop(0).await?;
-    let replaced = fs::remove_dir_all(&wal).and_then(|()| fs::rename(older, wal));
-    replaced.map_err(|error| error.to_string())?;
+    fs::remove_dir_all(&wal)?;
+    fs::rename(older, wal)?;
     cluster.spawn(0).await?;
     cluster.server_mut(0).wait_for_exit().await?;
     let advice = "`etcdctl member replace` for this member. Only if the other members have no quorum, run";
-    expect(cluster.server(0).has_logged(advice), &cluster.server(0).log_end())
+    assert!(cluster.server(0).has_logged(advice), "{}", cluster.server(0).log_end());
+    Ok(())
 }
 
 /// Up to 0.4.0, a failed sync left a hole that showed after the next reboot.
 /// The deletion waits for a repair for longer than its client, and then fails. The put is queued behind it.
-async fn write_behind_a_failing_entry(tools: &Tools) -> Result<(), String> {
+async fn write_behind_a_failing_entry(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
     let run = async |words: &[&str]| etcdctl(tools, server.address(), words).await;
     put_victims(&server).await?;
     damage_victim(&server, VICTIMS[0]).await?;
     // Once the damage is known, the log thread leaves the waiting to the apply thread, and logs the put.
     for words in [&["get", VICTIMS[0]][..], &["del", VICTIMS[0], "--prev-kv"]] {
-        expect(run(words).await.is_err(), "the damaged value is served")?;
+        assert!(run(words).await.is_err(), "the damaged value is served");
     }
     let acknowledged = put(&server, "behind", Bytes::new()).await.ok();
     eventually("the store is rebuilt", async || {
         let keys = run(&["get", VICTIMS[0]]).await?;
-        expect(keys.is_empty() && server.has_logged("rebuilt the store"), &keys)
+        ensure(keys.is_empty() && server.has_logged("rebuilt the store"), &keys)
     })
     .await?;
     let after_the_deletion = VICTIMS.len() as i64 + 3;
-    expect(
+    assert!(
         acknowledged.is_none_or(|(revision, _)| revision >= after_the_deletion),
-        "the put has the revision of the deletion",
-    )
+        "the put has the revision of the deletion"
+    );
+    Ok(())
 }
 
-async fn rebuild_a_store(tools: &Tools) -> Result<(), String> {
+async fn rebuild_a_store(tools: &Tools) -> TrialResult {
     let mut server = Server::start(&tools.ours, &["--snapshot-count=2".to_owned()]).await?;
     put_victims(&server).await?;
     let (path, at) = locate_victim(&server, VICTIMS[0]).await?;
@@ -127,15 +108,16 @@ async fn rebuild_a_store(tools: &Tools) -> Result<(), String> {
     flip_bit(&path, at)?;
     let etcdutl = tools.with_our_tools().etcdutl;
     let report = run(&etcdutl, &["recover", &server.data_dir().to_string_lossy()])?;
-    expect(report.contains("every acknowledged write"), &report)?;
+    assert!(report.contains("every acknowledged write"), "{report}");
     server.launch().await?;
-    expect(server.has_logged("rebuilt the store from the raft log"), &server.log_end())?;
+    assert!(server.has_logged("rebuilt the store from the raft log"), "{}", server.log_end());
     let (_, value) = put(&server, VICTIMS[0], Bytes::new()).await?;
-    expect(value == value_of(VICTIMS[0]), "the value is lost")
+    assert!(value == value_of(VICTIMS[0]), "the value is lost");
+    Ok(())
 }
 
 /// A donor without a quorum may lack acknowledged writes, and the member's log may have lost them too.
-async fn replace_a_store_without_a_quorum(tools: &Tools) -> Result<(), String> {
+async fn replace_a_store_without_a_quorum(tools: &Tools) -> TrialResult {
     let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 3], &[]).await?;
     put_until_acknowledged(cluster.server(0), "key", Bytes::new()).await?;
     cluster.stop(1).await?;
@@ -144,14 +126,15 @@ async fn replace_a_store_without_a_quorum(tools: &Tools) -> Result<(), String> {
     cluster.spawn(1).await?;
     cluster.server_mut(1).wait_for_exit().await?;
     let is_refused = cluster.server(1).has_logged("no member with a quorum has provided its state");
-    expect(is_refused, &cluster.server(1).log_end())?;
+    assert!(is_refused, "{}", cluster.server(1).log_end());
     cluster.kill(1);
     cluster.launch(2).await?;
     cluster.launch(1).await?;
-    cluster.wait_for_equal_hashes().await.map(drop)
+    cluster.wait_for_equal_hashes().await?;
+    Ok(())
 }
 
-async fn damage_each_kind_of_file(tools: &Tools) -> Result<(), String> {
+async fn damage_each_kind_of_file(tools: &Tools) -> TrialResult {
     // The put that finds the damage cannot be repeated, so no election must interrupt it.
     let flags = ["--snapshot-count=20", "--election-timeout=5000"].map(str::to_owned);
     let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
@@ -162,7 +145,7 @@ async fn damage_each_kind_of_file(tools: &Tools) -> Result<(), String> {
         damage_victim(cluster.server(number), victim).await?;
         if number == 0 {
             let before = put(cluster.server(0), VICTIMS[0], Bytes::new()).await?.1;
-            expect(before == value_of(VICTIMS[0]), "the previous value is wrong")?;
+            assert!(before == value_of(VICTIMS[0]), "the previous value is wrong");
         }
         cluster.wait_for_equal_hashes_under_load().await?;
         wait_until_intact(cluster.server(number)).await?;
@@ -177,19 +160,20 @@ async fn damage_each_kind_of_file(tools: &Tools) -> Result<(), String> {
             load.wait_for_writes(10).await?;
             cluster.launch(number).await?;
             cluster.wait_for_equal_hashes_under_load().await?;
-            expect(cluster.id(number) == id, &format!("the ID has changed after damage in {ending}"))?;
+            assert_eq!(cluster.id(number), id, "the ID has changed after damage in {ending}");
         }
         let aside = files_ending(&data, "")?.into_iter();
         let stores = aside.filter(|path| path.to_string_lossy().contains("kv.set-aside."));
-        expect(stores.count() >= 2, "a damaged store was not moved aside")?;
+        assert!(stores.count() >= 2, "a damaged store was not moved aside");
     }
     load.finish().await?;
-    cluster.wait_for_equal_hashes().await.map(drop)
+    cluster.wait_for_equal_hashes().await?;
+    Ok(())
 }
 
 /// Members in Go have no records to offer. The repair waits until the other member of ours is back.
-async fn damage_beside_etcd(tools: &Tools) -> Result<(), String> {
-    let mut cluster = Cluster::start(Network::relayed()?, &crate::lost_data::binaries(tools, 2), &[]).await?;
+async fn damage_beside_etcd(tools: &Tools) -> TrialResult {
+    let mut cluster = Cluster::start(Network::relayed()?, &binaries(tools, 2), &[]).await?;
     let (donor, damaged) = (1, 2);
     put_victims(cluster.server(damaged)).await?;
     cluster.wait_for_equal_hashes().await?;
@@ -197,18 +181,19 @@ async fn damage_beside_etcd(tools: &Tools) -> Result<(), String> {
     put_until_acknowledged(cluster.server(damaged), "key", Bytes::new()).await?;
     damage_victim(cluster.server(damaged), VICTIMS[0]).await?;
     let read = etcdctl(tools, cluster.address(damaged), &["get", VICTIMS[0]]).await;
-    expect(read.is_err(), "the damaged value is served")?;
+    assert!(read.is_err(), "the damaged value is served");
     eventually("the log names the key and the cure", async || {
-        expect(cluster.server(damaged).has_logged("these keys cannot be read"), "not yet")
+        ensure(cluster.server(damaged).has_logged("these keys cannot be read"), "not yet")
     })
     .await?;
     cluster.launch(donor).await?;
     wait_until_intact(cluster.server(damaged)).await?;
-    cluster.wait_for_equal_hashes().await.map(drop)
+    cluster.wait_for_equal_hashes().await?;
+    Ok(())
 }
 
 /// Nothing but the transfer to the lagging member reads the damaged record.
-async fn damage_what_a_member_lacks(tools: &Tools) -> Result<(), String> {
+async fn damage_what_a_member_lacks(tools: &Tools) -> TrialResult {
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"].map(str::to_owned);
     let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 3], &flags).await?;
     let (damaged, lagging) = (0, 2);
@@ -225,14 +210,14 @@ async fn damage_what_a_member_lacks(tools: &Tools) -> Result<(), String> {
         event.map_err(|status| status.to_string())
     })
     .await?;
-    expect(value == value_of(VICTIMS[0]), "the value is wrong")?;
+    assert!(value == value_of(VICTIMS[0]), "the value is wrong");
     let transfers = cluster.snapshots_received(lagging).await?;
-    expect(transfers > 0, "the member has caught up from the log")?;
+    assert!(transfers > 0, "the member has caught up from the log");
     cluster.wait_for_equal_hashes().await?;
     wait_until_intact(cluster.server(damaged)).await
 }
 
-async fn damage_all_copies(tools: &Tools) -> Result<(), String> {
+async fn damage_all_copies(tools: &Tools) -> TrialResult {
     let cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 2], &[]).await?;
     put_victims(cluster.server(0)).await?;
     // A write can fail during the handover, so both copies are located before either is damaged.
@@ -244,54 +229,54 @@ async fn damage_all_copies(tools: &Tools) -> Result<(), String> {
         flip_bit(&path, at)?;
     }
     let read = etcdctl(tools, cluster.address(0), &["get", VICTIMS[0]]).await;
-    expect(read.is_err(), "the damaged value is served")?;
+    assert!(read.is_err(), "the damaged value is served");
     // The other member finds its damage when it is asked for the record.
     wait_for_health(cluster.server(1), &["DAMAGED STORE"]).await?;
     eventually("the leader hands over", async || {
         let has_logged =
             |number| cluster.server(number).has_logged("is damaged; transferring the leadership");
-        expect((0..2).any(has_logged) && term().await? > term_before, "not yet")
+        ensure((0..2).any(has_logged) && term().await? > term_before, "not yet")
     })
     .await?;
     for path in ["/keelson/records", "/keelson/state"] {
         let ports = cluster.server(0).ports;
         let response = http::request(ports.at(ports.peer), "GET", path, "").await;
-        let body = response.map_err(|error| error.to_string())?.body;
-        expect(body.starts_with(b"the sender is not a member"), "a stranger is served")?;
+        let body = response?.body;
+        assert!(body.starts_with(b"the sender is not a member"), "a stranger is served");
     }
     Ok(())
 }
 
-async fn damage_a_single_member(tools: &Tools) -> Result<(), String> {
+async fn damage_a_single_member(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
     let run = async |words: &[&str]| etcdctl(tools, server.address(), words).await;
     put_victims(&server).await?;
     damage_victim(&server, VICTIMS[0]).await?;
-    expect(run(&["get", VICTIMS[0]]).await.is_err(), "the damaged value is served")?;
+    assert!(run(&["get", VICTIMS[0]]).await.is_err(), "the damaged value is served");
     let status = first_event(&server, VICTIMS[0], 2).await.err();
-    expect(
+    assert!(
         status
             .is_some_and(|status| status.code() == Code::Unavailable && status.message().contains("damaged")),
-        "the watch of the damaged change does not end with its error",
-    )?;
+        "the watch of the damaged change does not end with its error"
+    );
     let endpoints = format!("--endpoints={}", server.endpoint());
     let words = [&endpoints, "watch", VICTIMS[0], "--rev=2"];
     let watched = conformance::command::run(&tools.with_our_tools().etcdctl, &words);
-    expect(
+    assert!(
         watched.is_err_and(|error| error.contains("damaged")),
-        "our client does not give up with the reason",
-    )?;
+        "our client does not give up with the reason"
+    );
     let later = first_event(&server, VICTIMS[1], 3).await;
-    expect(later.is_ok_and(|value| value == value_of(VICTIMS[1])), "a later change cannot be watched")?;
+    assert!(later.is_ok_and(|value| value == value_of(VICTIMS[1])), "a later change cannot be watched");
     run(&["get", VICTIMS[1], "-w", "json"]).await?;
     wait_for_health(&server, &["\"true\"", "DAMAGED STORE"]).await?;
-    let report = crate::replacement::doctor(tools, &[&server])?;
-    expect(report.contains("damaged-store"), &report)?;
+    let report = doctor(tools, &[&server])?;
+    assert!(report.contains("damaged-store"), "{report}");
     eventually("the metric and the log show the damage", async || {
         let metrics = get(&server, "/metrics").await?;
-        expect(metrics.contains("\nkeelson_store_damaged 1\n"), "there is no such series")?;
+        ensure(metrics.contains("\nkeelson_store_damaged 1\n"), "there is no such series")?;
         let names_key = |line: &String| line.contains(VICTIMS[0]) && line.contains("(current, revision 2)");
-        expect(server.log_lines().iter().any(names_key), "the key is not logged")
+        ensure(server.log_lines().iter().any(names_key), "the key is not logged")
     })
     .await?;
 
@@ -303,24 +288,16 @@ async fn damage_a_single_member(tools: &Tools) -> Result<(), String> {
 }
 
 /// Waits until the damaged segment is moved aside, and nothing reports damage any more.
-async fn wait_until_intact(server: &Server) -> Result<(), String> {
+async fn wait_until_intact(server: &Server) -> TrialResult {
     eventually("the segment is replaced", async || {
         let aside = files_ending(&server.data_dir().join("member/kv"), ".set-aside.damaged")?;
-        expect(aside.len() == 1, &format!("{aside:?} are moved aside"))?;
+        ensure(aside.len() == 1, &format!("{aside:?} are moved aside"))?;
         let reports = get(server, "/health").await? + &get(server, "/metrics").await?;
         let is_reported = reports.contains("DAMAGED STORE") || reports.contains("keelson_store_damaged");
-        expect(!is_reported, "the damage is still reported")
+        ensure(!is_reported, "the damage is still reported")
     })
-    .await
-}
-
-pub(crate) async fn get(server: &Server, path: &str) -> Result<String, String> {
-    let response = http::request(server.ports.at(server.ports.metrics), "GET", path, "").await;
-    Ok(String::from_utf8_lossy(&response.map_err(|error| error.to_string())?.body).into_owned())
-}
-
-pub(crate) fn expect(holds: bool, otherwise: &str) -> Result<(), String> {
-    holds.then_some(()).ok_or_else(|| otherwise.to_owned())
+    .await?;
+    Ok(())
 }
 
 /// A value that cannot be compressed, so that it is found in the files. Two of them fill a member's memory
@@ -331,7 +308,7 @@ fn value_of(key: &str) -> Bytes {
     value.into()
 }
 
-async fn put_victims(server: &Server) -> Result<(), String> {
+async fn put_victims(server: &Server) -> TrialResult {
     for key in VICTIMS.into_iter().chain(["filler/0", "filler/1"]) {
         put_until_acknowledged(server, key, value_of(key)).await?;
     }
@@ -339,9 +316,10 @@ async fn put_victims(server: &Server) -> Result<(), String> {
 }
 
 /// On a busy machine, the leader can change at any time, and a write can fail then.
-async fn put_until_acknowledged(server: &Server, key: &'static str, value: Bytes) -> Result<(), String> {
+async fn put_until_acknowledged(server: &Server, key: &'static str, value: Bytes) -> TrialResult {
     let attempt = async || put(server, key, value.clone()).await.map(drop);
-    eventually("a put is acknowledged", attempt).await
+    eventually("a put is acknowledged", attempt).await?;
+    Ok(())
 }
 
 /// Returns the revision and the previous value.
@@ -367,13 +345,14 @@ async fn first_event(server: &Server, key: &'static str, start_revision: i64) ->
     Err(Status::unknown("the stream has ended"))
 }
 
-async fn damage_victim(server: &Server, key: &str) -> Result<(), String> {
+async fn damage_victim(server: &Server, key: &str) -> TrialResult {
     let (path, at) = locate_victim(server, key).await?;
-    flip_bit(&path, at)
+    flip_bit(&path, at)?;
+    Ok(())
 }
 
 /// Returns the file and the offset of a key's newest value, once that is only in a segment.
-async fn locate_victim(server: &Server, key: &str) -> Result<(PathBuf, u64), String> {
+async fn locate_victim(server: &Server, key: &str) -> TrialResult<(PathBuf, u64)> {
     let find = |key: &str| {
         let start = value_of(key).slice(..32);
         for path in files_ending(&server.data_dir().join("member/kv"), ".seg")?.into_iter().rev() {
@@ -388,22 +367,5 @@ async fn locate_victim(server: &Server, key: &str) -> Result<(PathBuf, u64), Str
     eventually("the fillers are in a segment", async || find("filler/1")).await?;
     put_until_acknowledged(server, "filler/last", value_of("filler/last").slice(..32)).await?;
     eventually("the fillers are synced", async || find("filler/last")).await?;
-    eventually("the value is in a segment", async || find(key)).await
-}
-
-pub(crate) fn files_ending(dir: &Path, ending: &str) -> Result<Vec<PathBuf>, String> {
-    let entries = fs::read_dir(dir).map_err(|error| error.to_string())?;
-    let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-    paths.retain(|path| path.to_string_lossy().ends_with(ending));
-    paths.sort();
-    Ok(paths)
-}
-
-pub(crate) fn flip_bit(path: &Path, at: u64) -> Result<(), String> {
-    let flip = || {
-        let (file, mut byte) = (File::options().read(true).write(true).open(path)?, [0]);
-        file.read_exact_at(&mut byte, at)?;
-        file.write_all_at(&[byte[0] ^ 1], at)
-    };
-    flip().map_err(|error: std::io::Error| format!("{}: {error}", path.display()))
+    Ok(eventually("the value is in a segment", async || find(key)).await?)
 }

@@ -7,23 +7,21 @@ use std::path::Path;
 use std::process::Command;
 
 use conformance::command::{convert_to_etcd, etcdctl, run};
+use conformance::files::{content, copy};
+use conformance::members::{LAST, Members};
 use conformance::small_disk::SmallDisks;
-use conformance::trial::{self, Trial, TrialError};
+use conformance::trial::{Trial, TrialResult};
 use serde_json::Value;
 use testkit::server::Server;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{ensure, eventually, http};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
-
-use crate::lost_data::{LAST, Members, content, copy};
 
 pub(crate) fn trials() -> Vec<Trial> {
     macro_rules! trial {
         ($check:ident) => {
-            Trial::old(stringify!($check), |tools| {
-                trial::runtime()?.block_on($check(&tools.with_our_tools()))
-            })
+            Trial::new(stringify!($check), async |tools| $check(&tools.with_our_tools()).await)
         };
     }
     vec![
@@ -40,7 +38,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     ]
 }
 
-async fn data_that_arrives_while_a_bootstrap_member_waits_is_kept(tools: &Tools) -> Result<(), String> {
+async fn data_that_arrives_while_a_bootstrap_member_waits_is_kept(tools: &Tools) -> TrialResult {
     for is_stopped in [false, true] {
         let mut members = Members::start(tools.member_binaries(3)).await?;
         put(tools, &members.0[LAST], "real", 1).await?;
@@ -61,7 +59,7 @@ async fn data_that_arrives_while_a_bootstrap_member_waits_is_kept(tools: &Tools)
         if !is_stopped {
             expect_refusal(&mut members.0[LAST], "has data now").await?;
         }
-        expect(content(&member)? == real, "the real data has changed")?;
+        assert!(content(&member)? == real, "the real data has changed");
         members.0[LAST].launch().await?;
         expect_keys(tools, &members.0[LAST], &[("real", 1)]).await?;
     }
@@ -69,22 +67,23 @@ async fn data_that_arrives_while_a_bootstrap_member_waits_is_kept(tools: &Tools)
 }
 
 /// etcd could not start from the directory again if the member converted it before it was refused.
-async fn directory_stays_unconverted_beside_etcd_3_4(tools: &Tools) -> Result<(), String> {
+async fn directory_stays_unconverted_beside_etcd_3_4(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     put(tools, &members.0[LAST], "real", 1).await?;
     members.0[LAST].stop().await?;
     members.0.iter_mut().for_each(Server::kill);
     let peer = members.0[0].ports.at(members.0[0].ports.peer);
-    let listener = TcpListener::bind(peer).await.map_err(|error| error.to_string())?;
+    let listener = TcpListener::bind(peer).await?;
     let last = &mut members.0[LAST];
     convert_to_etcd(tools, &last.data_dir(), None).await?;
     let before = content(&last.data_dir())?;
     last.spawn()?;
     tokio::select! {
         refused = expect_refusal(last, "runs etcd 3.4.23") => refused?,
-        error = serve_as_etcd_3_4(listener) => return Err(error.to_string()),
+        error = serve_as_etcd_3_4(listener) => return Err(error.into()),
     }
-    expect(content(&last.data_dir())? == before, "the directory has changed")
+    assert!(content(&last.data_dir())? == before, "the directory has changed");
+    Ok(())
 }
 
 /// Responds to every request with the versions of etcd 3.4, until the listener fails.
@@ -104,7 +103,7 @@ async fn serve_as_etcd_3_4(listener: TcpListener) -> std::io::Error {
     }
 }
 
-async fn data_that_arrives_before_a_replacement_prevents_it(tools: &Tools) -> Result<(), String> {
+async fn data_that_arrives_before_a_replacement_prevents_it(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     let last = &mut members.0[LAST];
     put(tools, last, "real", 1).await?;
@@ -114,7 +113,7 @@ async fn data_that_arrives_before_a_replacement_prevents_it(tools: &Tools) -> Re
     last.add_flag("--auto-replace-delay=1h".to_owned());
     last.spawn()?;
     eventually("the member waits for its replacement", async || {
-        expect(last.has_logged("this member has lost its data"), last.log_end())
+        ensure(last.has_logged("this member has lost its data"), &last.log_end())
     })
     .await?;
     rename(&member, &last.directory().join("unused"))?;
@@ -124,7 +123,7 @@ async fn data_that_arrives_before_a_replacement_prevents_it(tools: &Tools) -> Re
     expect_keys(tools, last, &[("real", 1)]).await
 }
 
-async fn wal_dir_that_is_a_mount_point_survives_a_replacement(tools: &Tools) -> Result<(), TrialError> {
+async fn wal_dir_that_is_a_mount_point_survives_a_replacement(tools: &Tools) -> TrialResult {
     let mut disks = SmallDisks::new()?;
     let flags = format!("--wal-dir={} --auto-replace-delay=1ms", disks.mount_point().display());
     let with_own_disk = disks.command(&tools.ours, &flags)?;
@@ -139,10 +138,10 @@ async fn wal_dir_that_is_a_mount_point_survives_a_replacement(tools: &Tools) -> 
     members.0[0].spawn()?;
     members.0[1].spawn()?;
     members.0[LAST].ready().await?;
-    Ok(expect_keys(tools, &members.0[LAST], &[("kept", 1)]).await?)
+    expect_keys(tools, &members.0[LAST], &[("kept", 1)]).await
 }
 
-async fn directory_copied_over_a_used_one_is_not_mixed_with_it(tools: &Tools) -> Result<(), String> {
+async fn directory_copied_over_a_used_one_is_not_mixed_with_it(tools: &Tools) -> TrialResult {
     let mut server = Server::start(&tools.ours, &[]).await?;
     put(tools, &server, "copied", 10).await?;
     server.stop().await?;
@@ -151,12 +150,12 @@ async fn directory_copied_over_a_used_one_is_not_mixed_with_it(tools: &Tools) ->
     copy(&data_dir.join("member/wal"), &log)?;
     convert_to_etcd(tools, &data_dir, None).await?;
     rename(&data_dir, &source)?;
-    fs::remove_dir_all(source.join("member/wal")).map_err(|error| error.to_string())?;
+    fs::remove_dir_all(source.join("member/wal"))?;
     rename(&log, &source.join("member/wal"))?;
     // Like a young cluster of etcd, the source has no identity and no snapshot.
     for file in content(&source)?.into_keys() {
         if file.ends_with("HISTORY") || file.extension().is_some_and(|ending| ending == "snap") {
-            fs::remove_file(file).map_err(|error| error.to_string())?;
+            fs::remove_file(file)?;
         }
     }
 
@@ -168,14 +167,14 @@ async fn directory_copied_over_a_used_one_is_not_mixed_with_it(tools: &Tools) ->
     server.launch().await?;
     expect_keys(tools, &server, &[("copied", 10)]).await?;
     let aside = set_aside(&data_dir.join("member"))?;
-    expect(server.has_logged(&aside), server.log_end())?;
-    expect(status(tools, &aside)?["totalKey"] == 20, "the store was not kept")?;
+    assert!(server.has_logged(&aside), "{}", server.log_end());
+    assert_eq!(status(tools, &aside)?["totalKey"], 20, "the store was not kept");
     // Other findings determine the exit status, so that is ignored.
     let doctor = Command::new(&tools.etcdctl)
         .args(["doctor", &format!("--endpoints={}", server.address()), "-w", "json"])
         .output();
-    let findings = String::from_utf8_lossy(&doctor.map_err(|error| error.to_string())?.stdout).into_owned();
-    expect(findings.contains("data-set-aside") && findings.contains(&aside), &findings)?;
+    let findings = String::from_utf8_lossy(&doctor?.stdout).into_owned();
+    assert!(findings.contains("data-set-aside") && findings.contains(&aside), "{findings}");
 
     // By index and term, it could continue a shorter one.
     server.stop().await?;
@@ -187,17 +186,17 @@ async fn directory_copied_over_a_used_one_is_not_mixed_with_it(tools: &Tools) ->
     let before = content(&data_dir)?;
     server.spawn()?;
     expect_refusal(&mut server, "cannot both belong to the raft log").await?;
-    expect(content(&data_dir)? == before, "a refused start has changed files")?;
+    assert!(content(&data_dir)? == before, "a refused start has changed files");
     for (state, keys) in [("member/kv", 3), ("member/snap/db", 10)] {
         let path = data_dir.join(state).display().to_string();
-        expect(status(tools, &path)?["totalKey"] == keys, &path)?;
+        assert_eq!(status(tools, &path)?["totalKey"], keys, "{path}");
     }
     rename(&data_dir.join("member/kv"), &server.directory().join("kv"))?;
     server.launch().await?;
     expect_keys(tools, &server, &[("copied", 10)]).await
 }
 
-async fn etcd_started_in_between_destroys_no_copy(tools: &Tools) -> Result<(), String> {
+async fn etcd_started_in_between_destroys_no_copy(tools: &Tools) -> TrialResult {
     let mut server = Server::start(&tools.reference, &["--snapshot-count=5".to_owned()]).await?;
     put(tools, &server, "etcd", 10).await?;
     server.stop().await?;
@@ -215,10 +214,11 @@ async fn etcd_started_in_between_destroys_no_copy(tools: &Tools) -> Result<(), S
     server.set_binary(&tools.ours);
     server.launch().await?;
     expect_keys(tools, &server, &[("etcd", 10), ("ours", 10)]).await?;
-    expect(imported()? == before, "db.imported was overwritten")
+    assert_eq!(imported()?, before, "db.imported was overwritten");
+    Ok(())
 }
 
-async fn recover_leaves_the_choice_between_histories_to_the_operator(tools: &Tools) -> Result<(), String> {
+async fn recover_leaves_the_choice_between_histories_to_the_operator(tools: &Tools) -> TrialResult {
     let mut server = Server::start(&tools.ours, &[]).await?;
     let directory = server.directory().to_owned();
     let path = |name: &str| directory.join(name).display().to_string();
@@ -239,13 +239,14 @@ async fn recover_leaves_the_choice_between_histories_to_the_operator(tools: &Too
     let (member, create) = (server.data_dir().display().to_string(), format!("--data-dir={new}"));
     let refused = run(&tools.etcdutl, &["recover", &member, &recent, &former, &create]);
     let is_explained = refused.as_ref().is_err_and(|error| error.contains("may be of different histories"));
-    expect(is_explained && !Path::new(&new).exists(), format!("{refused:?}"))?;
+    assert!(is_explained && !Path::new(&new).exists(), "{refused:?}");
     let output = run(&tools.etcdutl, &["recover", &member, &recent, &create])?;
-    expect(output.contains("It has every acknowledged write"), output)?;
-    expect(status(tools, &new)?["totalKey"] == 10, "keys are missing")
+    assert!(output.contains("It has every acknowledged write"), "{output}");
+    assert_eq!(status(tools, &new)?["totalKey"], 10, "keys are missing");
+    Ok(())
 }
 
-async fn etcdutl_takes_a_data_directory_for_a_database(tools: &Tools) -> Result<(), String> {
+async fn etcdutl_takes_a_data_directory_for_a_database(tools: &Tools) -> TrialResult {
     let mut server = Server::start(&tools.ours, &[]).await?;
     put(tools, &server, "key", 3).await?;
     let hash = etcdctl(tools, server.address(), &["endpoint", "hashkv", "-w", "json"]).await?;
@@ -253,29 +254,31 @@ async fn etcdutl_takes_a_data_directory_for_a_database(tools: &Tools) -> Result<
     let data_dir = server.data_dir();
     let running = status(tools, &data_dir.display().to_string());
     let is_refused = running.as_ref().is_err_and(|error| error.contains("etcdctl snapshot save"));
-    expect(is_refused, format!("{running:?}"))?;
+    assert!(is_refused, "{running:?}");
     server.kill();
 
     let before = content(&data_dir)?;
     for (number, below) in ["", "member", "member/kv", "member/snap/db"].into_iter().enumerate() {
         let path = data_dir.join(below).display().to_string();
-        expect(status(tools, &path)?["totalKey"] == 3, &path)?;
+        assert_eq!(status(tools, &path)?["totalKey"], 3, "{path}");
         let found = json(&run(&tools.etcdutl, &["hashkv", &path, "-w", "json"])?)?;
-        expect(hash.is_u64() && found["hash"] == hash, format!("{found} instead of {hash}"))?;
+        assert!(hash.is_u64(), "{found} instead of {hash}");
+        assert_eq!(found["hash"], hash, "{found} instead of {hash}");
         let restored = server.directory().join(format!("restored-{number}"));
         let flag = format!("--data-dir={}", restored.display());
         run(&tools.etcdutl, &["snapshot", "restore", &path, &flag])?;
         let database = restored.join("member/snap/db").display().to_string();
-        expect(status(tools, &database)?["totalKey"] == 3, &database)?;
+        assert_eq!(status(tools, &database)?["totalKey"], 3, "{database}");
     }
-    expect(content(&data_dir)? == before, "etcdutl has changed the directory")
+    assert!(content(&data_dir)? == before, "etcdutl has changed the directory");
+    Ok(())
 }
 
 fn key(prefix: &str, number: usize) -> String {
     format!("{prefix}{number:02}")
 }
 
-async fn directory_of_etcd_3_8_opens(tools: &Tools) -> Result<(), String> {
+async fn directory_of_etcd_3_8_opens(tools: &Tools) -> TrialResult {
     let mut server = stopped_as_etcd_3_8(tools).await?;
     server.launch().await?;
     put(tools, &server, "third", 1).await?;
@@ -283,10 +286,11 @@ async fn directory_of_etcd_3_8_opens(tools: &Tools) -> Result<(), String> {
     server.launch().await?;
     expect_keys(tools, &server, &[("first", 2), ("second", 2), ("third", 1)]).await?;
     let status = etcdctl(tools, server.address(), &["endpoint", "status", "-w", "json"]).await?;
-    expect(json(&status)?[0]["Status"]["storageVersion"] == "3.8.0", status)
+    assert_eq!(json(&status)?[0]["Status"]["storageVersion"], "3.8.0", "{status}");
+    Ok(())
 }
 
-async fn directory_with_an_unknown_schema_is_refused_unchanged(tools: &Tools) -> Result<(), String> {
+async fn directory_with_an_unknown_schema_is_refused_unchanged(tools: &Tools) -> TrialResult {
     let mut server = stopped_as_etcd_3_8(tools).await?;
     for (known, unknown, reason) in [
         ("Version3.8.0", "Version3.9.0", "it has storage version 3.9.0"),
@@ -296,7 +300,7 @@ async fn directory_with_an_unknown_schema_is_refused_unchanged(tools: &Tools) ->
         let before = content(&server.data_dir())?;
         server.spawn()?;
         expect_refusal(&mut server, reason).await?;
-        expect(content(&server.data_dir())? == before, format!("{unknown}: the directory has changed"))?;
+        assert!(content(&server.data_dir())? == before, "{unknown}: the directory has changed");
         replace_in_database(&server, unknown, known)?;
     }
     Ok(())
@@ -304,7 +308,7 @@ async fn directory_with_an_unknown_schema_is_refused_unchanged(tools: &Tools) ->
 
 /// A stopped server with a directory as etcd 3.8 leaves it: the buckets of 3.7, versions 3.8, and no `.snap`
 /// files. It is restored from a backup, so that its log lacks the first entry, like one that was purged.
-async fn stopped_as_etcd_3_8(tools: &Tools) -> Result<Server, String> {
+async fn stopped_as_etcd_3_8(tools: &Tools) -> TrialResult<Server> {
     let mut server = Server::start(&tools.ours, &[]).await?;
     put(tools, &server, "first", 2).await?;
     let backup = server.directory().join("backup.db").display().to_string();
@@ -328,9 +332,9 @@ async fn stopped_as_etcd_3_8(tools: &Tools) -> Result<Server, String> {
     convert_to_etcd(tools, &server.data_dir(), None).await?;
     let is_of_3_8 = |path: &Path| path.ends_with("snap/db") || path.extension().is_some_and(|it| it == "wal");
     for path in content(&server.data_dir())?.keys().filter(|path| !is_of_3_8(path)) {
-        fs::remove_file(path).map_err(|error| error.to_string())?;
+        fs::remove_file(path)?;
     }
-    fs::remove_dir_all(server.data_dir().join("member/kv.converted")).map_err(|error| error.to_string())?;
+    fs::remove_dir_all(server.data_dir().join("member/kv.converted"))?;
     // The rows `storageVersion` and `clusterVersion`.
     replace_in_database(&server, "Version3.7.0", "Version3.8.0")?;
     Ok(server)
@@ -338,15 +342,16 @@ async fn stopped_as_etcd_3_8(tools: &Tools) -> Result<Server, String> {
 
 /// Replaces a text by one of equal length. Pages of bbolt have no checksums, and a value directly follows its
 /// key.
-fn replace_in_database(server: &Server, old: &str, new: &str) -> Result<(), String> {
+fn replace_in_database(server: &Server, old: &str, new: &str) -> TrialResult {
     let path = server.data_dir().join("member/snap/db");
-    let before = fs::read(&path).map_err(|error| error.to_string())?;
-    let pattern = regex::bytes::Regex::new(&regex::escape(old)).map_err(|error| error.to_string())?;
-    expect(pattern.is_match(&before), format!("the database has no {old}"))?;
-    fs::write(&path, pattern.replace_all(&before, new.as_bytes())).map_err(|error| error.to_string())
+    let before = fs::read(&path)?;
+    let pattern = regex::bytes::Regex::new(&regex::escape(old))?;
+    assert!(pattern.is_match(&before), "the database has no {old}");
+    fs::write(&path, pattern.replace_all(&before, new.as_bytes()))?;
+    Ok(())
 }
 
-async fn put(tools: &Tools, server: &Server, prefix: &str, count: usize) -> Result<(), String> {
+async fn put(tools: &Tools, server: &Server, prefix: &str, count: usize) -> TrialResult {
     for number in 0..count {
         etcdctl(tools, server.address(), &["put", &key(prefix, number), "value"]).await?;
     }
@@ -354,23 +359,26 @@ async fn put(tools: &Tools, server: &Server, prefix: &str, count: usize) -> Resu
 }
 
 /// Checks that the server has exactly the keys that [`put`] writes for these arguments.
-async fn expect_keys(tools: &Tools, server: &Server, puts: &[(&str, usize)]) -> Result<(), String> {
+async fn expect_keys(tools: &Tools, server: &Server, puts: &[(&str, usize)]) -> TrialResult {
     let found = etcdctl(tools, server.address(), &["get", "", "--prefix", "--keys-only"]).await?;
     let expected = puts.iter().flat_map(|(prefix, count)| (0..*count).map(|number| key(prefix, number)));
-    expect(expected.eq(found.split_whitespace()), format!("it has {found:?}"))
+    assert!(expected.eq(found.split_whitespace()), "it has {found:?}");
+    Ok(())
 }
 
-async fn expect_refusal(server: &mut Server, reason: &str) -> Result<(), String> {
+async fn expect_refusal(server: &mut Server, reason: &str) -> TrialResult {
     let status = server.wait_for_exit().await?;
-    expect(!status.success() && server.has_logged(reason), server.log_end())
+    assert!(!status.success() && server.has_logged(reason), "{}", server.log_end());
+    Ok(())
 }
 
-async fn wait_for_peer_port(server: &Server) -> Result<(), String> {
+async fn wait_for_peer_port(server: &Server) -> TrialResult {
     eventually("the member has created a log", async || {
         let response = http::request(server.ports.at(server.ports.peer), "GET", "/members", "").await;
         response.map(drop).map_err(|error| error.to_string())
     })
-    .await
+    .await?;
+    Ok(())
 }
 
 fn status(tools: &Tools, path: &str) -> Result<Value, String> {
@@ -378,20 +386,17 @@ fn status(tools: &Tools, path: &str) -> Result<Value, String> {
 }
 
 /// The path of what was moved aside in a directory.
-fn set_aside(directory: &Path) -> Result<String, String> {
-    let entries = fs::read_dir(directory).map_err(|error| error.to_string())?;
+fn set_aside(directory: &Path) -> TrialResult<String> {
+    let entries = fs::read_dir(directory)?;
     let mut paths = entries.flatten().map(|entry| entry.path().display().to_string());
-    paths.find(|path| path.contains(".set-aside.")).ok_or("nothing was moved aside".to_owned())
+    Ok(paths.find(|path| path.contains(".set-aside.")).ok_or("nothing was moved aside".to_owned())?)
 }
 
-fn rename(from: &Path, to: &Path) -> Result<(), String> {
-    fs::rename(from, to).map_err(|error| format!("{}: {error}", from.display()))
+fn rename(from: &Path, to: &Path) -> TrialResult {
+    fs::rename(from, to).map_err(|error| format!("{}: {error}", from.display()))?;
+    Ok(())
 }
 
 fn json(text: &str) -> Result<Value, String> {
     serde_json::from_str(text).map_err(|error| format!("{error}: {text}"))
-}
-
-fn expect(holds: bool, otherwise: impl ToString) -> Result<(), String> {
-    holds.then_some(()).ok_or_else(|| otherwise.to_string())
 }

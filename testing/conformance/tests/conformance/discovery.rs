@@ -14,7 +14,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use conformance::grpc_client::channel;
-use conformance::trial::{self, Trial, TrialError};
+use conformance::trial::{Trial, TrialError, TrialResult};
 use grpc::etcdserverpb::cluster_client::ClusterClient;
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest};
@@ -31,13 +31,11 @@ mod clients;
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("mixed_cluster_forms_through_the_discovery_service_of_etcd", |tools| {
-            trial::runtime()?.block_on(check_discovery_service(tools))
-        })
-        .with_etcd(),
-        Trial::old("clients_and_proxies_find_members_by_srv_records", |tools| {
+        Trial::new("mixed_cluster_forms_through_the_discovery_service_of_etcd", check_discovery_service)
+            .with_etcd(),
+        Trial::new("clients_and_proxies_find_members_by_srv_records", async |tools| {
             check_srv_support().map_err(TrialError::Unsupported)?;
-            Ok::<_, TrialError>(trial::runtime()?.block_on(clients::check_clients(tools))?)
+            clients::check_clients(tools).await
         })
         .with_etcd(),
         srv("srv_records_form_a_cluster_with_one_etcd_member", [true, false, true]),
@@ -47,12 +45,12 @@ pub(crate) fn trials() -> Vec<Trial> {
 
 /// Three members, which are Keelson's where `ours` is true.
 fn srv(name: &str, ours: [bool; 3]) -> Trial {
-    let work = move |tools: &Tools| {
+    let work = async move |tools: &Tools| {
         check_srv_support().map_err(TrialError::Unsupported)?;
         let binaries = ours.map(|ours| if ours { &*tools.ours } else { &*tools.reference });
-        Ok::<_, TrialError>(trial::runtime()?.block_on(check_srv_records(binaries))?)
+        check_srv_records(binaries).await
     };
-    Trial::old(name, work).with_etcd()
+    Trial::new(name, work).with_etcd()
 }
 
 /// The discovery token of all trials.
@@ -63,7 +61,7 @@ pub(crate) const DOMAIN: &str = "cluster.test";
 
 /// Two of our members and one of etcd form a cluster through a discovery service that requires certificates
 /// and a password.
-pub(crate) async fn check_discovery_service(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn check_discovery_service(tools: &Tools) -> TrialResult {
     let files = Files::new()?;
     let (cert, key) = files.identity("127.0.0.1")?;
     let (ports, tls_port) = (Ports::free(), Ports::next());
@@ -131,7 +129,7 @@ pub(crate) async fn check_discovery_service(tools: &Tools) -> Result<(), String>
 }
 
 /// Three members form a cluster. The only thing they know is the domain.
-pub(crate) async fn check_srv_records(binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn check_srv_records(binaries: [&Path; 3]) -> TrialResult {
     let files = Files::new()?;
     let ports = binaries.map(|_| Ports::free());
     let mut records = Vec::new();
@@ -175,7 +173,7 @@ pub(crate) fn check_srv_support() -> Result<(), String> {
 
 /// Writes a script that runs a binary with the file `resolv.conf` of this directory as its
 /// `/etc/resolv.conf`.
-pub(crate) fn with_resolv_conf(directory: &Path, name: &str, binary: &Path) -> Result<PathBuf, String> {
+pub(crate) fn with_resolv_conf(directory: &Path, name: &str, binary: &Path) -> TrialResult<PathBuf> {
     let mount = "mount --bind \"$0\" /etc/resolv.conf && exec \"$@\"";
     let resolv = directory.join("resolv.conf");
     let begin = format!("exec unshare --mount sh -c '{mount}' {}", resolv.display());
@@ -183,8 +181,8 @@ pub(crate) fn with_resolv_conf(directory: &Path, name: &str, binary: &Path) -> R
 }
 
 /// Writes a script that runs `begin`, followed by the path of the binary and all arguments.
-fn script(directory: &Path, name: &str, begin: &str, binary: &Path) -> Result<PathBuf, String> {
-    let binary = binary.canonicalize().map_err(|error| error.to_string())?;
+fn script(directory: &Path, name: &str, begin: &str, binary: &Path) -> TrialResult<PathBuf> {
+    let binary = binary.canonicalize()?;
     let path = directory.join(name);
     write_script(&path, &format!("{begin} {} \"$@\"", binary.display()))?;
     Ok(path)
@@ -198,7 +196,7 @@ pub(crate) fn dns_address() -> SocketAddr {
     ([127, NEXT.fetch_add(1, Ordering::Relaxed), high, low], 53).into()
 }
 
-async fn check_cluster(members: [&mut Server; 3]) -> Result<(), String> {
+async fn check_cluster(members: [&mut Server; 3]) -> TrialResult {
     let mut clients = Vec::new();
     for member in members {
         member.ready().await?;
@@ -213,34 +211,32 @@ async fn check_cluster(members: [&mut Server; 3]) -> Result<(), String> {
         });
         match (found, names.await?) {
             (found, names) if found == ["value"] && names == ["m1", "m2", "m3"] => {}
-            other => return Err(format!("not one cluster: {other:?}")),
+            other => panic!("not one cluster: {other:?}"),
         }
     }
     Ok(())
 }
 
-async fn check_refusal(member: &mut Server, reason: &str) -> Result<(), String> {
+async fn check_refusal(member: &mut Server, reason: &str) -> TrialResult {
     let status = member.wait_for_exit().await?;
-    if status.code() == Some(1) && member.has_logged(reason) {
-        Ok(())
-    } else {
-        Err(format!("it ended with {status}:\n{}", member.log_end()))
-    }
+    assert_eq!(status.code(), Some(1), "it ended with {status}:\n{}", member.log_end());
+    assert!(member.has_logged(reason), "it ended with {status}:\n{}", member.log_end());
+    Ok(())
 }
 
-pub(crate) async fn put(client: u16, key: &str, value: &str) -> Result<(), String> {
+pub(crate) async fn put(client: u16, key: &str, value: &str) -> TrialResult {
     let request =
         PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() };
-    let done = KvClient::new(channel((Ipv4Addr::LOCALHOST, client).into())).put(request).await;
-    done.map(drop).map_err(|status| status.to_string())
+    KvClient::new(channel((Ipv4Addr::LOCALHOST, client).into())).put(request).await?;
+    Ok(())
 }
 
 /// The values of all keys from `from` on.
-pub(crate) async fn values(client: u16, from: &str) -> Result<Vec<String>, String> {
+pub(crate) async fn values(client: u16, from: &str) -> TrialResult<Vec<String>> {
     let request =
         RangeRequest { key: from.to_owned().into(), range_end: "\0".into(), ..RangeRequest::default() };
     let found = KvClient::new(channel((Ipv4Addr::LOCALHOST, client).into())).range(request).await;
-    let found = found.map_err(|status| status.to_string())?.into_inner().kvs;
+    let found = found?.into_inner().kvs;
     let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
     Ok(found.iter().map(|kv| text(&kv.value)).collect())
 }
@@ -255,15 +251,12 @@ pub(crate) async fn names(client: u16) -> Result<Vec<String>, String> {
     Ok(names)
 }
 
-fn etcdctl(tools: &Tools, client: u16, words: &[&str]) -> Result<(), String> {
+fn etcdctl(tools: &Tools, client: u16, words: &[&str]) -> TrialResult {
     let mut command = Command::new(&tools.etcdctl);
     command.arg(format!("--endpoints=127.0.0.1:{client}")).args(words);
-    let output = command.output().map_err(|error| error.to_string())?;
-    if output.status.success() {
-        Ok(())
-    } else {
-        Err(format!("{words:?}: {}", String::from_utf8_lossy(&output.stderr)))
-    }
+    let output = command.output()?;
+    assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
 }
 
 /// The files of a trial: certificates and scripts.
@@ -273,14 +266,12 @@ struct Files {
 }
 
 impl Files {
-    fn new() -> Result<Self, String> {
+    fn new() -> TrialResult<Self> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|error| error.to_string())?;
-        let files = Files {
-            directory: tempfile::tempdir().map_err(|error| error.to_string())?,
-            issuer: CertifiedIssuer::self_signed(params, key).map_err(|error| error.to_string())?,
-        };
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+        let files =
+            Files { directory: tempfile::tempdir()?, issuer: CertifiedIssuer::self_signed(params, key)? };
         files.write("ca.pem", &files.issuer.pem())?;
         Ok(files)
     }
@@ -289,14 +280,14 @@ impl Files {
         self.directory.path().join(name)
     }
 
-    fn write(&self, name: &str, content: &str) -> Result<PathBuf, String> {
+    fn write(&self, name: &str, content: &str) -> TrialResult<PathBuf> {
         let path = self.path(name);
         fs::write(&path, content).map_err(|error| format!("{}: {error}", path.display()))?;
         Ok(path)
     }
 
     /// Writes a certificate for a host, and its key.
-    fn identity(&self, host: &str) -> Result<(PathBuf, PathBuf), String> {
+    fn identity(&self, host: &str) -> TrialResult<(PathBuf, PathBuf)> {
         let make = || {
             let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
             let cert = CertificateParams::new([host.to_owned()])?.signed_by(&key, &self.issuer)?;

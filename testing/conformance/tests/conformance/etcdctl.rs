@@ -2,7 +2,7 @@
 
 use conformance::command::run;
 use conformance::script;
-use conformance::trial::{self, Trial};
+use conformance::trial::{Trial, TrialResult};
 use serde_json::Value;
 use testkit::ports::{MEMBER_NAME, Ports};
 use testkit::server::Server;
@@ -14,8 +14,8 @@ const CHEAP_HASHES: &str = "--bcrypt-cost=4";
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = script::trials::with_etcd("etcdctl");
     trials.extend([
-        Trial::old("etcd_restores_our_backup", etcd_restores_our_backup).with_etcd(),
-        Trial::old("users_survive_migration_to_ours_and_back", users_survive_migration_to_ours_and_back)
+        Trial::new("etcd_restores_our_backup", etcd_restores_our_backup).with_etcd(),
+        Trial::new("users_survive_migration_to_ours_and_back", users_survive_migration_to_ours_and_back)
             .with_etcd(),
     ]);
     trials
@@ -23,9 +23,8 @@ pub(crate) fn trials() -> Vec<Trial> {
 
 /// The real `etcdutl` checks and restores a backup of our server. The real etcd, started with the result, has
 /// the same keys, history, leases, users and hash.
-fn etcd_restores_our_backup(tools: &Tools) -> Result<(), String> {
-    let runtime = trial::runtime()?;
-    let ours = runtime.block_on(Server::start(&tools.ours, &[CHEAP_HASHES.to_owned()]))?;
+async fn etcd_restores_our_backup(tools: &Tools) -> TrialResult {
+    let ours = Server::start(&tools.ours, &[CHEAP_HASHES.to_owned()]).await?;
     let etcdctl = |server: &Server, words: &[&str]| {
         let endpoint = format!("--endpoints={}", server.endpoint());
         run(&tools.etcdctl, &[&[endpoint.as_str(), "--write-out=json"], words].concat())
@@ -53,7 +52,7 @@ fn etcd_restores_our_backup(tools: &Tools) -> Result<(), String> {
     )?;
     let status = json(&run(&tools.etcdutl, &["snapshot", "status", &backup, "--write-out=json"])?)?;
     let current = json(&etcdctl(&ours, &["get", "missing"])?)?;
-    equal("revision", &status["revision"], &current["header"]["revision"])?;
+    assert_eq!(status["revision"], current["header"]["revision"], "revision");
 
     let ports = Ports::free();
     let restored = ours.directory().join("restored");
@@ -69,7 +68,7 @@ fn etcd_restores_our_backup(tools: &Tools) -> Result<(), String> {
             &format!("--initial-cluster={}", ports.initial_cluster()),
         ],
     )?;
-    let real = runtime.block_on(Server::start_with_data(&tools.reference, &restored, ports))?;
+    let real = Server::start_with_data(&tools.reference, &restored, ports).await?;
     for words in [
         &["get", "", "--prefix"][..],
         &["get", "", "--prefix", "--rev=70"],
@@ -84,7 +83,7 @@ fn etcd_restores_our_backup(tools: &Tools) -> Result<(), String> {
         &["role", "get", "reader"],
     ] {
         let [ours, real] = [&ours, &real].map(|server| etcdctl(server, words).and_then(|text| json(&text)));
-        equal(&words.join(" "), &without_server_fields(ours?), &without_server_fields(real?))?;
+        assert_eq!(without_server_fields(ours?), without_server_fields(real?), "{}", words.join(" "));
     }
     Ok(())
 }
@@ -103,9 +102,8 @@ const USERS: [&str; 7] = [
 /// Our server takes over the data of the real etcd with users, and adds another user. Then the data is
 /// converted, the real etcd uses it, and our server takes it over again. Each time, passwords and permissions
 /// have to work.
-fn users_survive_migration_to_ours_and_back(tools: &Tools) -> Result<(), String> {
-    let runtime = trial::runtime()?;
-    let mut server = runtime.block_on(Server::start(&tools.reference, &[CHEAP_HASHES.to_owned()]))?;
+async fn users_survive_migration_to_ours_and_back(tools: &Tools) -> TrialResult {
+    let mut server = Server::start(&tools.reference, &[CHEAP_HASHES.to_owned()]).await?;
     let etcdctl = |server: &Server, words: &str| {
         let endpoint = format!("--endpoints={}", server.endpoint());
         let words: Vec<_> = words.split(' ').collect();
@@ -114,7 +112,7 @@ fn users_survive_migration_to_ours_and_back(tools: &Tools) -> Result<(), String>
     let check_access = |server: &Server, users: &str| {
         etcdctl(server, "--user=someone:secret get k001")?;
         let listed = etcdctl(server, "--user=root:pw user list")?;
-        equal("users", &listed.into(), &users.into())?;
+        assert_eq!(listed, users);
         for refused in [
             "get k001",
             "--user=someone:wrong get k001",
@@ -131,22 +129,23 @@ fn users_survive_migration_to_ours_and_back(tools: &Tools) -> Result<(), String>
         etcdctl(&server, words)?;
     }
     check_access(&server, "root\nsomeone\n")?;
-    runtime.block_on(server.stop())?;
+    server.stop().await?;
     server.set_binary(&tools.ours);
-    runtime.block_on(server.launch())?;
+    server.launch().await?;
     check_access(&server, "root\nsomeone\n")?;
     etcdctl(&server, "--user=root:pw user add another:new")?;
     let status = etcdctl(&server, "--user=root:pw auth status")?;
-    runtime.block_on(server.stop())?;
+    server.stop().await?;
     if tools.ours_is_keelson() {
         let directory = format!("--data-dir={}", server.data_dir().display());
         let etcdutl = tools.ours.with_file_name("etcdutl");
         run(&etcdutl, &["convert", &directory, "--to=bolt"])?;
     }
-    runtime.block_on(server.launch())?;
+    server.launch().await?;
     check_access(&server, "another\nroot\nsomeone\n")?;
     let now = etcdctl(&server, "--user=root:pw auth status")?;
-    equal("status", &status.into(), &now.into())
+    assert_eq!(status, now, "status");
+    Ok(())
 }
 
 fn json(text: &str) -> Result<Value, String> {
@@ -166,8 +165,4 @@ fn without_server_fields(mut response: Value) -> Value {
         _ => {}
     }
     response
-}
-
-fn equal(what: &str, left: &Value, right: &Value) -> Result<(), String> {
-    if left == right { Ok(()) } else { Err(format!("{what}: {left} and {right}")) }
 }

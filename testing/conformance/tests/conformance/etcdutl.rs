@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use conformance::command::{convert_to_etcd, etcdctl, run};
-use conformance::trial::{self, Trial, TrialError};
+use conformance::files::{content, copy};
+use conformance::trial::{Trial, TrialError, TrialResult};
 use serde_json::Value;
 use testkit::http;
 use testkit::ports::{MEMBER_NAME, Ports};
@@ -14,14 +15,10 @@ use testkit::server::Server;
 use testkit::tools::Tools;
 use tokio::net::TcpStream;
 
-use crate::lost_data::{content, copy};
-
 pub(crate) fn trials() -> Vec<Trial> {
     macro_rules! trial {
         ($check:ident) => {
-            Trial::old(stringify!($check), |tools| {
-                trial::runtime()?.block_on($check(&tools.with_our_tools()))
-            })
+            Trial::new(stringify!($check), async |tools| $check(&tools.with_our_tools()).await)
         };
     }
     vec![
@@ -33,7 +30,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     ]
 }
 
-async fn store_is_read_alone_if_its_log_is_unusable(tools: &Tools) -> Result<(), String> {
+async fn store_is_read_alone_if_its_log_is_unusable(tools: &Tools) -> TrialResult {
     let mut server = Server::start(&tools.ours, &[]).await?;
     let (original, scratch) = (server.data_dir(), server.directory().to_owned());
     put(tools, &server, &["a", "b"]).await?;
@@ -63,26 +60,27 @@ async fn store_is_read_alone_if_its_log_is_unusable(tools: &Tools) -> Result<(),
             let new = scratch.join(format!("{mishap}-{command}"));
             let mut etcdutl = Command::new(&tools.etcdutl);
             let output = etcdutl.args(words).args([&source, "--data-dir", &text(&new)]).output();
-            let output = output.map_err(|error| error.to_string())?;
+            let output = output?;
             let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
             let is_explained = printed.contains("without its raft log, so writes after revision 5 ");
-            expect(is_explained && !printed.contains("every acknowledged write"), &printed)?;
+            assert!(is_explained && !printed.contains("every acknowledged write"), "{printed}");
             let status = ["snapshot", "status", &text(&new.join("member/snap/db")), "-w", "json"];
             let status = json(&run(&tools.etcdutl, &status)?)?;
-            expect(status["totalKey"] == 4, format!("{mishap}: {status}"))?;
+            assert_eq!(status["totalKey"], 4, "{mishap}: {status}");
         }
-        expect(content(&dir)? == before, "etcdutl has changed the directory")?;
+        assert!(content(&dir)? == before, "etcdutl has changed the directory");
     }
 
     // A copy with its log is preferred, and is of the same history.
     let both = ["recover", &text(&scratch.join("damaged")), &text(&original), "-w", "json"];
     let report = json(&run(&tools.etcdutl, &both)?)?;
     let is_preferred = report["best"] == text(&original) && report["completeness"] == "whole";
-    expect(is_preferred && report["copies"][0]["logError"].is_string(), report)
+    assert!(is_preferred && report["copies"][0]["logError"].is_string(), "{report}");
+    Ok(())
 }
 
 /// Some playbooks restore by replacing only the directory `member`.
-async fn restored_member_refuses_the_old_log_in_its_wal_dir(tools: &Tools) -> Result<(), String> {
+async fn restored_member_refuses_the_old_log_in_its_wal_dir(tools: &Tools) -> TrialResult {
     let mut server = Server::start(&tools.ours, &[]).await?;
     let (member, scratch) = (server.data_dir().join("member"), server.directory().to_owned());
     let [wal, backup, restored] = ["wal", "backup.db", "restored"].map(|name| scratch.join(name));
@@ -112,12 +110,13 @@ async fn restored_member_refuses_the_old_log_in_its_wal_dir(tools: &Tools) -> Re
     replace(&restored.join("member"), &member)?;
     server.spawn()?;
     server.wait_for_exit().await?;
-    expect(server.has_logged("but --wal-dir has another one"), server.log_end())?;
+    assert!(server.has_logged("but --wal-dir has another one"), "{}", server.log_end());
 
     replace(&member.join("wal"), &wal)?;
     server.launch().await?;
     let keys = etcdctl(tools, server.address(), &["get", "", "--prefix", "--keys-only"]).await?;
-    expect(keys.trim() == "before", keys)
+    assert_eq!(keys.trim(), "before", "{keys}");
+    Ok(())
 }
 
 /// Changes a bit where the file has these bytes.
@@ -128,7 +127,7 @@ fn damage(file: &Path, at: &[u8]) -> std::io::Result<()> {
     fs::write(file, bytes)
 }
 
-async fn root_leaves_files_to_the_owner_of_the_data_directory(tools: &Tools) -> Result<(), TrialError> {
+async fn root_leaves_files_to_the_owner_of_the_data_directory(tools: &Tools) -> TrialResult {
     const OWNER: (u32, u32) = (4242, 4343);
     let failed = |error: std::io::Error| error.to_string();
     let give = |path: &Path| lchown(path, Some(OWNER.0), Some(OWNER.1));
@@ -139,11 +138,12 @@ async fn root_leaves_files_to_the_owner_of_the_data_directory(tools: &Tools) -> 
     if tree(&dir).iter().any(|path| give(path).is_err()) {
         return Err(TrialError::Unsupported("this user may not give files away".into()));
     }
-    let expect_owner = |words: &[&str], dirs: &[&Path]| {
+    let expect_owner = |words: &[&str], dirs: &[&Path]| -> TrialResult {
         run(&tools.etcdutl, words)?;
         let mut others: Vec<_> = dirs.iter().flat_map(|dir| tree(dir)).collect();
         others.retain(|path| owner(path) != Some(OWNER));
-        expect(others.is_empty(), format!("{words:?} has left {others:?}"))
+        assert!(others.is_empty(), "{words:?} has left {others:?}");
+        Ok(())
     };
     let flag = format!("--data-dir={}", dir.display());
     for words in [
@@ -176,7 +176,9 @@ async fn root_leaves_files_to_the_owner_of_the_data_directory(tools: &Tools) -> 
     link().map_err(failed)?;
     run(&tools.etcdutl, &["defrag", &flag])?;
     let is_kept = tree(&outside).iter().all(|path| owner(path) != Some(OWNER));
-    Ok(expect(is_kept, "a file outside has changed its owner")?)
+    Ok({
+        assert!(is_kept, "a file outside has changed its owner");
+    })
 }
 
 fn owner(path: &Path) -> Option<(u32, u32)> {
@@ -190,26 +192,26 @@ fn tree(path: &Path) -> Vec<PathBuf> {
     entries.flat_map(|entry| tree(&entry.path())).chain([path.to_owned()]).collect()
 }
 
-async fn bump_revision_counts_in_hashes_for_etcd_and_not_for_keelson(tools: &Tools) -> Result<(), String> {
+async fn bump_revision_counts_in_hashes_for_etcd_and_not_for_keelson(tools: &Tools) -> TrialResult {
     // What etcd 3.7.1 returns, and what a release returns that has dropped the row of `--bump-revision`.
     const OF_ETCD: u32 = 1986774842;
     const WITHOUT_ROW: u32 = 2143169314;
     let server = bumped(tools, &tools.ours).await?;
-    expect(hash(tools, &server).await? == OF_ETCD, "the hash for clients differs")?;
+    assert_eq!(hash(tools, &server).await?, OF_ETCD, "the hash for clients differs");
     let peer = server.ports.at(server.ports.peer);
     for (headers, expected) in [("user-agent: Go-http-client/1.1\r\n", OF_ETCD), ("", WITHOUT_ROW)] {
         let request = async {
             let socket = TcpStream::connect(peer).await?;
             http::exchange(socket, peer, "GET", "/members/hashkv", headers, "{}").await
         };
-        let response = request.await.map_err(|error| error.to_string())?;
+        let response = request.await?;
         let response = json(&String::from_utf8_lossy(&response.body))?;
-        expect(response["hash"] == expected, format!("{headers}{response}"))?;
+        assert_eq!(response["hash"], expected, "{headers}{response}");
     }
     Ok(())
 }
 
-async fn bump_revision_leaves_equal_hashes_in_a_migration_and_back(tools: &Tools) -> Result<(), String> {
+async fn bump_revision_leaves_equal_hashes_in_a_migration_and_back(tools: &Tools) -> TrialResult {
     let mut server = bumped(tools, &tools.reference).await?;
     put(tools, &server, &["c", "a"]).await?;
     etcdctl(tools, server.address(), &["compaction", "1004", "--physical"]).await?;
@@ -222,14 +224,14 @@ async fn bump_revision_leaves_equal_hashes_in_a_migration_and_back(tools: &Tools
     for binary in [&tools.reference, &tools.ours] {
         server.set_binary(binary);
         server.launch().await?;
-        expect(hash(tools, &server).await? == expected, binary.display())?;
+        assert_eq!(hash(tools, &server).await?, expected, "{}", binary.display());
         server.stop().await?;
     }
     Ok(())
 }
 
 /// Starts a server with two keys, from a backup that was restored with `--bump-revision=1000`.
-async fn bumped(tools: &Tools, binary: &Path) -> Result<Server, String> {
+async fn bumped(tools: &Tools, binary: &Path) -> TrialResult<Server> {
     let former = Server::start(binary, &[]).await?;
     put(tools, &former, &["a", "b"]).await?;
     let (backup, new) = (text(&former.directory().join("backup")), former.directory().join("new"));
@@ -247,16 +249,16 @@ async fn bumped(tools: &Tools, binary: &Path) -> Result<Server, String> {
         &format!("--initial-cluster={}", ports.initial_cluster()),
     ];
     run(&tools.etcdutl, &words)?;
-    Server::start_with_data(binary, &new, ports).await
+    Ok(Server::start_with_data(binary, &new, ports).await?)
 }
 
-async fn hash(tools: &Tools, server: &Server) -> Result<Value, String> {
+async fn hash(tools: &Tools, server: &Server) -> TrialResult<Value> {
     let output = etcdctl(tools, server.address(), &["endpoint", "hashkv", "-w", "json"]).await?;
     let hash = json(&output)?[0]["HashKV"]["hash"].clone();
-    hash.is_u64().then_some(hash).ok_or(output)
+    Ok(hash.is_u64().then_some(hash).ok_or(output)?)
 }
 
-async fn put(tools: &Tools, server: &Server, keys: &[&str]) -> Result<(), String> {
+async fn put(tools: &Tools, server: &Server, keys: &[&str]) -> TrialResult {
     for key in keys {
         etcdctl(tools, server.address(), &["put", key, "1"]).await?;
     }
@@ -267,10 +269,6 @@ fn text(path: &Path) -> String {
     path.display().to_string()
 }
 
-fn json(text: &str) -> Result<Value, String> {
-    serde_json::from_str(text).map_err(|error| format!("{error}: {text}"))
-}
-
-fn expect(holds: bool, otherwise: impl ToString) -> Result<(), String> {
-    holds.then_some(()).ok_or_else(|| otherwise.to_string())
+fn json(text: &str) -> TrialResult<Value> {
+    Ok(serde_json::from_str(text).map_err(|error| format!("{error}: {text}"))?)
 }

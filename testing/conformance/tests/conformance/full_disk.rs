@@ -7,7 +7,7 @@ use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::grpc_client::{channel, with_timeout};
 use conformance::small_disk::{SmallDisk, SmallDisks};
-use conformance::trial::{self, Trial, TrialError};
+use conformance::trial::{Trial, TrialResult, text};
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::*;
@@ -15,7 +15,7 @@ use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use testkit::server::Server;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{ensure, eventually, http};
 use tonic::{Code, Status, Streaming};
 
 const MIB: u64 = 1 << 20;
@@ -23,65 +23,55 @@ const CLEAR_SOON: &str = "--nospace-clear-delay=1s";
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("stalled_backup_is_aborted_to_free_its_space", |tools| {
-            trial::runtime()?.block_on(stalled_backup(tools))
-        }),
-        Trial::old("compaction_makes_room_for_the_next_log_file", |tools| {
-            trial::runtime()?.block_on(next_log_file(tools))
-        }),
-        Trial::old("full_disk_raises_alarm_until_keys_are_deleted", |tools| {
-            trial::runtime()?.block_on(store_fills_disk(tools))
-        }),
-        Trial::old("member_stops_while_its_store_waits_for_disk_space", |tools| {
-            trial::runtime()?.block_on(stop_on_full_disk(tools))
-        }),
+        Trial::new("stalled_backup_is_aborted_to_free_its_space", stalled_backup),
+        Trial::new("compaction_makes_room_for_the_next_log_file", next_log_file),
+        Trial::new("full_disk_raises_alarm_until_keys_are_deleted", store_fills_disk),
+        Trial::new("member_stops_while_its_store_waits_for_disk_space", stop_on_full_disk),
         fill_disks("full_disks_raise_alarm_only_without_quorum", 3),
         fill_disks("full_disks_raise_alarm_for_etcd_member_too", 2),
     ]
 }
 
 fn fill_disks(name: &str, ours: usize) -> Trial {
-    let work = move |tools: &Tools| {
-        trial::runtime()?.block_on(disks_fill_in_turn(tools, tools.member_binaries(ours)[2]))
-    };
-    Trial::old(name, work).with_etcd_if(ours < 3)
+    let work = async move |tools: &Tools| disks_fill_in_turn(tools, tools.member_binaries(ours)[2]).await;
+    Trial::new(name, work).with_etcd_if(ours < 3)
 }
 
-async fn stalled_backup(tools: &Tools) -> Result<(), TrialError> {
+async fn stalled_backup(tools: &Tools) -> TrialResult {
     let member = Member::start(tools, "").await?;
     let revision = put_mib(&member.server, 48, 4).await?;
     let mut stalled = member.backup().await?;
-    stalled.message().await.map_err(text)?;
+    stalled.message().await?;
     member.compact(revision).await?;
     eventually("the store is rewritten", async || {
         let mut client = MaintenanceClient::new(channel(member.server.address()));
         let status = with_timeout(client.status(StatusRequest {})).await.map_err(text)?;
-        ensure(status.db_size < 16 * MIB as i64, format!("{} bytes", status.db_size))
+        ensure(status.db_size < 16 * MIB as i64, &format!("{} bytes", status.db_size))
     })
     .await?;
     let is_aborted = member.server.has_logged("the snapshot was aborted");
-    ensure(!is_aborted, "the backup was aborted although the disk has room")?;
+    assert!(!is_aborted, "the backup was aborted although the disk has room");
 
     member.disk.leave_free(8 * MIB)?;
     eventually("the space is freed", async || {
         let free = member.disk.free_bytes()?;
-        ensure(free > 32 * MIB, format!("{free} bytes"))
+        ensure(free > 32 * MIB, &format!("{free} bytes"))
     })
     .await?;
     let end = read_to_end(stalled).await.map_err(|status| status.code());
-    ensure(end == Err(Code::ResourceExhausted), format!("the backup ended with {end:?}"))?;
+    assert_eq!(end, Err(Code::ResourceExhausted), "the backup ended with {end:?}");
     put_mib(&member.server, 12, 4).await?;
-    Ok(read_to_end(member.backup().await?).await.map_err(text)?)
+    Ok(read_to_end(member.backup().await?).await?)
 }
 
 /// A log file has 64 MB, and the next one is created ahead of time. With the alarm, the puts would fail.
-async fn next_log_file(tools: &Tools) -> Result<(), TrialError> {
+async fn next_log_file(tools: &Tools) -> TrialResult {
     let member = Member::start(tools, "--full-disk-alarm=false").await?;
     wait_for_prepared_log_file(&member.disk).await?;
     member.disk.leave_free(100 * MIB)?;
     let revision = put_mib(&member.server, 80, 4).await?;
     let files = (member.disk.log_files(".wal")?, member.disk.log_files(".tmp")?);
-    ensure(files == (2, 0), format!("used and prepared log files: {files:?}"))?;
+    assert_eq!(files, (2, 0), "used and prepared log files: {files:?}");
 
     wait_for_line(&member.server, "the disk is nearly full").await?;
     wait_for_line(&member.server, "the disk has no room for the next log file").await?;
@@ -89,38 +79,35 @@ async fn next_log_file(tools: &Tools) -> Result<(), TrialError> {
     Ok(wait_for_prepared_log_file(&member.disk).await?)
 }
 
-async fn store_fills_disk(tools: &Tools) -> Result<(), TrialError> {
+async fn store_fills_disk(tools: &Tools) -> TrialResult {
     let member = Member::start(tools, CLEAR_SOON).await?;
     let acknowledged = put_until_alarm(&member.server).await?;
-    ensure(acknowledged > 100, format!("the alarm came after {acknowledged} MiB"))?;
+    assert!(acknowledged > 100, "the alarm came after {acknowledged} MiB");
 
     let mut client = KvClient::new(channel(member.server.address()));
     let all_keys =
         DeleteRangeRequest { key: "key".into(), range_end: "kez".into(), ..DeleteRangeRequest::default() };
-    let deleted = with_timeout(client.delete_range(all_keys)).await.map_err(text)?;
-    ensure(
-        deleted.deleted as u64 == acknowledged,
-        format!("{} of {acknowledged} keys exist", deleted.deleted),
-    )?;
+    let deleted = with_timeout(client.delete_range(all_keys)).await?;
+    assert_eq!(deleted.deleted as u64, acknowledged, "{} of {acknowledged} keys exist", deleted.deleted);
     member.compact(deleted.header.unwrap_or_default().revision).await?;
-    Ok(wait_until_writable(&member.server).await?)
+    wait_until_writable(&member.server).await
 }
 
 /// The two log files hold more than the store keeps in memory, so the apply loop has to wait before the log
 /// is full.
-async fn stop_on_full_disk(tools: &Tools) -> Result<(), TrialError> {
+async fn stop_on_full_disk(tools: &Tools) -> TrialResult {
     let mut member = Member::start(tools, "--full-disk-alarm=false").await?;
     wait_for_prepared_log_file(&member.disk).await?;
     member.disk.leave_free(0)?;
     put_mib(&member.server, 62, 4).await?;
     let is_stalled = put_mib(&member.server, 10, 4).await.is_err();
-    ensure(is_stalled, "the store keeps more in memory than expected")?;
+    assert!(is_stalled, "the store keeps more in memory than expected");
     member.server.stop().await?;
-    Ok(wait_for_line(&member.server, "cannot write the store to disk").await?)
+    wait_for_line(&member.server, "cannot write the store to disk").await
 }
 
 /// The first two members are ours, and another program fills their disks, one after the other.
-async fn disks_fill_in_turn(tools: &Tools, third: &Path) -> Result<(), TrialError> {
+async fn disks_fill_in_turn(tools: &Tools, third: &Path) -> TrialResult {
     let mut disks = SmallDisks::new()?;
     let ours = disks.command(&tools.ours, CLEAR_SOON)?;
     let third = disks.command(third, "")?;
@@ -142,7 +129,7 @@ async fn disks_fill_in_turn(tools: &Tools, third: &Path) -> Result<(), TrialErro
         let ports = cluster.server(1).ports;
         let size = http::request(ports.at(ports.peer), "GET", "/keelson/storesize", "").await;
         let size = String::from_utf8_lossy(&size.map_err(text)?.body).into_owned();
-        ensure(size.contains(r#""is_disk_full":true"#), size)
+        ensure(size.contains(r#""is_disk_full":true"#), &size)
     })
     .await?;
     put_mib(cluster.server(2), 4, 4).await?;
@@ -157,7 +144,7 @@ async fn disks_fill_in_turn(tools: &Tools, third: &Path) -> Result<(), TrialErro
 }
 
 /// Returns the number of acknowledged puts, each of 1 MiB to a key of its own.
-async fn put_until_alarm(server: &Server) -> Result<u64, String> {
+async fn put_until_alarm(server: &Server) -> TrialResult<u64> {
     let value = incompressible_mib();
     for number in 0.. {
         match put(server, number, &value).await {
@@ -165,15 +152,16 @@ async fn put_until_alarm(server: &Server) -> Result<u64, String> {
             Err(status) if status.message() == "etcdserver: mvcc: database space exceeded" => {
                 return Ok(number);
             }
-            Err(status) => return Err(format!("put {number}: {status}\n{}", server.log_end())),
+            Err(status) => panic!("put {number}: {status}\n{}", server.log_end()),
         }
     }
     unreachable!("the disk is finite")
 }
 
-async fn wait_until_writable(server: &Server) -> Result<(), String> {
+async fn wait_until_writable(server: &Server) -> TrialResult {
     let write = async || put(server, 0, b"small").await.map(drop).map_err(text);
-    eventually("writes succeed again", write).await
+    eventually("writes succeed again", write).await?;
+    Ok(())
 }
 
 /// Puts values of 1 MiB to some keys in turn. Returns the last revision.
@@ -207,8 +195,9 @@ async fn wait_for_prepared_log_file(disk: &SmallDisk) -> Result<(), String> {
     eventually("the next log file is prepared", is_prepared).await
 }
 
-async fn wait_for_line(server: &Server, line: &str) -> Result<(), String> {
-    eventually(line, async || ensure(server.has_logged(line), server.log_end())).await
+async fn wait_for_line(server: &Server, line: &str) -> TrialResult {
+    eventually(line, async || ensure(server.has_logged(line), &server.log_end())).await?;
+    Ok(())
 }
 
 struct Member {
@@ -218,7 +207,7 @@ struct Member {
 }
 
 impl Member {
-    async fn start(tools: &Tools, flags: &str) -> Result<Self, TrialError> {
+    async fn start(tools: &Tools, flags: &str) -> TrialResult<Self> {
         let mut disks = SmallDisks::new()?;
         let server = Server::start(&disks.command(&tools.ours, flags)?, &[disks.data_dir_flag()]).await?;
         Ok(Member { disk: disks.of(&server)?, server, _disks: disks })
@@ -230,21 +219,13 @@ impl Member {
         with_timeout(client.compact(request)).await.map(drop).map_err(text)
     }
 
-    async fn backup(&self) -> Result<Streaming<SnapshotResponse>, String> {
+    async fn backup(&self) -> TrialResult<Streaming<SnapshotResponse>> {
         let mut client = MaintenanceClient::new(channel(self.server.address()));
-        with_timeout(client.snapshot(SnapshotRequest {})).await.map_err(text)
+        Ok(with_timeout(client.snapshot(SnapshotRequest {})).await?)
     }
 }
 
 async fn read_to_end(mut backup: Streaming<SnapshotResponse>) -> Result<(), Status> {
     while backup.message().await?.is_some() {}
     Ok(())
-}
-
-fn ensure(holds: bool, otherwise: impl Into<String>) -> Result<(), String> {
-    holds.then_some(()).ok_or_else(|| otherwise.into())
-}
-
-fn text(error: impl ToString) -> String {
-    error.to_string()
 }

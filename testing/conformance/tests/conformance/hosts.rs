@@ -1,11 +1,11 @@
 //! A member on a large host, and on one that is short of threads or open files.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 
 use conformance::grpc_client::channel;
-use conformance::trial::{self, Trial};
+use conformance::observe::count;
+use conformance::trial::{Trial, TrialResult, text};
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::PutRequest;
 use testkit::binaries::write_script;
@@ -24,23 +24,13 @@ const RECALL: &str = r#""limit":"open files""#;
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("leaked_connections_leave_files_for_a_member_with_many_runtimes", |tools: &Tools| {
-            trial::runtime()?.block_on(leak_connections(tools))
-        }),
-        Trial::old("clients_get_all_but_150_open_files_as_with_etcd", |tools: &Tools| {
-            trial::runtime()?.block_on(use_all_connections(tools))
-        }),
-        Trial::old("server_without_threads_names_the_cause", |tools: &Tools| {
-            trial::runtime()?.block_on(start_without_threads(tools))
-        }),
+        Trial::new("leaked_connections_leave_files_for_a_member_with_many_runtimes", leak_connections),
+        Trial::new("clients_get_all_but_150_open_files_as_with_etcd", use_all_connections),
+        Trial::new("server_without_threads_names_the_cause", start_without_threads),
     ]
 }
 
-fn text(error: impl ToString) -> String {
-    error.to_string()
-}
-
-fn spawn_with_variable(binary: &Path, name: &str, value: &str) -> Result<Server, String> {
+fn spawn_with_variable(binary: &Path, name: &str, value: &str) -> TrialResult<Server> {
     let ports = Ports::free();
     let mut server = Server::new(binary, &[], ports, MemberConfig::alone(ports))?;
     server.set_variable(name, value);
@@ -48,14 +38,8 @@ fn spawn_with_variable(binary: &Path, name: &str, value: &str) -> Result<Server,
     Ok(server)
 }
 
-/// The number of a server's open files (`fd`) or threads (`task`).
-pub(crate) fn count(server: &Server, what: &str) -> Result<usize, String> {
-    let pid = server.pid().ok_or("the server is not running")?;
-    Ok(fs::read_dir(format!("/proc/{pid}/{what}")).map_err(text)?.count())
-}
-
-async fn start_with_few_files(tools: &Tools, cores: &str) -> Result<Server, String> {
-    let directory = tempfile::tempdir().map_err(text)?;
+async fn start_with_few_files(tools: &Tools, cores: &str) -> TrialResult<Server> {
+    let directory = tempfile::tempdir()?;
     let script = directory.path().join("etcd");
     write_script(&script, &format!("ulimit -n {FILES} && exec '{}' \"$@\"", tools.ours.display()))?;
     let mut server = spawn_with_variable(&script, "GOMAXPROCS", cores)?;
@@ -63,11 +47,11 @@ async fn start_with_few_files(tools: &Tools, cores: &str) -> Result<Server, Stri
     Ok(server)
 }
 
-async fn use_all_connections(tools: &Tools) -> Result<(), String> {
+async fn use_all_connections(tools: &Tools) -> TrialResult {
     let server = start_with_few_files(tools, "8").await?;
     let mut streams = Vec::new();
     for source in [2, 3].into_iter().cycle().take(FILES - 150) {
-        streams.push(connect_from([127, 0, 0, source], server.address()).await.map_err(text)?);
+        streams.push(connect_from([127, 0, 0, source], server.address()).await?);
     }
 
     wait_for_responses(&streams).await?;
@@ -76,7 +60,7 @@ async fn use_all_connections(tools: &Tools) -> Result<(), String> {
     Ok(())
 }
 
-async fn wait_for_responses(streams: &[TcpStream]) -> Result<(), String> {
+async fn wait_for_responses(streams: &[TcpStream]) -> TrialResult {
     for stream in streams {
         let read = eventually("a response arrives", async || stream.try_read(&mut [0]).map_err(text)).await?;
         assert_eq!(read, 1, "the connection was closed");
@@ -84,18 +68,18 @@ async fn wait_for_responses(streams: &[TcpStream]) -> Result<(), String> {
     Ok(())
 }
 
-async fn leak_connections(tools: &Tools) -> Result<(), String> {
+async fn leak_connections(tools: &Tools) -> TrialResult {
     let server = start_with_few_files(tools, "256").await?;
     let threads = count(&server, "task")?;
     assert!((48..96).contains(&threads), "{threads} threads do not fit 32 + 16 runtimes");
 
     let mut kv = KvClient::new(channel(server.address()));
     let put = PutRequest { key: "key".into(), value: "value".into(), ..Default::default() };
-    kv.put(put.clone()).await.map_err(text)?;
+    kv.put(put.clone()).await?;
 
     let mut leaked = Vec::new();
     for source in [2, 3].into_iter().cycle().take(FILES / 2) {
-        leaked.push(connect_from([127, 0, 0, source], server.address()).await.map_err(text)?);
+        leaked.push(connect_from([127, 0, 0, source], server.address()).await?);
     }
     eventually("new connections wait", async || {
         server.has_logged(r#""limit":"connections""#).then_some(()).ok_or_else(|| server.log_end())
@@ -104,13 +88,13 @@ async fn leak_connections(tools: &Tools) -> Result<(), String> {
 
     let files = count(&server, "fd")?;
     assert!(files < FILES - 16, "{files} files are open");
-    kv.put(put.clone()).await.map_err(text)?;
+    kv.put(put.clone()).await?;
 
     // These need more files than are free, so the clients have to give back what they have borrowed.
-    let peer_address = server.peer_url().trim_start_matches("http://").parse().map_err(text)?;
+    let peer_address = server.peer_url().trim_start_matches("http://").parse()?;
     let mut peers = Vec::new();
     for _ in 0..50 {
-        peers.push(connect_from([127, 0, 0, 1], peer_address).await.map_err(text)?);
+        peers.push(connect_from([127, 0, 0, 1], peer_address).await?);
     }
     wait_for_responses(&peers).await?;
     eventually("the recall is logged", async || {
@@ -118,10 +102,10 @@ async fn leak_connections(tools: &Tools) -> Result<(), String> {
     })
     .await?;
     assert!(!server.has_logged("Too many open files"), "{}", server.log_end());
-    kv.put(put).await.map_err(text)?;
+    kv.put(put).await?;
 
     drop(leaked);
-    let response = http::request(server.address(), "GET", "/version", "").await.map_err(text)?;
+    let response = http::request(server.address(), "GET", "/version", "").await?;
     assert_eq!(response.status, "200 OK");
     Ok(())
 }
@@ -135,7 +119,7 @@ async fn connect_from(source: [u8; 4], server: SocketAddr) -> std::io::Result<Tc
     Ok(stream)
 }
 
-async fn start_without_threads(tools: &Tools) -> Result<(), String> {
+async fn start_without_threads(tools: &Tools) -> TrialResult {
     let impossible_stack_bytes = (1u64 << 60).to_string();
     let mut server = spawn_with_variable(&tools.ours, "RUST_MIN_STACK", &impossible_stack_bytes)?;
 

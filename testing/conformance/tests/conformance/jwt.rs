@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use conformance::trial::{self, Trial};
+use conformance::callers::{AuthServer, Outcome};
+use conformance::trial::{Trial, TrialResult, text};
 use prost::Message;
 use proto::etcdserverpb::{AuthRoleAddRequest, RangeRequest};
 use rcgen::{
@@ -16,8 +17,6 @@ use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 use tonic::Code;
-
-use crate::callers::{AuthServer, Outcome};
 
 /// Signature algorithms that the real etcd supports, without some that differ only in the hash length. EdDSA
 /// needs 3.6.
@@ -33,15 +32,16 @@ const METHODS: [(&str, Option<&SignatureAlgorithm>); 6] = [
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
     for (method, algorithm) in METHODS {
-        trials.extend(Trial::on_both(
+        trials.extend(Trial::on_each(
             &format!("token_signed_with_{method}_is_valid_on_another_server"),
-            move |tools, other| check_tokens_on_both_servers(tools, other, method, algorithm),
+            async move |tools, other| check_tokens_on_both_servers(tools, other, method, algorithm).await,
         ));
     }
-    trials.extend(Trial::on_both("public_key_verifies_tokens_but_creates_none", check_public_key_only));
-    trials.extend(Trial::on_both("invalid_tokens_are_refused", check_invalid_tokens));
-    trials
-        .extend(Trial::on_both("invalid_jwt_options_are_refused", |_, binary| check_invalid_options(binary)));
+    trials.extend(Trial::on_each("public_key_verifies_tokens_but_creates_none", check_public_key_only));
+    trials.extend(Trial::on_each("invalid_tokens_are_refused", check_invalid_tokens));
+    trials.extend(Trial::on_each("invalid_jwt_options_are_refused", async |_, binary| {
+        check_invalid_options(binary).await
+    }));
     trials
 }
 
@@ -57,14 +57,14 @@ impl Keys {
         dir: &Path,
         method: &'static str,
         algorithm: Option<&'static SignatureAlgorithm>,
-    ) -> Result<Self, String> {
+    ) -> TrialResult<Self> {
         let private = dir.join(format!("{method}.key"));
         let Some(algorithm) = algorithm else {
             write(&private, SECRET)?;
             let public = None;
             return Ok(Self { method, public, private });
         };
-        let pair = KeyPair::generate_for(algorithm).map_err(text)?;
+        let pair = KeyPair::generate_for(algorithm)?;
         let public = dir.join(format!("{method}.pub"));
         write(&public, &pair.public_key_pem())?;
         write(&private, &pair.serialize_pem())?;
@@ -99,7 +99,7 @@ struct Pair {
 }
 
 impl Pair {
-    async fn open(tools: &Tools, other: &Path, dir: &Path, flag: &str) -> Result<Self, String> {
+    async fn open(tools: &Tools, other: &Path, dir: &Path, flag: &str) -> TrialResult<Self> {
         let own = |name: &str| {
             let dir = dir.join(name);
             std::fs::create_dir(&dir).map_err(text).map(|()| dir)
@@ -133,86 +133,77 @@ async fn read(auth_server: &mut AuthServer, key: &'static str, token: &str) -> R
     auth_server.call("etcdserverpb.KV/Range", request.encode_to_vec(), &[("token", token)], None).await
 }
 
-fn check_tokens_on_both_servers(
+async fn check_tokens_on_both_servers(
     tools: &Tools,
     other: &Path,
     method: &'static str,
     algorithm: Option<&'static SignatureAlgorithm>,
-) -> Result<(), String> {
-    let dir = tempfile::tempdir().map_err(text)?;
+) -> TrialResult {
+    let dir = tempfile::tempdir()?;
     let keys = Keys::new(dir.path(), method, algorithm)?;
-    trial::runtime()?.block_on(async {
-        let mut pair = Pair::open(tools, other, dir.path(), &keys.signing_flag()).await?;
-        let tokens = [pair.ours.log_in("keyed").await?, pair.other.log_in("keyed").await?];
-        for token in &tokens {
-            pair.expect("k", token, '.').await?;
-            pair.expect("f", token, 'd').await?;
-        }
-        // Tokens stay valid after a restart, because members don't store them.
-        for auth_server in [&mut pair.ours, &mut pair.other] {
-            auth_server.server.stop().await?;
-            auth_server.server.launch().await?;
-        }
-        for token in &tokens {
-            pair.expect("k", token, '.').await?;
-        }
-        // Any change of roles invalidates tokens.
-        for auth_server in [&mut pair.ours, &mut pair.other] {
-            let role = AuthRoleAddRequest { name: "more".into() };
-            auth_server.call_as("root", "etcdserverpb.Auth/RoleAdd", role.encode_to_vec()).await?;
-        }
-        let old =
-            Outcome::Failed(Code::InvalidArgument, "etcdserver: revision of auth store is old".to_owned());
-        for token in &tokens {
-            let outcome = pair.read("k", token).await?;
-            if outcome != old {
-                return Err(format!("an old token: {outcome:?}"));
-            }
-        }
-        // Since 3.7, the word `Bearer` may precede the token.
-        let bearer = format!("Bearer {}", pair.ours.log_in("keyed").await?);
-        if read(&mut pair.ours, "k", &bearer).await? != Outcome::Succeeded {
-            return Err("a token behind the word Bearer is refused".into());
-        }
-        for secret in tokens.iter().map(String::as_str).chain([&bearer[7..], SECRET]) {
-            if pair.ours.server.has_logged(secret) {
-                return Err(format!("{secret} is in the log"));
-            }
-        }
-        Ok(())
-    })
+    let mut pair = Pair::open(tools, other, dir.path(), &keys.signing_flag()).await?;
+    let tokens = [pair.ours.log_in("keyed").await?, pair.other.log_in("keyed").await?];
+    for token in &tokens {
+        pair.expect("k", token, '.').await?;
+        pair.expect("f", token, 'd').await?;
+    }
+    // Tokens stay valid after a restart, because members don't store them.
+    for auth_server in [&mut pair.ours, &mut pair.other] {
+        auth_server.server.stop().await?;
+        auth_server.server.launch().await?;
+    }
+    for token in &tokens {
+        pair.expect("k", token, '.').await?;
+    }
+    // Any change of roles invalidates tokens.
+    for auth_server in [&mut pair.ours, &mut pair.other] {
+        let role = AuthRoleAddRequest { name: "more".into() };
+        auth_server.call_as("root", "etcdserverpb.Auth/RoleAdd", role.encode_to_vec()).await?;
+    }
+    let old = Outcome::Failed(Code::InvalidArgument, "etcdserver: revision of auth store is old".to_owned());
+    for token in &tokens {
+        let outcome = pair.read("k", token).await?;
+        assert_eq!(outcome, old, "an old token: {outcome:?}");
+    }
+    // Since 3.7, the word `Bearer` may precede the token.
+    let bearer = format!("Bearer {}", pair.ours.log_in("keyed").await?);
+    assert_eq!(
+        read(&mut pair.ours, "k", &bearer).await?,
+        Outcome::Succeeded,
+        "a token behind the word Bearer is refused"
+    );
+    for secret in tokens.iter().map(String::as_str).chain([&bearer[7..], SECRET]) {
+        assert!(!pair.ours.server.has_logged(secret), "{secret} is in the log");
+    }
+    Ok(())
 }
 
-fn check_public_key_only(tools: &Tools, other: &Path) -> Result<(), String> {
-    let dir = tempfile::tempdir().map_err(text)?;
+async fn check_public_key_only(tools: &Tools, other: &Path) -> TrialResult {
+    let dir = tempfile::tempdir()?;
     let keys = Keys::new(dir.path(), "ES256", Some(&PKCS_ECDSA_P256_SHA256))?;
-    trial::runtime()?.block_on(async {
-        let mut pair = Pair::open(tools, other, dir.path(), &keys.verifying_flag()).await?;
-        let signer = dir.path().join("signs");
-        std::fs::create_dir(&signer).map_err(text)?;
-        let signer = AuthServer::open(&tools.ours, &signer, &[&keys.signing_flag()]).await?;
-        let token = signer.log_in("keyed").await?;
-        pair.expect("k", &token, '.').await?;
-        pair.expect("f", &token, 'd').await?;
-        for auth_server in [&pair.ours, &pair.other] {
-            let status = auth_server.try_to_log_in("keyed").await?.err();
-            let status = status.ok_or("a public key signs")?;
-            let expected = "auth: token signing attempted with verify-only key";
-            if (status.code(), status.message()) != (Code::Unknown, expected) {
-                return Err(format!("signing in: {status:?}"));
-            }
-        }
-        Ok(())
-    })
+    let mut pair = Pair::open(tools, other, dir.path(), &keys.verifying_flag()).await?;
+    let signer = dir.path().join("signs");
+    std::fs::create_dir(&signer)?;
+    let signer = AuthServer::open(&tools.ours, &signer, &[&keys.signing_flag()]).await?;
+    let token = signer.log_in("keyed").await?;
+    pair.expect("k", &token, '.').await?;
+    pair.expect("f", &token, 'd').await?;
+    for auth_server in [&pair.ours, &pair.other] {
+        let status = auth_server.try_to_log_in("keyed").await?.err();
+        let status = status.ok_or("a public key signs")?;
+        let expected = "auth: token signing attempted with verify-only key";
+        assert_eq!((status.code(), status.message()), (Code::Unknown, expected), "signing in: {status:?}");
+    }
+    Ok(())
 }
 
 /// Also covers CVE-2025-30204 and etcd's pull requests 15676, 21929 and 21993.
-fn check_invalid_tokens(tools: &Tools, other: &Path) -> Result<(), String> {
-    let dir = tempfile::tempdir().map_err(text)?;
+async fn check_invalid_tokens(tools: &Tools, other: &Path) -> TrialResult {
+    let dir = tempfile::tempdir()?;
     let rsa = Keys::new(dir.path(), "RS256", Some(&PKCS_RSA_SHA256))?;
     let hs = Keys::new(dir.path(), "HS512", None)?;
     let public = rsa.public.as_deref().unwrap_or(Path::new(""));
-    let public = std::fs::read(public).map_err(text)?;
+    let public = std::fs::read(public)?;
     let expiry = r#""exp":9999999999"#;
     let claims = |rest: &str| format!("{{{expiry}{rest}}}");
     let valid = claims(r#","revision":14,"username":"keyed""#);
@@ -242,30 +233,25 @@ fn check_invalid_tokens(tools: &Tools, other: &Path) -> Result<(), String> {
         "Bearer".into(),
         "Bearer Bearer a.b.c".into(),
     ];
-    trial::runtime()?.block_on(async {
-        let mut pair = Pair::open(tools, other, dir.path(), &hs.signing_flag()).await?;
-        pair.expect("k", &hmac512(header, &valid), '.').await?;
-        for token in &secret {
-            pair.expect("k", token, 't').await?;
-        }
-        for token in &secret[..12] {
-            if pair.ours.server.has_logged(token) {
-                return Err(format!("{token} is in the log"));
-            }
-        }
-        // The real server accepts larger headers. Both have to keep working afterwards.
-        let oversized = "a.".repeat(1 << 19);
-        let outcome = read(&mut pair.ours, "k", &oversized).await?;
-        if outcome == Outcome::Succeeded {
-            return Err("a megabyte is taken for a token".into());
-        }
-        pair.expect("k", &hmac512(header, &valid), '.').await?;
+    let mut pair = Pair::open(tools, other, dir.path(), &hs.signing_flag()).await?;
+    pair.expect("k", &hmac512(header, &valid), '.').await?;
+    for token in &secret {
+        pair.expect("k", token, 't').await?;
+    }
+    for token in &secret[..12] {
+        assert!(!pair.ours.server.has_logged(token), "{token} is in the log");
+    }
+    // The real server accepts larger headers. Both have to keep working afterwards.
+    let oversized = "a.".repeat(1 << 19);
+    let outcome = read(&mut pair.ours, "k", &oversized).await?;
+    assert_ne!(outcome, Outcome::Succeeded, "a megabyte is taken for a token");
+    pair.expect("k", &hmac512(header, &valid), '.').await?;
 
-        let more = dir.path().join("more");
-        std::fs::create_dir(&more).map_err(text)?;
-        let mut pair = Pair::open(tools, other, &more, &rsa.signing_flag()).await?;
-        pair.expect("k", &forged, 't').await
-    })
+    let more = dir.path().join("more");
+    std::fs::create_dir(&more)?;
+    let mut pair = Pair::open(tools, other, &more, &rsa.signing_flag()).await?;
+    pair.expect("k", &forged, 't').await?;
+    Ok(())
 }
 
 fn signed(algorithm: hmac::Algorithm, secret: &[u8], header: &str, claims: &str) -> String {
@@ -278,8 +264,8 @@ fn encoded(part: &str) -> String {
     URL_SAFE_NO_PAD.encode(part)
 }
 
-fn check_invalid_options(binary: &Path) -> Result<(), String> {
-    let dir = tempfile::tempdir().map_err(text)?;
+async fn check_invalid_options(binary: &Path) -> TrialResult {
+    let dir = tempfile::tempdir()?;
     let one = Keys::new(dir.path(), "ES256", Some(&PKCS_ECDSA_P256_SHA256))?;
     let rsa = Keys::new(dir.path(), "RS256", Some(&PKCS_RSA_SHA256))?;
     let (public, private) = (one.public.clone().unwrap_or_default(), one.private.display());
@@ -298,24 +284,17 @@ fn check_invalid_options(binary: &Path) -> Result<(), String> {
         format!("jwt,sign-method=ES256,priv-key={private},ttl=x"),
         format!("jwt,sign-method=ES256,priv-key={private},sign-method=ES256"),
     ];
-    trial::runtime()?.block_on(async {
-        for option in options {
-            let ports = Ports::free();
-            let flag = format!("--auth-token={option}");
-            let mut server = Server::new(binary, &[flag], ports, MemberConfig::alone(ports))?;
-            server.spawn()?;
-            if server.wait_for_exit().await?.success() {
-                return Err(format!("{} starts with {option}", binary.display()));
-            }
-        }
-        Ok(())
-    })
+    for option in options {
+        let ports = Ports::free();
+        let flag = format!("--auth-token={option}");
+        let mut server = Server::new(binary, &[flag], ports, MemberConfig::alone(ports))?;
+        server.spawn()?;
+        assert!(!server.wait_for_exit().await?.success(), "{} starts with {option}", binary.display());
+    }
+    Ok(())
 }
 
-fn write(file: &Path, content: &str) -> Result<(), String> {
-    std::fs::write(file, content).map_err(|e| format!("{}: {e}", file.display()))
-}
-
-fn text(error: impl ToString) -> String {
-    error.to_string()
+fn write(file: &Path, content: &str) -> TrialResult {
+    std::fs::write(file, content).map_err(|e| format!("{}: {e}", file.display()))?;
+    Ok(())
 }

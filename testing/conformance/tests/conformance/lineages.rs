@@ -3,89 +3,82 @@
 use std::path::Path;
 use std::process::Command;
 
-use conformance::command::run;
-use conformance::trial::{self, Trial};
+use conformance::command::{doctor, run};
+use conformance::members::{LAST, Members, has_keys};
+use conformance::observe::{wait_for_exit_without_quorum, wait_for_health, wait_until_refusing};
+use conformance::trial::{Trial, TrialResult};
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 use testkit::{eventually, http};
 
-use crate::lost_data::{LAST, Members, append_uncommitted};
+use crate::raft_log::append_uncommitted;
 
 const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
 
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = vec![
-        Trial::old("lineage_bootstrapped_again_serves_beside_a_forgotten_member", |tools| {
-            trial::runtime()?.block_on(bootstrap_again(tools, true))
+        Trial::new("lineage_bootstrapped_again_serves_beside_a_forgotten_member", async |tools| {
+            bootstrap_again(tools, true).await
         }),
-        Trial::old("lineage_bootstrapped_again_yields_if_it_is_empty", |tools| {
-            trial::runtime()?.block_on(bootstrap_again(tools, false))
+        Trial::new("lineage_bootstrapped_again_yields_if_it_is_empty", async |tools| {
+            bootstrap_again(tools, false).await
         }),
-        Trial::old("lineage_with_only_an_uncommitted_write_does_not_yield", |tools| {
-            trial::runtime()?.block_on(bootstrap_again_after_the_first_write(tools))
+        Trial::new(
+            "lineage_with_only_an_uncommitted_write_does_not_yield",
+            bootstrap_again_after_the_first_write,
+        ),
+        Trial::new("lineage_bootstrapped_after_a_restore_reports_the_backup", bootstrap_after_a_restore),
+        Trial::new("empty_bootstrap_member_gets_the_backup_that_the_others_restored", async |tools| {
+            restore_on_some(tools, 2, false).await
         }),
-        Trial::old("lineage_bootstrapped_after_a_restore_reports_the_backup", |tools| {
-            trial::runtime()?.block_on(bootstrap_after_a_restore(tools))
+        Trial::new("members_that_join_get_the_backup_that_one_restored", async |tools| {
+            restore_on_some(tools, 1, true).await
         }),
-        Trial::old("empty_bootstrap_member_gets_the_backup_that_the_others_restored", |tools| {
-            trial::runtime()?.block_on(restore_on_some(tools, 2, false))
+        Trial::new(
+            "member_of_a_cluster_restored_with_another_token_waits_for_member_replace",
+            wipe_after_restore,
+        ),
+        Trial::new(
+            "wiped_bootstrap_members_that_confirm_each_other_elect_no_member_with_data",
+            wipe_half_while_the_others_are_down,
+        ),
+        Trial::new("first_member_of_a_grown_cluster_joins_its_restored_backup", async |tools| {
+            restore_grown_cluster_but_for(tools, 0, false).await
         }),
-        Trial::old("members_that_join_get_the_backup_that_one_restored", |tools| {
-            trial::runtime()?.block_on(restore_on_some(tools, 1, true))
+        Trial::new("second_member_of_a_grown_cluster_joins_its_restored_backup", async |tools| {
+            restore_grown_cluster_but_for(tools, 1, false).await
         }),
-        Trial::old("member_of_a_cluster_restored_with_another_token_waits_for_member_replace", |tools| {
-            trial::runtime()?.block_on(wipe_after_restore(tools))
+        Trial::new("single_member_ignores_another_cluster_that_has_only_its_address", reuse_address),
+        Trial::new("wiped_first_member_with_an_updated_url_halts", async |tools| {
+            wipe_after_member_update(tools, true).await
         }),
-        Trial::old("wiped_bootstrap_members_that_confirm_each_other_elect_no_member_with_data", |tools| {
-            trial::runtime()?.block_on(wipe_half_while_the_others_are_down(tools))
+        Trial::new("wiped_first_member_that_cannot_call_back_halts", async |tools| {
+            wipe_after_member_update(tools, false).await
         }),
-        Trial::old("first_member_of_a_grown_cluster_joins_its_restored_backup", |tools| {
-            trial::runtime()?.block_on(restore_grown_cluster_but_for(tools, 0, false))
+        Trial::new("member_with_outdated_flags_joins_a_restored_backup", async |tools| {
+            restore_grown_cluster_but_for(tools, 1, true).await
         }),
-        Trial::old("second_member_of_a_grown_cluster_joins_its_restored_backup", |tools| {
-            trial::runtime()?.block_on(restore_grown_cluster_but_for(tools, 1, false))
-        }),
-        Trial::old("single_member_ignores_another_cluster_that_has_only_its_address", |tools| {
-            trial::runtime()?.block_on(reuse_address(tools))
-        }),
-        Trial::old("wiped_first_member_with_an_updated_url_halts", |tools| {
-            trial::runtime()?.block_on(wipe_after_member_update(tools, true))
-        }),
-        Trial::old("wiped_first_member_that_cannot_call_back_halts", |tools| {
-            trial::runtime()?.block_on(wipe_after_member_update(tools, false))
-        }),
-        Trial::old("member_with_outdated_flags_joins_a_restored_backup", |tools| {
-            trial::runtime()?.block_on(restore_grown_cluster_but_for(tools, 1, true))
-        }),
-        Trial::old("member_left_out_of_a_restore_with_another_token_names_both_histories", |tools| {
-            trial::runtime()?.block_on(restore_with_another_token_but_for_the_first(tools))
-        }),
-        Trial::old("member_that_joins_a_restored_one_elects_no_member_of_the_former_history", |tools| {
-            trial::runtime()?.block_on(join_restored_while_the_others_are_down(tools))
-        }),
-        Trial::old("member_restored_as_a_cluster_of_one_halts_until_it_is_kept", |tools| {
-            trial::runtime()?.block_on(restore_one_member_alone(tools))
-        }),
-        Trial::old("late_bootstrap_member_follows_a_leader_that_was_added", |tools| {
-            trial::runtime()?.block_on(start_bootstrap_member_late(tools))
-        }),
-        Trial::old("forced_cluster_gives_its_former_members_no_hashes", |tools| {
-            trial::runtime()?.block_on(request_hashes_after_force(tools))
-        }),
-        Trial::old("backup_knows_its_lineage", |tools| {
-            trial::runtime()?.block_on(compare_backups_of_two_restores(tools))
-        }),
-        Trial::old("lineage_gets_an_identity_after_an_upgrade", |tools| {
-            trial::runtime()?.block_on(draw_identity_later(tools))
-        }),
+        Trial::new(
+            "member_left_out_of_a_restore_with_another_token_names_both_histories",
+            restore_with_another_token_but_for_the_first,
+        ),
+        Trial::new(
+            "member_that_joins_a_restored_one_elects_no_member_of_the_former_history",
+            join_restored_while_the_others_are_down,
+        ),
+        Trial::new("member_restored_as_a_cluster_of_one_halts_until_it_is_kept", restore_one_member_alone),
+        Trial::new("late_bootstrap_member_follows_a_leader_that_was_added", start_bootstrap_member_late),
+        Trial::new("forced_cluster_gives_its_former_members_no_hashes", request_hashes_after_force),
+        Trial::new("backup_knows_its_lineage", compare_backups_of_two_restores),
+        Trial::new("lineage_gets_an_identity_after_an_upgrade", draw_identity_later),
     ];
     for (beside, is_go) in [("ours", false), ("etcd", true)] {
         for (which, wiped) in [("first", 0), ("second", 1)] {
             let name = format!("{which}_member_of_a_grown_cluster_is_replaced_beside_{beside}");
-            let trial = Trial::old(name, move |tools| {
+            let trial = Trial::new(name, async move |tools| {
                 let others = if is_go { &tools.reference } else { &tools.ours };
-                trial::runtime()?.block_on(wipe_in_grown_cluster(tools, others, wiped))
+                wipe_in_grown_cluster(tools, others, wiped).await
             });
             trials.push(trial.with_etcd_if(is_go));
         }
@@ -93,7 +86,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     trials
 }
 
-async fn wipe_in_grown_cluster(tools: &Tools, others: &Path, wiped: usize) -> Result<(), String> {
+async fn wipe_in_grown_cluster(tools: &Tools, others: &Path, wiped: usize) -> TrialResult {
     let mut members = Members::grow(tools, others, &[]).await?;
     members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
     let lost_id = members.id_of(tools, wiped).await?;
@@ -105,16 +98,13 @@ async fn wipe_in_grown_cluster(tools: &Tools, others: &Path, wiped: usize) -> Re
     // On a busy machine, the others may connect only after the member has begun to serve its empty store.
     eventually("the member has the data", async || has_keys(tools, &members, wiped, "before\nkept\n").await)
         .await?;
-    if members.id_of(tools, wiped).await? == lost_id {
-        Err(format!("it has its old ID {lost_id}"))
-    } else {
-        Ok(())
-    }
+    assert_ne!(members.id_of(tools, wiped).await?, lost_id, "it has its old ID {lost_id}");
+    Ok(())
 }
 
 /// The flags of the first member advertise a URL that `member update` has replaced. Unless
 /// `can_call_back`, the second member advertises a wrong URL too.
-async fn wipe_after_member_update(tools: &Tools, can_call_back: bool) -> Result<(), String> {
+async fn wipe_after_member_update(tools: &Tools, can_call_back: bool) -> TrialResult {
     let mut members = Members::new(tools.member_binaries(3), &[])?;
     members.0.truncate(2);
     let outdated = Ports::free().peer_url();
@@ -143,11 +133,12 @@ async fn wipe_after_member_update(tools: &Tools, can_call_back: bool) -> Result<
     wiped.spawn()?;
     let advice = if can_call_back { "--initial-advertise-peer-urls" } else { "etcdctl member replace" };
     wait_for_health(wiped, &["\"false\"", "TWO HISTORIES", advice]).await?;
-    crate::out_of_service::wait_until_refusing(wiped).await
+    wait_until_refusing(wiped).await?;
+    Ok(())
 }
 
 /// The first member is down while the others lose their data and bootstrap the cluster again.
-async fn bootstrap_again(tools: &Tools, is_written: bool) -> Result<(), String> {
+async fn bootstrap_again(tools: &Tools, is_written: bool) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.etcdctl(tools, 0, &["put", "old", "1"]).await?;
     members.0[0].stop().await?;
@@ -168,10 +159,8 @@ async fn bootstrap_again(tools: &Tools, is_written: bool) -> Result<(), String> 
         for (server, health) in members.0.iter().zip(["\"false\"", "\"true\"", "\"true\""]) {
             wait_for_health(server, &[&both[..], &[health]].concat()).await?;
         }
-        let report = crate::replacement::doctor(tools, &[&members.0[LAST]])?;
-        if !["two-histories", "revision 21,"].iter().all(|part| report.contains(part)) {
-            return Err(report);
-        }
+        let report = doctor(tools, &[&members.0[LAST]])?;
+        assert!(["two-histories", "revision 21,"].iter().all(|part| report.contains(part)), "{report}");
         has_keys(tools, &members, LAST, "new\n1\n").await?;
     } else {
         for server in &mut members.0[1..] {
@@ -182,12 +171,13 @@ async fn bootstrap_again(tools: &Tools, is_written: bool) -> Result<(), String> 
     members.0[1..].iter_mut().for_each(Server::kill);
     members.0[0].add_flag("--force-new-cluster".to_owned());
     members.0[0].launch().await?;
-    has_keys(tools, &members, 0, "old\n1\n").await
+    has_keys(tools, &members, 0, "old\n1\n").await?;
+    Ok(())
 }
 
 /// The same, but the first member was killed before it knew that the first write of its cluster was
 /// committed.
-async fn bootstrap_again_after_the_first_write(tools: &Tools) -> Result<(), String> {
+async fn bootstrap_again_after_the_first_write(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.0[0].stop().await?;
     append_uncommitted(&members.0[0], Some("old"))?;
@@ -204,12 +194,13 @@ async fn bootstrap_again_after_the_first_write(tools: &Tools) -> Result<(), Stri
     members.0[1..].iter_mut().for_each(Server::kill);
     members.0[0].add_flag("--force-new-cluster".to_owned());
     members.0[0].launch().await?;
-    has_keys(tools, &members, 0, "old\n1\n").await
+    has_keys(tools, &members, 0, "old\n1\n").await?;
+    Ok(())
 }
 
 /// The backup is restored on the first member, which starts only after the others have bootstrapped an empty
 /// cluster.
-async fn bootstrap_after_a_restore(tools: &Tools) -> Result<(), String> {
+async fn bootstrap_after_a_restore(tools: &Tools) -> TrialResult {
     let (mut members, backup) = back_up_and_wipe(tools).await?;
     members.restore(&tools.with_our_tools(), 0, &backup.path().display().to_string(), &[])?;
     members.0[1].spawn()?;
@@ -217,11 +208,12 @@ async fn bootstrap_after_a_restore(tools: &Tools) -> Result<(), String> {
     members.etcdctl(tools, LAST, &["put", "new", "1"]).await?;
     members.0[0].spawn()?;
     wait_for_health(&members.0[LAST], &["\"true\"", "TWO HISTORIES", "a restored backup"]).await?;
-    has_keys(tools, &members, LAST, "new\n1\n").await
+    has_keys(tools, &members, LAST, "new\n1\n").await?;
+    Ok(())
 }
 
 /// The last member is restored without `--initial-cluster`, while the others run.
-async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
+async fn restore_one_member_alone(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
     // Each command logs in, which must be quick on a busy machine too.
     let flags = ["--bcrypt-cost=4".to_owned()];
@@ -241,7 +233,7 @@ async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
     last.spawn()?;
     wait_for_health(last, &["\"false\"", "TWO HISTORIES"]).await?;
     let write = async |members: &Members| members.etcdctl(tools, LAST, &[ROOT, "put", "alone", "1"]).await;
-    crate::out_of_service::wait_until_refusing(&members.0[LAST]).await?;
+    wait_until_refusing(&members.0[LAST]).await?;
     eventually("the others write", async || members.etcdctl(tools, 0, &[ROOT, "put", "shared", "1"]).await)
         .await?;
     eventually("doctor at a healthy member finds a critical problem", async || {
@@ -263,7 +255,7 @@ async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
 
     match members.etcdctl(tools, LAST, &["endpoint", "keep"]).await {
         Err(error) if error.contains("user name is empty") => {}
-        other => return Err(format!("without a login: {other:?}")),
+        other => panic!("without a login: {other:?}"),
     }
     const LONG_TIMEOUT: &str = "--command-timeout=60s";
     members.etcdctl(tools, LAST, &[ROOT, LONG_TIMEOUT, "endpoint", "keep"]).await?;
@@ -272,17 +264,18 @@ async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
     members.0[LAST].stop().await?;
     members.0[LAST].launch().await?;
     members.etcdctl(tools, LAST, &[ROOT, "auth", "disable"]).await?;
-    has_keys(tools, &members, LAST, "alone\n1\nsaved\nkept\n").await
+    has_keys(tools, &members, LAST, "alone\n1\nsaved\nkept\n").await?;
+    Ok(())
 }
 
 /// The ID in the output of `lease grant`.
-fn lease_id(granted: &str) -> Result<String, String> {
+fn lease_id(granted: &str) -> TrialResult<String> {
     let id = granted.split(' ').nth(1);
-    id.map(str::to_owned).ok_or_else(|| format!("no lease in {granted:?}"))
+    Ok(id.map(str::to_owned).ok_or_else(|| format!("no lease in {granted:?}"))?)
 }
 
 /// The first member lacks a write, and would get the votes of the two that have lost it.
-async fn wipe_half_while_the_others_are_down(tools: &Tools) -> Result<(), String> {
+async fn wipe_half_while_the_others_are_down(tools: &Tools) -> TrialResult {
     let mut members = Members::start([tools.ours.as_path(); 4]).await?;
     // It has applied the publications of all members when it returns from a read.
     has_keys(tools, &members, 0, "").await?;
@@ -305,7 +298,7 @@ async fn wipe_half_while_the_others_are_down(tools: &Tools) -> Result<(), String
 }
 
 /// The restored member confirms the one without data, which would make a quorum with the first two.
-async fn join_restored_while_the_others_are_down(tools: &Tools) -> Result<(), String> {
+async fn join_restored_while_the_others_are_down(tools: &Tools) -> TrialResult {
     let mut members = Members::start([tools.ours.as_path(); 5]).await?;
     let backup = members.0[0].directory().join("backup.db").display().to_string();
     members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
@@ -321,11 +314,12 @@ async fn join_restored_while_the_others_are_down(tools: &Tools) -> Result<(), St
     wait_for_health(&members.0[3], &["RAFT NO LEADER"]).await?;
     members.0[2].kill();
     members.0[..2].iter_mut().try_for_each(Server::spawn)?;
-    wait_for_exit_without_quorum(&mut members.0[3]).await
+    wait_for_exit_without_quorum(&mut members.0[3]).await?;
+    Ok(())
 }
 
 /// The flags of the third bootstrap member do not list the leader.
-async fn start_bootstrap_member_late(tools: &Tools) -> Result<(), String> {
+async fn start_bootstrap_member_late(tools: &Tools) -> TrialResult {
     let ports = [(); 4].map(|()| Ports::free());
     let listed: Vec<_> = (1..).zip(ports).map(|(n, ports)| format!("m{n}={}", ports.peer_url())).collect();
     let mut members = Members(Vec::new());
@@ -351,11 +345,12 @@ async fn start_bootstrap_member_late(tools: &Tools) -> Result<(), String> {
             .or(members.etcdctl(tools, 3, &["move-leader", &added]).await)
     })
     .await?;
-    members.0[LAST].launch().await
+    members.0[LAST].launch().await?;
+    Ok(())
 }
 
 /// The flags of the member without the backup list only those before it, so it computes another cluster ID.
-async fn restore_grown_cluster_but_for(tools: &Tools, empty: usize, joins: bool) -> Result<(), String> {
+async fn restore_grown_cluster_but_for(tools: &Tools, empty: usize, joins: bool) -> TrialResult {
     let (mut members, backup) = back_up_and_wipe(tools).await?;
     let backup = backup.path().display().to_string();
     for number in (0..=LAST).filter(|number| *number != empty) {
@@ -372,10 +367,11 @@ async fn restore_grown_cluster_but_for(tools: &Tools, empty: usize, joins: bool)
     });
     server.spawn()?;
     eventually("the member has the data", async || has_keys(tools, &members, empty, "saved\nkept\n").await)
-        .await
+        .await?;
+    Ok(())
 }
 
-async fn restore_with_another_token_but_for_the_first(tools: &Tools) -> Result<(), String> {
+async fn restore_with_another_token_but_for_the_first(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
     let backup = members.0[0].directory().join("backup.db").display().to_string();
@@ -390,11 +386,12 @@ async fn restore_with_another_token_but_for_the_first(tools: &Tools) -> Result<(
         members.0[number].spawn()?;
     }
     wait_for_health(&members.0[0], &["TWO HISTORIES", "restored from a backup"]).await?;
-    has_keys(tools, &members, LAST, "saved\nkept\n").await
+    has_keys(tools, &members, LAST, "saved\nkept\n").await?;
+    Ok(())
 }
 
 /// The other members go on calling an address that now belongs to a cluster of one with another name.
-async fn reuse_address(tools: &Tools) -> Result<(), String> {
+async fn reuse_address(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.etcdctl(tools, 0, &["put", "theirs", "1"]).await?;
     let server = &mut members.0[LAST];
@@ -408,11 +405,12 @@ async fn reuse_address(tools: &Tools) -> Result<(), String> {
     })
     .await?;
     members.etcdctl(tools, LAST, &["put", "own", "1"]).await?;
-    has_keys(tools, &members, LAST, "own\n1\n").await
+    has_keys(tools, &members, LAST, "own\n1\n").await?;
+    Ok(())
 }
 
 /// The former members may still lead, and would raise alarm CORRUPT in their own data.
-async fn request_hashes_after_force(tools: &Tools) -> Result<(), String> {
+async fn request_hashes_after_force(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     let (own, former) = (members.id_of(tools, 0).await?, members.id_of(tools, LAST).await?);
     members.0.iter_mut().for_each(Server::kill);
@@ -420,19 +418,16 @@ async fn request_hashes_after_force(tools: &Tools) -> Result<(), String> {
     members.0[0].launch().await?;
     let at = members.0[0].ports.at(members.0[0].ports.peer);
     for (sender, status) in [(own, "200"), (former, "412")] {
-        let stream = tokio::net::TcpStream::connect(at).await.map_err(|error| error.to_string())?;
+        let stream = tokio::net::TcpStream::connect(at).await?;
         let header = format!("X-Server-From: {sender}\r\n");
-        let response = http::exchange(stream, at, "GET", "/keelson/statehash", &header, "0").await;
-        let response = response.map_err(|error| error.to_string())?;
-        if !response.status.starts_with(status) {
-            return Err(format!("{sender} gets {}", response.status));
-        }
+        let response = http::exchange(stream, at, "GET", "/keelson/statehash", &header, "0").await?;
+        assert!(response.status.starts_with(status), "{sender} gets {}", response.status);
     }
     Ok(())
 }
 
 /// Restores a backup on the first members. The others start empty.
-async fn restore_on_some(tools: &Tools, restored: usize, others_join: bool) -> Result<(), String> {
+async fn restore_on_some(tools: &Tools, restored: usize, others_join: bool) -> TrialResult {
     let (mut members, backup) = back_up_and_wipe(tools).await?;
     for number in 0..=LAST {
         if number < restored {
@@ -456,7 +451,7 @@ async fn restore_on_some(tools: &Tools, restored: usize, others_join: bool) -> R
     Ok(())
 }
 
-async fn wipe_after_restore(tools: &Tools) -> Result<(), String> {
+async fn wipe_after_restore(tools: &Tools) -> TrialResult {
     let (mut members, backup) = back_up_and_wipe(tools).await?;
     for number in 0..=LAST {
         let (backup, token) = (backup.path().display().to_string(), "--initial-cluster-token=restored");
@@ -477,12 +472,13 @@ async fn wipe_after_restore(tools: &Tools) -> Result<(), String> {
     })
     .await?;
     members.0[LAST].ready().await?;
-    has_keys(tools, &members, LAST, "saved\nkept\n").await
+    has_keys(tools, &members, LAST, "saved\nkept\n").await?;
+    Ok(())
 }
 
 /// Two restores of one backup have the same keys. Only their identities show that they are different
 /// lineages.
-async fn compare_backups_of_two_restores(tools: &Tools) -> Result<(), String> {
+async fn compare_backups_of_two_restores(tools: &Tools) -> TrialResult {
     let (mut members, backup) = back_up_and_wipe(tools).await?;
     let (tools, backup) = (&tools.with_our_tools(), backup.path().display().to_string());
     let mut saved = Vec::new();
@@ -492,7 +488,7 @@ async fn compare_backups_of_two_restores(tools: &Tools) -> Result<(), String> {
             members.0[number].spawn()?;
         }
         members.0[0].ready().await?;
-        let file = tempfile::NamedTempFile::new().map_err(|error| error.to_string())?;
+        let file = tempfile::NamedTempFile::new()?;
         let path = file.path().display().to_string();
         members.etcdctl(tools, 0, &["snapshot", "save", &path]).await?;
         saved.push((path, file));
@@ -504,14 +500,14 @@ async fn compare_backups_of_two_restores(tools: &Tools) -> Result<(), String> {
     run(&tools.etcdutl, &["recover", &saved[0].0, &saved[0].0])?;
     match run(&tools.etcdutl, &["recover", &saved[0].0, &saved[1].0]) {
         Err(error) if error.contains("different histories") => Ok(()),
-        other => Err(format!("{other:?}")),
+        other => panic!("{other:?}"),
     }
 }
 
-async fn back_up_and_wipe(tools: &Tools) -> Result<(Members, tempfile::NamedTempFile), String> {
+async fn back_up_and_wipe(tools: &Tools) -> TrialResult<(Members, tempfile::NamedTempFile)> {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
-    let backup = tempfile::NamedTempFile::new().map_err(|error| error.to_string())?;
+    let backup = tempfile::NamedTempFile::new()?;
     let path = backup.path().display().to_string();
     members.etcdctl(tools, 0, &["snapshot", "save", &path]).await?;
     for server in &mut members.0 {
@@ -523,7 +519,7 @@ async fn back_up_and_wipe(tools: &Tools) -> Result<(Members, tempfile::NamedTemp
 
 /// Removes the identity from all members, whose data then is that of an older release, twice. Then one member
 /// loses its data, and replays a log with all three identities.
-async fn draw_identity_later(tools: &Tools) -> Result<(), String> {
+async fn draw_identity_later(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     let bootstrapped = wait_for_one_identity(&members).await?;
     let mut identities = Vec::new();
@@ -532,7 +528,7 @@ async fn draw_identity_later(tools: &Tools) -> Result<(), String> {
             server.stop().await?;
             for directory in ["member/kv", "member/wal"] {
                 let file = server.data_dir().join(directory).join("HISTORY");
-                std::fs::remove_file(file).map_err(|error| error.to_string())?;
+                std::fs::remove_file(file)?;
             }
         }
         for server in &mut members.0 {
@@ -545,16 +541,16 @@ async fn draw_identity_later(tools: &Tools) -> Result<(), String> {
     members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
     members.0[LAST].launch().await?;
     identities.push(wait_for_one_identity(&members).await?);
-    if bootstrapped.contains("nothing") && identities[1].contains("earlier") && identities[1] == identities[2]
-    {
-        Ok(())
-    } else {
-        Err(format!("{bootstrapped}, then {identities:?}"))
-    }
+    assert!(
+        bootstrapped.contains("nothing") && identities[1].contains("earlier"),
+        "{bootstrapped}, then {identities:?}"
+    );
+    assert_eq!(identities[1], identities[2], "{bootstrapped}, then {identities:?}");
+    Ok(())
 }
 
-async fn wait_for_one_identity(members: &Members) -> Result<String, String> {
-    eventually("all members have the same identity", async || {
+async fn wait_for_one_identity(members: &Members) -> TrialResult<String> {
+    Ok(eventually("all members have the same identity", async || {
         let read = |server: &Server| std::fs::read_to_string(server.data_dir().join("member/kv/HISTORY"));
         let files: Result<Vec<String>, _> = members.0.iter().map(read).collect();
         let mut files = files.map_err(|error| error.to_string())?;
@@ -564,38 +560,5 @@ async fn wait_for_one_identity(members: &Members) -> Result<String, String> {
             _ => Err(format!("{files:?}")),
         }
     })
-    .await
-}
-
-pub(crate) async fn wait_for_exit_without_quorum(server: &mut Server) -> Result<(), String> {
-    let (status, log) = (server.wait_for_exit().await?, server.log_end());
-    let last = log.lines().last().unwrap_or_default();
-    // On a busy machine, the last request may have timed out.
-    let says_why = last.contains("etcdutl recover") || last.contains("do not respond");
-    (status.code() == Some(1) && says_why).then_some(()).ok_or(log)
-}
-
-pub(crate) async fn wait_for_health(server: &Server, parts: &[&str]) -> Result<(), String> {
-    eventually("a member says why it does not serve", async || {
-        let health = http::request(server.ports.at(server.ports.metrics), "GET", "/health", "").await;
-        let health = String::from_utf8_lossy(&health.map_err(|error| error.to_string())?.body).into_owned();
-        if parts.iter().all(|part| health.contains(part)) {
-            Ok(())
-        } else {
-            Err(format!("{}: {health}", server.name()))
-        }
-    })
-    .await
-}
-
-pub(crate) async fn has_keys(
-    tools: &Tools,
-    members: &Members,
-    number: usize,
-    expected: &str,
-) -> Result<(), String> {
-    match members.etcdctl(tools, number, &["get", "", "--prefix"]).await? {
-        keys if keys == expected => Ok(()),
-        keys => Err(format!("member {number} has {keys:?}")),
-    }
+    .await?)
 }

@@ -12,7 +12,8 @@ use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::grpc_client::channel;
 use conformance::login::User;
-use conformance::trial::{self, Trial, number};
+use conformance::trial::{Trial, TrialResult, number};
+use conformance::users::with_users;
 use futures_util::future::{select, try_join_all};
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::lease_client::LeaseClient;
@@ -33,8 +34,6 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::service::interceptor::{InterceptedService, Interceptor};
 use tonic::{Request, Status};
 
-use crate::permissions::with_users;
-
 /// The timeout of the whole test, in case a call hangs.
 const TIMEOUT: Duration = Duration::from_secs(600);
 const CALLERS: u64 = 6;
@@ -44,7 +43,7 @@ const NAME: &str = "prize";
 
 pub(crate) fn trials() -> Vec<Trial> {
     let trial =
-        |name, service, has_auth| Trial::old(name, move |tools: &Tools| run(tools, service, has_auth));
+        |name, service, has_auth| Trial::new(name, async move |tools| run(tools, service, has_auth).await);
     vec![
         trial("lock_has_one_holder_while_waiting_callers_fail", Service::Lock, false),
         trial("lock_has_one_holder_while_waiting_callers_fail_with_auth", Service::Lock, true),
@@ -113,51 +112,50 @@ struct Test {
     acquisitions: watch::Sender<usize>,
 }
 
-fn run(tools: &Tools, service: Service, has_auth: bool) -> Result<(), String> {
+async fn run(tools: &Tools, service: Service, has_auth: bool) -> TrialResult {
     let seed = number("KEELSON_LOCKS_SEED", 1) as u64;
     let rounds = number("KEELSON_LOCKS_ROUNDS", 10);
-    trial::runtime()?.block_on(async {
-        let binary = tools.ours.as_path();
-        let root = User::root();
-        let cluster = if has_auth {
-            let cluster = with_users(&[binary; 3]).await?;
-            let log_in = async || root.log_in(channel(cluster.address(0))).await.map_err(|it| it.to_string());
-            eventually("root logs in", log_in).await?;
-            cluster
-        } else {
-            Cluster::start(Network::relayed()?, &[binary; 3], &[]).await?
-        };
-        let token = Token(root.request(()).metadata().get("token").cloned());
-        let connect = |address| Channel::new(channel(address), token.clone());
+    let binary = tools.ours.as_path();
+    let root = User::root();
+    let cluster = if has_auth {
+        let cluster = with_users(&[binary; 3]).await?;
+        let log_in = async || root.log_in(channel(cluster.address(0))).await.map_err(|it| it.to_string());
+        eventually("root logs in", log_in).await?;
+        cluster
+    } else {
+        Cluster::start(Network::relayed()?, &[binary; 3], &[]).await?
+    };
+    let token = Token(root.request(()).metadata().get("token").cloned());
+    let connect = |address| Channel::new(channel(address), token.clone());
 
-        let test = Test {
-            service,
-            members: cluster.addresses().into_iter().map(connect).collect(),
-            holder: Cell::new(None),
-            acquisitions: watch::Sender::new(0),
-        };
-        let callers = (0..CALLERS).map(|caller| {
-            let random = StdRng::seed_from_u64(seed << 8 | caller);
-            Caller::new(&test, caller, random).run_rounds(rounds)
-        });
-        let all = async {
-            tokio::select! {
-                done = try_join_all(callers) => done.map(drop),
-                error = test.compact() => Err(error),
-                error = test.change_leaders(&cluster) => Err(error),
-            }
-        };
-        timeout(TIMEOUT, all).await.map_err(|_| "somebody waits for ever")??;
-        // Calls that gave up must not leave keys, which would block others.
-        eventually("the queue is empty", async || {
-            let left = test.read_queue().await?;
-            match left {
-                0 => Ok(()),
-                _ => Err(format!("{left} keys are left")),
-            }
-        })
-        .await
+    let test = Test {
+        service,
+        members: cluster.addresses().into_iter().map(connect).collect(),
+        holder: Cell::new(None),
+        acquisitions: watch::Sender::new(0),
+    };
+    let callers = (0..CALLERS).map(|caller| {
+        let random = StdRng::seed_from_u64(seed << 8 | caller);
+        Caller::new(&test, caller, random).run_rounds(rounds)
+    });
+    let all = async {
+        tokio::select! {
+            done = try_join_all(callers) => done.map(drop),
+            error = test.compact() => Err(error),
+            error = test.change_leaders(&cluster) => Err(error),
+        }
+    };
+    timeout(TIMEOUT, all).await.map_err(|_| "somebody waits for ever")??;
+    // Calls that gave up must not leave keys, which would block others.
+    eventually("the queue is empty", async || {
+        let left = test.read_queue().await?;
+        match left {
+            0 => Ok(()),
+            _ => Err(format!("{left} keys are left")),
+        }
     })
+    .await?;
+    Ok(())
 }
 
 impl Test {

@@ -4,24 +4,20 @@ use std::fs::{self, File};
 use std::process::Command;
 
 use conformance::command::{etcdctl, run};
-use conformance::trial::{self, Trial};
+use conformance::members::Members;
+use conformance::observe::wait_for_health;
+use conformance::trial::{Trial, TrialResult, text};
 use rustix::fs::{FlockOperation, flock};
 use testkit::server::Server;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
-
-use crate::damage::expect;
-use crate::lineages::wait_for_health;
-use crate::lost_data::Members;
+use testkit::{ensure, eventually, http};
 
 const ROOT: &str = "--user=root:pw";
 
 pub(crate) fn trials() -> Vec<Trial> {
     macro_rules! trial {
         ($check:ident) => {
-            Trial::old(stringify!($check), |tools| {
-                trial::runtime()?.block_on($check(&tools.with_our_tools()))
-            })
+            Trial::new(stringify!($check), async |tools| $check(&tools.with_our_tools()).await)
         };
     }
     vec![
@@ -38,27 +34,26 @@ pub(crate) fn trials() -> Vec<Trial> {
     ]
 }
 
-async fn sole_member_without_its_manifest_refuses_writes_and_can_be_backed_up(
-    tools: &Tools,
-) -> Result<(), String> {
+async fn sole_member_without_its_manifest_refuses_writes_and_can_be_backed_up(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
     etcdctl(tools, server.address(), &["put", "kept", "1"]).await?;
-    fs::remove_file(server.data_dir().join("member/kv/MANIFEST")).map_err(text)?;
+    fs::remove_file(server.data_dir().join("member/kv/MANIFEST"))?;
     wait_for_health(&server, &["\"false\"", "FILES LOST", "snapshot save"]).await?;
 
     // A failing liveness probe would get the process killed.
     for (path, status) in [("/readyz", "503"), ("/livez", "200")] {
         let response = http::request(server.address(), "GET", path, "").await;
-        expect(response.is_ok_and(|response| response.status.starts_with(status)), path)?;
+        assert!(response.is_ok_and(|response| response.status.starts_with(status)), "{path}");
     }
     let findings = doctor(tools, &server)?;
-    expect(findings.contains("files-lost"), &findings)?;
+    assert!(findings.contains("files-lost"), "{findings}");
     let health = etcdctl(tools, server.address(), &["endpoint", "health"]).await;
-    expect(health.as_ref().is_err_and(|error| error.contains("etcdctl doctor")), &format!("{health:?}"))?;
-    check_refusal_and_backup(tools, &server, &[]).await
+    assert!(health.as_ref().is_err_and(|error| error.contains("etcdctl doctor")), "{health:?}");
+    check_refusal_and_backup(tools, &server, &[]).await?;
+    Ok(())
 }
 
-async fn sole_member_that_cannot_create_a_file_can_be_backed_up(tools: &Tools) -> Result<(), String> {
+async fn sole_member_that_cannot_create_a_file_can_be_backed_up(tools: &Tools) -> TrialResult {
     /// A sync of this size leaves its segment open and overfull, so the next small one needs a new file.
     const VALUE_BYTES: u64 = 1_200_000;
 
@@ -72,27 +67,28 @@ async fn sole_member_that_cannot_create_a_file_can_be_backed_up(tools: &Tools) -
     eventually("the store has the value", async || {
         let files = fs::read_dir(member.join("kv")).map_err(text)?;
         let mut sizes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
-        expect(sizes.any(|size| size > VALUE_BYTES), "no segment is large enough")
+        ensure(sizes.any(|size| size > VALUE_BYTES), "no segment is large enough")
     })
     .await?;
 
     // The put may be refused already, but its login is logged in any case.
     let moved = server.directory().join("moved");
-    fs::rename(&member, &moved).map_err(text)?;
+    fs::rename(&member, &moved)?;
     let _ = etcdctl(tools, server.address(), &[ROOT, "put", "kept", "small"]).await;
-    let has_failed = async || expect(server.has_logged("postpones its stop"), &server.log_end());
+    let has_failed = async || ensure(server.has_logged("postpones its stop"), &server.log_end());
     eventually("the store fails", has_failed).await?;
     check_refusal_and_backup(tools, &server, &[ROOT]).await?;
     let before = etcdctl(tools, server.address(), &[ROOT, "get", "kept"]).await?;
 
-    fs::rename(&moved, &member).map_err(text)?;
-    expect(server.wait_for_exit().await?.code() == Some(1), &server.log_end())?;
+    fs::rename(&moved, &member)?;
+    assert_eq!(server.wait_for_exit().await?.code(), Some(1), "{}", server.log_end());
     server.launch().await?;
     let after = etcdctl(tools, server.address(), &[ROOT, "get", "kept"]).await?;
-    expect(after == before, "the restart has changed the value")
+    assert_eq!(after, before, "the restart has changed the value");
+    Ok(())
 }
 
-async fn cluster_without_any_files_can_be_backed_up_by_root(tools: &Tools) -> Result<(), String> {
+async fn cluster_without_any_files_can_be_backed_up_by_root(tools: &Tools) -> TrialResult {
     let members =
         Members::start_with_flags(tools.member_binaries(3), &["--bcrypt-cost=4".to_owned()]).await?;
     for line in ["put kept 1", "user add root:pw", "user grant-role root root", "auth enable"] {
@@ -104,30 +100,30 @@ async fn cluster_without_any_files_can_be_backed_up_by_root(tools: &Tools) -> Re
         wait_until_noticed(server).await?;
     }
     eventually("root saves a backup", async || check_refusal_and_backup(tools, &members.0[0], &[ROOT]).await)
-        .await
+        .await?;
+    Ok(())
 }
 
-async fn member_without_files_acknowledges_nothing_and_stops_beside_a_quorum(
-    tools: &Tools,
-) -> Result<(), String> {
+async fn member_without_files_acknowledges_nothing_and_stops_beside_a_quorum(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.0[2].stop().await?;
     take_files(&members.0[0])?;
     wait_until_noticed(&members.0[0]).await?;
 
     let put = members.etcdctl(tools, 1, &["put", "k", "v", "--command-timeout=2s"]).await;
-    expect(put.is_err(), "a write that is on one disk was acknowledged")?;
-    expect(members.0[0].try_exit_status()?.is_none(), "it has stopped without a quorum of others")?;
+    assert!(put.is_err(), "a write that is on one disk was acknowledged");
+    assert!(members.0[0].try_exit_status()?.is_none(), "it has stopped without a quorum of others");
 
     members.0[2].launch().await?;
     eventually("the others serve", async || members.etcdctl(tools, 1, &["put", "k", "v"]).await).await?;
     let first = &mut members.0[0];
-    expect(first.wait_for_exit().await?.code() == Some(1), &first.log_end())?;
+    assert_eq!(first.wait_for_exit().await?.code(), Some(1), "{}", first.log_end());
     let is_explained = first.has_logged("etcdctl member replace") && !first.has_logged("failed to start");
-    expect(is_explained, &first.log_end())
+    assert!(is_explained, "{}", first.log_end());
+    Ok(())
 }
 
-async fn members_continue_when_their_renamed_directories_are_back(tools: &Tools) -> Result<(), String> {
+async fn members_continue_when_their_renamed_directories_are_back(tools: &Tools) -> TrialResult {
     // Of two members, neither can stop because the other has a quorum.
     let members = Members::start([tools.ours.as_path(); 2]).await?;
     for server in &members.0 {
@@ -149,42 +145,43 @@ async fn members_continue_when_their_renamed_directories_are_back(tools: &Tools)
 
     // The checks go on.
     take_files(&members.0[0])?;
-    wait_for_health(&members.0[0], &["FILES LOST"]).await
+    wait_for_health(&members.0[0], &["FILES LOST"]).await?;
+    Ok(())
 }
 
-async fn sole_member_exits_once_a_complete_copy_of_its_files_is_in_place(
-    tools: &Tools,
-) -> Result<(), String> {
+async fn sole_member_exits_once_a_complete_copy_of_its_files_is_in_place(tools: &Tools) -> TrialResult {
     let mut server = Server::start(&tools.ours, &[]).await?;
     wait_until_locked(&server).await?;
     etcdctl(tools, server.address(), &["put", "kept", "1"]).await?;
 
     let member = server.data_dir().join("member");
     let moved = server.directory().join("moved");
-    fs::rename(&member, &moved).map_err(text)?;
+    fs::rename(&member, &moved)?;
     wait_until_noticed(&server).await?;
-    let copied = Command::new("cp").arg("-a").args([&moved, &member]).status().map_err(text)?;
-    expect(copied.success(), "cp has failed")?;
+    let copied = Command::new("cp").arg("-a").args([&moved, &member]).status()?;
+    assert!(copied.success(), "cp has failed");
 
-    expect(server.wait_for_exit().await?.code() == Some(1), &server.log_end())?;
+    assert_eq!(server.wait_for_exit().await?.code(), Some(1), "{}", server.log_end());
     server.launch().await?;
     let kept = etcdctl(tools, server.address(), &["get", "kept"]).await?;
-    expect(kept == "kept\n1\n", &kept)
+    assert_eq!(kept, "kept\n1\n");
+    Ok(())
 }
 
-async fn member_creates_its_directory_of_snapshots_again(tools: &Tools) -> Result<(), String> {
+async fn member_creates_its_directory_of_snapshots_again(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &["--snapshot-count=10".to_owned()]).await?;
     let snapshots = server.data_dir().join("member/snap");
-    fs::remove_dir_all(&snapshots).map_err(text)?;
+    fs::remove_dir_all(&snapshots)?;
 
     eventually("a snapshot is saved", async || {
         etcdctl(tools, server.address(), &["put", "k", "v"]).await?;
-        expect(snapshots.exists() && server.has_logged("saved snapshot to disk"), &server.log_end())
+        ensure(snapshots.exists() && server.has_logged("saved snapshot to disk"), &server.log_end())
     })
-    .await
+    .await?;
+    Ok(())
 }
 
-async fn member_starts_after_its_old_log_segments_were_removed(tools: &Tools) -> Result<(), String> {
+async fn member_starts_after_its_old_log_segments_were_removed(tools: &Tools) -> TrialResult {
     let flags = ["--max-request-bytes=10000000", "--max-wals=1"].map(String::from);
     let mut server = Server::start(&tools.ours, &flags).await?;
     let log_dir = server.data_dir().join("member/wal");
@@ -198,64 +195,62 @@ async fn member_starts_after_its_old_log_segments_were_removed(tools: &Tools) ->
 
     etcdctl(tools, server.address(), &["put", "late", "1"]).await?;
 
-    expect(!server.has_logged("saved snapshot to disk"), "the first segment is not needed any more")?;
-    fs::remove_file(log_dir.join("0000000000000000-0000000000000000.wal")).map_err(text)?;
-    let is_saved = async || expect(server.has_logged("saved snapshot to disk"), &server.log_end());
+    assert!(!server.has_logged("saved snapshot to disk"), "the first segment is not needed any more");
+    fs::remove_file(log_dir.join("0000000000000000-0000000000000000.wal"))?;
+    let is_saved = async || ensure(server.has_logged("saved snapshot to disk"), &server.log_end());
     eventually("a snapshot replaces the removed segment", is_saved).await?;
 
     server.stop().await?;
-    expect(!server.has_logged("failed to remove old log files"), &server.log_end())?;
+    assert!(!server.has_logged("failed to remove old log files"), "{}", server.log_end());
     server.launch().await?;
     let keys = etcdctl(tools, server.address(), &["get", "", "--prefix", "--keys-only"]).await?;
-    expect(keys == "kept\n\nlate\n\n", &keys)
+    assert_eq!(keys, "kept\n\nlate\n\n");
+    Ok(())
 }
 
 /// `systemd-tmpfiles` skips a directory that it can't lock.
-async fn directories_are_locked_against_the_cleaner_of_tmp(tools: &Tools) -> Result<(), String> {
+async fn directories_are_locked_against_the_cleaner_of_tmp(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
     wait_until_locked(&server).await
 }
 
-async fn wait_until_locked(server: &Server) -> Result<(), String> {
+async fn wait_until_locked(server: &Server) -> TrialResult {
     for name in ["member", "member/wal", "member/kv", "member/snap"] {
         eventually("the directory is locked", async || {
             let directory = File::open(server.data_dir().join(name)).map_err(text)?;
-            expect(flock(directory, FlockOperation::NonBlockingLockExclusive).is_err(), name)
+            ensure(flock(directory, FlockOperation::NonBlockingLockExclusive).is_err(), name)
         })
         .await?;
     }
     Ok(())
 }
 
-async fn doctor_names_no_tool_for_loose_segments(tools: &Tools) -> Result<(), String> {
+async fn doctor_names_no_tool_for_loose_segments(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
     let aside = server.data_dir().join("member/kv.set-aside.20260131T235959Z");
-    fs::create_dir(&aside).map_err(text)?;
+    fs::create_dir(&aside)?;
 
     for (file, advice) in [("1-1.seg", "no tool reads them"), ("MANIFEST", "etcdutl snapshot status")] {
-        fs::write(aside.join(file), "data").map_err(text)?;
+        fs::write(aside.join(file), "data")?;
         eventually("the advice fits", async || {
             let findings = doctor(tools, &server)?;
-            expect(findings.contains(advice), &findings)
+            ensure(findings.contains(advice), &findings)
         })
         .await?;
     }
     Ok(())
-}
-
-fn text(error: std::io::Error) -> String {
-    error.to_string()
 }
 
 /// Gives key `kept` a value that is too large for a command line.
-fn put_large(tools: &Tools, server: &Server, bytes: usize, flags: &[&str]) -> Result<(), String> {
+fn put_large(tools: &Tools, server: &Server, bytes: usize, flags: &[&str]) -> TrialResult {
     let value = server.directory().join("value");
-    fs::write(&value, "v".repeat(bytes)).map_err(text)?;
+    fs::write(&value, "v".repeat(bytes))?;
 
     let mut put = Command::new(&tools.etcdctl);
     put.args(["--endpoints", &server.endpoint(), "--command-timeout=1m", "put", "kept"]).args(flags);
-    let output = put.stdin(File::open(value).map_err(text)?).output().map_err(text)?;
-    expect(output.status.success(), &format!("{output:?}"))
+    let output = put.stdin(File::open(value)?).output()?;
+    assert!(output.status.success(), "{output:?}");
+    Ok(())
 }
 
 /// Removes a member's files. They are moved first, so that the member creates none during the removal.
@@ -266,9 +261,10 @@ fn take_files(server: &Server) -> Result<(), String> {
     removed.map_err(text)
 }
 
-async fn wait_until_noticed(server: &Server) -> Result<(), String> {
-    let is_logged = async || expect(server.has_logged("are gone; it refuses writes"), &server.log_end());
-    eventually("the member notices the loss", is_logged).await
+async fn wait_until_noticed(server: &Server) -> TrialResult {
+    let is_logged = async || ensure(server.has_logged("are gone; it refuses writes"), &server.log_end());
+    eventually("the member notices the loss", is_logged).await?;
+    Ok(())
 }
 
 /// Checks that a put is refused, and that a backup has the one key from before the loss.
@@ -276,12 +272,12 @@ async fn check_refusal_and_backup(tools: &Tools, server: &Server, flags: &[&str]
     let put = etcdctl(tools, server.address(), &[&["put", "late", "1"], flags].concat()).await;
     // Clients recognize the error by its exact text, so only etcdctl's advice names the cause.
     let refusal = "writing the raft log\n  Files of this member are gone";
-    expect(put.as_ref().is_err_and(|error| error.contains(refusal)), &format!("{put:?}"))?;
+    ensure(put.as_ref().is_err_and(|error| error.contains(refusal)), &format!("{put:?}"))?;
 
     let backup = server.directory().join("backup.db").display().to_string();
     etcdctl(tools, server.address(), &[&["snapshot", "save", &backup], flags].concat()).await?;
     let status = run(&tools.etcdutl, &["snapshot", "status", &backup, "-w", "json"])?;
-    expect(status.contains(r#""totalKey":1,"#), &status)
+    ensure(status.contains(r#""totalKey":1,"#), &status)
 }
 
 /// Returns the findings of `etcdctl doctor`, whatever its exit status.

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use conformance::grpc_client::channel;
-use conformance::trial::{self, Trial, TrialError};
+use conformance::grpc_client::{channel, compressed};
+use conformance::trial::{Trial, TrialError, TrialResult};
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream;
 use grpc::etcdserverpb::kv_client::KvClient;
@@ -24,16 +24,13 @@ use proto::etcdserverpb::{
 };
 use serde_json::json;
 use testkit::binaries::write_script;
-use testkit::eventually;
 use testkit::metrics::Scrape;
-use testkit::raw_grpc;
 use testkit::server::Server;
 use testkit::tools::Tools;
+use testkit::{eventually, raw_grpc};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
-
-use crate::calls::compressed;
 
 const LIMIT_BYTES: u64 = 128 << 20;
 const VALUE_BYTES: usize = 1_000_000;
@@ -42,10 +39,9 @@ const VALUE_BYTES: usize = 1_000_000;
 const KEYS: u8 = 150;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    vec![Trial::old("member_survives_large_values_and_lists", |tools| {
+    vec![Trial::new("member_survives_large_values_and_lists", async |tools| {
         let group = Cgroup::new()?;
-        let survived = trial::runtime()?.block_on(run_members(tools, &group));
-        survived.map_err(TrialError::Failed)
+        run_members(tools, &group).await
     })]
 }
 
@@ -53,7 +49,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 struct Cgroup(PathBuf, &'static str);
 
 impl Cgroup {
-    fn new() -> Result<Self, TrialError> {
+    fn new() -> TrialResult<Self> {
         let unsupported =
             |why: String| TrialError::Unsupported(format!("cannot make a memory cgroup: {why}"));
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -81,8 +77,8 @@ impl Drop for Cgroup {
     }
 }
 
-async fn run_members(tools: &Tools, group: &Cgroup) -> Result<(), String> {
-    let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
+async fn run_members(tools: &Tools, group: &Cgroup) -> TrialResult {
+    let directory = tempfile::tempdir()?;
     let script = directory.path().join("etcd");
     let (path, binary) = (group.0.display(), tools.ours.display());
     write_script(&script, &format!("echo $$ >'{path}/cgroup.procs' && exec '{binary}' \"$@\""))?;
@@ -108,10 +104,10 @@ async fn run_members(tools: &Tools, group: &Cgroup) -> Result<(), String> {
 
     let mut server = Server::start(&script, &[]).await?;
     delete_keys_and_fill_a_lease(&server).await.map_err(failed)?;
-    group.set_limit(8 * LIMIT_BYTES).map_err(|error| error.to_string())?;
+    group.set_limit(8 * LIMIT_BYTES)?;
     lease_more_under_a_raised_limit(&server).await?;
     server.kill();
-    group.set_limit(LIMIT_BYTES).map_err(|error| error.to_string())?;
+    group.set_limit(LIMIT_BYTES)?;
 
     let server = Server::start(&script, &[]).await?;
     fill_with_keys(tools, &server).await
@@ -188,12 +184,12 @@ async fn write_concurrently(server: &Server) -> Result<(), Status> {
     try_join_all(puts).await.map(drop)
 }
 
-async fn write_with_json_and_gzip(server: &Server) -> Result<(), String> {
+async fn write_with_json_and_gzip(server: &Server) -> TrialResult {
     const CLIENTS: usize = 64;
     let (at, put) = (server.address(), large_put(0));
     let body = json!({"key": STANDARD.encode(&put.key), "value": STANDARD.encode(&put.value)}).to_string();
     let puts = (0..CLIENTS).map(|_| testkit::http::request(at, "POST", "/v3/kv/put", &body));
-    for response in try_join_all(puts).await.map_err(|error| error.to_string())? {
+    for response in try_join_all(puts).await? {
         assert_eq!(response.status, "200 OK", "{}", String::from_utf8_lossy(&response.body));
     }
     let (headers, messages) = ([("grpc-encoding", "gzip")], [compressed(&put.encode_to_vec())]);
@@ -206,7 +202,7 @@ async fn write_with_json_and_gzip(server: &Server) -> Result<(), String> {
 }
 
 /// Decoded, either transaction would exceed the memory limit.
-async fn send_empty_operations(server: &Server) -> Result<(), String> {
+async fn send_empty_operations(server: &Server) -> TrialResult {
     const TOO_MANY: &str = "too many operations";
     let operation = TxnRequest { success: vec![RequestOp::default()], ..TxnRequest::default() };
     let messages = [compressed(&operation.encode_to_vec().repeat(1_000_000))];
@@ -214,13 +210,12 @@ async fn send_empty_operations(server: &Server) -> Result<(), String> {
     let response = raw_grpc::call(at, "/etcdserverpb.KV/Txn", &headers, &messages, false, usize::MAX).await?;
     assert!(response.grpc_status().1.contains(TOO_MANY));
     let body = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(500_000));
-    let response = testkit::http::request(at, "POST", "/v3/kv/txn", &body).await;
-    let response = response.map_err(|error| error.to_string())?;
+    let response = testkit::http::request(at, "POST", "/v3/kv/txn", &body).await?;
     assert!(String::from_utf8_lossy(&response.body).contains(TOO_MANY));
     Ok(())
 }
 
-async fn list_as_json(server: &Server) -> Result<(), String> {
+async fn list_as_json(server: &Server) -> TrialResult {
     let list = |limit: usize| async move {
         let body = json!({"key": STANDARD.encode("k"), "range_end": STANDARD.encode("l"), "limit": limit})
             .to_string();
@@ -312,18 +307,17 @@ async fn watch_a_large_deletion(server: &Server) -> Result<(), Status> {
 }
 
 /// More of these keys than the former limit has ever admitted.
-async fn lease_more_under_a_raised_limit(server: &Server) -> Result<(), String> {
+async fn lease_more_under_a_raised_limit(server: &Server) -> TrialResult {
     testkit::eventually("the member reads its new limit", async || {
         let limit = metric(server, "keelson_memory_limit_bytes").await?;
         (limit > LIMIT_BYTES as f64).then_some(()).ok_or(limit.to_string())
     })
     .await?;
     let grant = LeaseGrantRequest { id: 1, ttl: 3600 };
-    let granted = LeaseClient::new(channel(server.address())).lease_grant(grant).await;
-    granted.map_err(|status| status.to_string())?;
+    LeaseClient::new(channel(server.address())).lease_grant(grant).await?;
     for number in 0..u8::MAX {
         let put = PutRequest { key: vec![number; 200_000].into(), lease: 1, ..PutRequest::default() };
-        client(server).put(put).await.map_err(|status| status.to_string())?;
+        client(server).put(put).await?;
     }
     Ok(())
 }
@@ -380,7 +374,7 @@ async fn delete_keys_and_fill_a_lease(server: &Server) -> Result<(), Status> {
 }
 
 /// Adds long keys until the log and `doctor` warn.
-async fn fill_with_keys(tools: &Tools, server: &Server) -> Result<(), String> {
+async fn fill_with_keys(tools: &Tools, server: &Server) -> TrialResult {
     let etcdctl = tools.with_our_tools().etcdctl;
     let keys = Cell::new(0u64);
     eventually("the warnings about memory", async || {
@@ -402,5 +396,6 @@ async fn fill_with_keys(tools: &Tools, server: &Server) -> Result<(), String> {
             Err(report)
         }
     })
-    .await
+    .await?;
+    Ok(())
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
-use conformance::trial::{self, Trial};
+use conformance::trial::{Trial, TrialResult};
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 use testkit::eventually;
@@ -14,7 +14,7 @@ use testkit::metrics::{Label, Scrape, Selector};
 use testkit::tools::Tools;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    vec![Trial::old("metrics_satisfy_the_official_mixin_and_match_the_list_of_etcd", check_metrics)]
+    vec![Trial::new("metrics_satisfy_the_official_mixin_and_match_the_list_of_etcd", check_metrics)]
 }
 
 /// The error codes that the alerts for failing requests select.
@@ -107,35 +107,28 @@ fn list() -> Vec<Listed> {
     listed.filter(|listed| !OMITTED.iter().any(|omitted| listed.name.starts_with(omitted))).collect()
 }
 
-fn check_metrics(tools: &Tools) -> Result<(), String> {
-    trial::runtime()?.block_on(async {
-        let flags = ["--metrics=extensive".to_owned()];
-        let binaries: [&Path; 3] = [&tools.ours; 3];
-        let mut cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;
-        let leader = cluster.leader().await?;
-        let put = PutRequest { key: "a".into(), value: "b".into(), ..Default::default() };
-        cluster
-            .call(leader, put, async |at, put| KvClient::new(at).put(put).await)
-            .await
-            .map_err(|status| status.to_string())?;
-        let range = RangeRequest { key: "a".into(), ..Default::default() };
-        cluster
-            .call(leader, range, async |at, range| KvClient::new(at).range(range).await)
-            .await
-            .map_err(|status| status.to_string())?;
-        // The metric for failed sends exists after the first failure.
-        cluster.kill((leader + 1) % 3);
-        let cluster = &cluster;
-        let scrape = eventually("the mixin finds all it selects", async || {
-            let scrape = Scrape::of(cluster.server(leader)).await?;
-            let missing: Vec<_> =
-                MIXIN.iter().filter(|selector| scrape.select(**selector).next().is_none()).collect();
-            if missing.is_empty() { Ok(scrape) } else { Err(format!("nothing is selected by {missing:?}")) }
-        })
-        .await?;
-        let differences = compare(&scrape, &list());
-        if differences.is_empty() { Ok(()) } else { Err(differences.join("\n")) }
+async fn check_metrics(tools: &Tools) -> TrialResult {
+    let flags = ["--metrics=extensive".to_owned()];
+    let binaries: [&Path; 3] = [&tools.ours; 3];
+    let mut cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;
+    let leader = cluster.leader().await?;
+    let put = PutRequest { key: "a".into(), value: "b".into(), ..Default::default() };
+    cluster.call(leader, put, async |at, put| KvClient::new(at).put(put).await).await?;
+    let range = RangeRequest { key: "a".into(), ..Default::default() };
+    cluster.call(leader, range, async |at, range| KvClient::new(at).range(range).await).await?;
+    // The metric for failed sends exists after the first failure.
+    cluster.kill((leader + 1) % 3);
+    let cluster = &cluster;
+    let scrape = eventually("the mixin finds all it selects", async || {
+        let scrape = Scrape::of(cluster.server(leader)).await?;
+        let missing: Vec<_> =
+            MIXIN.iter().filter(|selector| scrape.select(**selector).next().is_none()).collect();
+        if missing.is_empty() { Ok(scrape) } else { Err(format!("nothing is selected by {missing:?}")) }
     })
+    .await?;
+    let differences = compare(&scrape, &list());
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+    Ok(())
 }
 
 /// The differences between a server's metrics and the list.

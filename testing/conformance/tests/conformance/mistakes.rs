@@ -4,7 +4,8 @@
 //! (3).
 
 use conformance::mistakes;
-use conformance::trial::{Trial, number};
+use conformance::mistakes::{parallel_sequences, selected_seeds};
+use conformance::trial::Trial;
 
 /// The seeds of an ordinary test run. They have a restored cluster, wiped members, a damaged log, a late
 /// mount, a partial restore, a new token, removed members that return together, a rollout without volumes,
@@ -17,8 +18,9 @@ const SEEDS_WITH_GO: &str = "38,41,230";
 
 pub(crate) fn trials() -> Vec<Trial> {
     let trial = |name: &str, with_go: bool, usual: &'static str| {
-        let trial = Trial::old(name, move |tools| {
-            mistakes::run(tools, &selected_seeds(usual)?, with_go, parallel_sequences())
+        let trial = Trial::new(name, async move |tools| {
+            mistakes::run(tools, &selected_seeds(usual)?, with_go, parallel_sequences())?;
+            Ok(())
         });
         trial.with_etcd_if(with_go)
     };
@@ -26,25 +28,4 @@ pub(crate) fn trials() -> Vec<Trial> {
         trial("cluster_survives_mistakes", false, SEEDS),
         trial("cluster_with_etcd_survives_mistakes", true, SEEDS_WITH_GO),
     ]
-}
-
-pub(crate) fn selected_seeds(usual: &str) -> Result<Vec<u64>, String> {
-    let seeds = std::env::var("KEELSON_MISTAKE_SEEDS").unwrap_or(usual.into());
-    parse_seeds(&seeds).ok_or(format!("not a list of seeds: {seeds:?}"))
-}
-
-pub(crate) fn parallel_sequences() -> usize {
-    number("KEELSON_MISTAKE_PARALLEL", 3)
-}
-
-/// Parses numbers and ranges, which exclude their end. `None` if there is no seed.
-fn parse_seeds(text: &str) -> Option<Vec<u64>> {
-    let mut seeds = Vec::new();
-    for part in text.split(',') {
-        match part.split_once("..") {
-            Some((first, end)) => seeds.extend(first.parse::<u64>().ok()?..end.parse().ok()?),
-            None => seeds.push(part.parse().ok()?),
-        }
-    }
-    (!seeds.is_empty()).then_some(seeds)
 }

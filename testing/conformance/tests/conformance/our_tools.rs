@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use conformance::command::run;
 use conformance::script::{self, Script, session};
-use conformance::trial::{self, Trial, TrialError};
+use conformance::trial::{Trial, TrialError, TrialResult};
 use testkit::ports::{MEMBER_NAME, Ports};
 use testkit::server::Server;
 use testkit::tools::Tools;
@@ -19,34 +19,38 @@ pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
     for script in script::in_directory("our_tools") {
         let script = Arc::new(script);
-        trials.extend(Trial::on_both(&script.name.clone(), move |tools, server| {
-            check_recording(&script, tools, server)
-        }));
+        for (suffix, is_etcd) in [("", false), (" (etcd)", true)] {
+            let script = script.clone();
+            let trial = Trial::blocking(format!("{}{suffix}", script.name), move |tools| {
+                check_recording(&script, tools, if is_etcd { &tools.reference } else { &tools.ours })
+            });
+            trials.push(trial.with_etcd_if(is_etcd));
+        }
     }
-    trials.extend(Trial::on_both(
+    trials.extend(Trial::on_each(
         "make_mirror_copies_existing_keys_and_changes",
         make_mirror_copies_existing_keys_and_changes,
     ));
     trials.extend([
-        Trial::old("backup_of_our_server_is_restored", |tools| {
-            backup_of_each_server_is_restored_for_each(tools, &[&tools.ours])
+        Trial::new("backup_of_our_server_is_restored", async |tools| {
+            backup_of_each_server_is_restored_for_each(tools, &[&tools.ours]).await
         }),
-        Trial::old("backup_of_each_server_is_restored_for_each", |tools| {
-            backup_of_each_server_is_restored_for_each(tools, &[&tools.reference, &tools.ours])
+        Trial::new("backup_of_each_server_is_restored_for_each", async |tools| {
+            backup_of_each_server_is_restored_for_each(tools, &[&tools.reference, &tools.ours]).await
         })
         .with_etcd(),
-        Trial::old(
+        Trial::new(
             "etcdutl_defragments_and_migrates_data_of_etcd",
             etcdutl_defragments_and_migrates_data_of_etcd,
         )
         .with_etcd(),
-        Trial::old("streamed_get_prints_the_same_as_get", streamed_get_prints_the_same_as_get),
-        Trial::old(
+        Trial::new("streamed_get_prints_the_same_as_get", streamed_get_prints_the_same_as_get),
+        Trial::new(
             "streamed_get_reports_a_server_without_range_stream",
             streamed_get_reports_a_server_without_range_stream,
         )
         .with_etcd(),
-        Trial::old(
+        Trial::new(
             "restore_errors_name_the_cause_and_leave_no_data",
             restore_errors_name_the_cause_and_leave_no_data,
         ),
@@ -55,24 +59,23 @@ pub(crate) fn trials() -> Vec<Trial> {
 }
 
 /// Checks commands that only our tool has against their recorded output, with either server.
-fn check_recording(script: &Script, tools: &Tools, server: &Path) -> Result<(), String> {
+fn check_recording(script: &Script, tools: &Tools, server: &Path) -> TrialResult {
     let recording = session::run(&tools.with_our_tools(), server, &script.text).recording?;
     if std::env::var("UPDATE").is_ok_and(|update| update == "1") {
-        return script.record(&recording);
+        return Ok(script.record(&recording)?);
     }
     match script::trials::first_change(&script.text, &recording) {
-        Some(change) => Err(format!("UPDATE=1 records it: {change}")),
+        Some(change) => panic!("UPDATE=1 records it: {change}"),
         None => Ok(()),
     }
 }
 
 /// Runs our `make-mirror` to one of our servers. It copies existing keys to another prefix, then changes as
 /// they happen.
-fn make_mirror_copies_existing_keys_and_changes(tools: &Tools, from: &Path) -> Result<(), String> {
-    let runtime = trial::runtime()?;
+async fn make_mirror_copies_existing_keys_and_changes(tools: &Tools, from: &Path) -> TrialResult {
     let tools = tools.with_our_tools();
-    let [from, to] = [from, &tools.ours].map(|binary| runtime.block_on(Server::start(binary, &[])));
-    let (from, to) = (from?, to?);
+    let from = Server::start(from, &[]).await?;
+    let to = Server::start(&tools.ours, &[]).await?;
     let etcdctl = |server: &Server, words: &[&str]| {
         let endpoint = format!("--endpoints={}", server.endpoint());
         run(&tools.etcdctl, &[&[endpoint.as_str()], words].concat())
@@ -87,7 +90,7 @@ fn make_mirror_copies_existing_keys_and_changes(tools: &Tools, from: &Path) -> R
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
-    let mut mirror = mirror.map_err(|e| e.to_string())?;
+    let mut mirror = mirror?;
     let all = |server: &Server, prefix: &str| {
         let text = etcdctl(server, &["get", prefix, "--prefix"])?;
         Ok::<_, String>(text.replace("copy/", "a/"))
@@ -106,24 +109,24 @@ fn make_mirror_copies_existing_keys_and_changes(tools: &Tools, from: &Path) -> R
         etcdctl(&from, &["put", "a/new", "1"])?;
         etcdctl(&from, &["del", "a/000", "a/100", "--range"])?;
         arrived()?;
-        equal("nothing else is copied", &all(&to, "b")?, &String::new())
+        testkit::ensure(all(&to, "b")?.is_empty(), "other keys are copied")
     };
     let done = check_copies();
     let _ = mirror.kill();
     let _ = mirror.wait();
-    done
+    done?;
+    Ok(())
 }
 
 /// `get --stream` prints the same as `get`, also for a response that is larger than one message.
-fn streamed_get_prints_the_same_as_get(tools: &Tools) -> Result<(), String> {
-    let runtime = trial::runtime()?;
+async fn streamed_get_prints_the_same_as_get(tools: &Tools) -> TrialResult {
     let tools = tools.with_our_tools();
     let etcdctl = |server: &Server, words: &str| {
         let endpoint = format!("--endpoints={}", server.endpoint());
         let words: Vec<_> = words.split(' ').collect();
         run(&tools.etcdctl, &[&[endpoint.as_str()], &words[..]].concat())
     };
-    let server = runtime.block_on(Server::start(&tools.ours, &[]))?;
+    let server = Server::start(&tools.ours, &[]).await?;
     let large = "x".repeat(120_000);
     for number in 0..30 {
         etcdctl(&server, &format!("put k{number:02} {number}-{large}"))?;
@@ -143,30 +146,30 @@ fn streamed_get_prints_the_same_as_get(tools: &Tools) -> Result<(), String> {
     ] {
         let complete = etcdctl(&server, &format!("get {range}"))?;
         let streamed = etcdctl(&server, &format!("get --stream {range}"))?;
-        equal(range, &(streamed == complete), &true)?;
+        assert_eq!(streamed, complete, "{range}");
     }
     for refused in ["--rev=99", "--order=DESCEND", "--min-mod-rev=3"] {
         let response = etcdctl(&server, &format!("get --stream k --prefix {refused}"));
-        equal(refused, &response.is_err(), &true)?;
+        assert!(response.is_err(), "{refused}");
     }
     Ok(())
 }
 
-fn streamed_get_reports_a_server_without_range_stream(tools: &Tools) -> Result<(), TrialError> {
+async fn streamed_get_reports_a_server_without_range_stream(tools: &Tools) -> TrialResult {
     if tools.reference_minor()? == "3.7" {
         return Err(TrialError::Unsupported("it needs etcd 3.5 or 3.6".into()));
     }
-    let old = trial::runtime()?.block_on(Server::start(&tools.reference, &[]))?;
+    let old = Server::start(&tools.reference, &[]).await?;
     let endpoint = format!("--endpoints={}", old.endpoint());
     let response = run(&tools.with_our_tools().etcdctl, &[&endpoint, "get", "--stream", "k"]);
     let has_reason = response.as_ref().is_err_and(|why| why.contains("The server's release"));
-    Ok(equal("an older server", &has_reason, &true)?)
+    assert!(has_reason, "an older server");
+    Ok(())
 }
 
 /// Our tools save a backup of each server and restore it, once with `--bump-revision`. Each server starts
 /// with the result, and has the same keys, leases, users and hash.
-fn backup_of_each_server_is_restored_for_each(tools: &Tools, servers: &[&PathBuf]) -> Result<(), String> {
-    let runtime = trial::runtime()?;
+async fn backup_of_each_server_is_restored_for_each(tools: &Tools, servers: &[&PathBuf]) -> TrialResult {
     let tools = tools.with_our_tools();
     let etcdutl = tools.ours.with_file_name("etcdutl");
     let etcdctl = |server: &Server, words: &[&str]| {
@@ -174,7 +177,7 @@ fn backup_of_each_server_is_restored_for_each(tools: &Tools, servers: &[&PathBuf
         run(&tools.etcdctl, &[&[endpoint.as_str()], words].concat())
     };
     for binary in servers {
-        let server = runtime.block_on(Server::start(binary, &[]))?;
+        let server = Server::start(binary, &[]).await?;
         for number in 0..40 {
             etcdctl(&server, &["put", &format!("k{:02}", number % 30), &format!("value {number}")])?;
         }
@@ -191,7 +194,7 @@ fn backup_of_each_server_is_restored_for_each(tools: &Tools, servers: &[&PathBuf
             ("keys of the backup", status.split(", ").nth(2), Some("20")),
         ];
         for (what, found, expected) in expected {
-            equal(what, &found, &expected)?;
+            assert_eq!(found, expected, "{what}");
         }
         let unchanged = servers.iter().map(|restored_for| (*restored_for, 0));
         for (restored_for, bump) in unchanged.chain([(&tools.ours, 1000)]) {
@@ -210,21 +213,21 @@ fn backup_of_each_server_is_restored_for_each(tools: &Tools, servers: &[&PathBuf
                 words.extend([format!("--bump-revision={bump}"), "--mark-compacted".to_owned()]);
             }
             run(&etcdutl, &words.iter().map(String::as_str).collect::<Vec<_>>())?;
-            let restored = runtime.block_on(Server::start_with_data(restored_for, &directory, ports))?;
+            let restored = Server::start_with_data(restored_for, &directory, ports).await?;
             for words in [&["get", "", "--prefix"][..], &["lease", "list"], &["user", "list"]] {
                 let [before, after] = [&server, &restored].map(|server| etcdctl(server, words));
-                equal(&words.join(" "), &before?, &after?)?;
+                assert_eq!(before?, after?, "{}", words.join(" "));
             }
             let old = etcdctl(&restored, &["get", "k05", "--rev=30"]);
-            equal("an old revision is there", &old.is_ok(), &(bump == 0))?;
+            assert_eq!(old.is_ok(), bump == 0, "an old revision is there");
             if bump == 0 {
                 let of_member = etcdctl(&restored, &["endpoint", "hashkv"])?;
                 let of_member = of_member.split(", ").nth(1).unwrap_or_default();
-                equal("hash", &hash.split(", ").next(), &Some(of_member))?;
+                assert_eq!(hash.split(", ").next(), Some(of_member), "hash");
             }
             let written = etcdctl(&restored, &["put", "new", "1", "--write-out=json"])?;
             let revision = format!("\"revision\":{}", 43 + bump);
-            equal("goes on", &written.contains(&revision), &true)?;
+            assert!(written.contains(&revision), "goes on");
         }
     }
     Ok(())
@@ -232,10 +235,9 @@ fn backup_of_each_server_is_restored_for_each(tools: &Tools, servers: &[&PathBuf
 
 /// Commands accept the name of a backup in the working directory. Errors for damaged backups, existing
 /// directories and wrong flags say what to do, and leave no data directory.
-fn restore_errors_name_the_cause_and_leave_no_data(tools: &Tools) -> Result<(), String> {
-    let runtime = trial::runtime()?;
+async fn restore_errors_name_the_cause_and_leave_no_data(tools: &Tools) -> TrialResult {
     let tools = tools.with_our_tools();
-    let server = runtime.block_on(Server::start(&tools.ours, &[]))?;
+    let server = Server::start(&tools.ours, &[]).await?;
     let directory = server.directory();
     let endpoint = format!("--endpoints={}", server.endpoint());
     for number in 0..20 {
@@ -256,7 +258,7 @@ fn restore_errors_name_the_cause_and_leave_no_data(tools: &Tools) -> Result<(), 
         ("etcdutl", &["hashkv", "backup.db", "--write-out=yaml"]),
     ] {
         let (done, text) = run_in_directory(tool, words)?;
-        equal(&format!("{words:?} {text}"), &done, &true)?;
+        assert!(done, "{words:?} {text}");
     }
     let io = |error: std::io::Error| error.to_string();
     let complete = std::fs::read(directory.join("backup.db")).map_err(io)?;
@@ -274,30 +276,30 @@ fn restore_errors_name_the_cause_and_leave_no_data(tools: &Tools) -> Result<(), 
         (&["backup.db", "--data-dir=damaged.db/new"], "cannot write damaged.db/new"),
     ] {
         let (done, text) = run_in_directory("etcdutl", &[&["snapshot", "restore"], words].concat())?;
-        equal(&format!("{words:?}: {text}"), &(done, text.contains(advice)), &(false, true))?;
-        equal(&format!("{words:?}: a log"), &directory.join("new/member").exists(), &false)?;
+        assert_eq!((done, text.contains(advice)), (false, true), "{words:?}: {text}");
+        assert!(!directory.join("new/member").exists(), "{words:?}: a log");
     }
     for words in [&["snapshot", "status", "cut.db"][..], &["hashkv", "cut.db"]] {
         std::fs::write(directory.join("cut.db"), &complete[..complete.len() / 2]).map_err(io)?;
         let (done, text) = run_in_directory("etcdutl", words)?;
         let has_reason = text.contains("The file is truncated");
-        equal(&format!("{words:?}: {text}"), &(done, has_reason), &(false, true))?;
+        assert_eq!((done, has_reason), (false, true), "{words:?}: {text}");
     }
     let (done, text) = run_in_directory("etcdutl", &["snapshot", "restore", "backup.db", "--data-dir=new"])?;
-    equal(&text, &done, &true)?;
+    assert!(done, "{text}");
     let (_, text) = run_in_directory("etcdctl", &[&endpoint, "snapshot", "save", "new"])?;
-    equal(&text, &text.contains("new is a directory"), &true)
+    assert!(text.contains("new is a directory"), "{text}");
+    Ok(())
 }
 
 /// Our `etcdutl` removes the free pages from data of the real etcd, and changes its storage version to
 /// another release and back. Then the real etcd continues with all its data. The tool refuses data that a
 /// server uses.
-fn etcdutl_defragments_and_migrates_data_of_etcd(tools: &Tools) -> Result<(), String> {
-    let runtime = trial::runtime()?;
+async fn etcdutl_defragments_and_migrates_data_of_etcd(tools: &Tools) -> TrialResult {
     let etcdutl = tools.ours.with_file_name("etcdutl");
     // A lower version needs a snapshot after the entry that has set the present one.
     let flags = ["--snapshot-count=5".to_owned()];
-    let mut server = runtime.block_on(Server::start(&tools.reference, &flags))?;
+    let mut server = Server::start(&tools.reference, &flags).await?;
     let etcdctl = |server: &Server, words: &[&str]| {
         let endpoint = format!("--endpoints={}", server.endpoint());
         run(&tools.etcdctl, &[&[endpoint.as_str()], words].concat())
@@ -310,35 +312,32 @@ fn etcdutl_defragments_and_migrates_data_of_etcd(tools: &Tools) -> Result<(), St
     etcdctl(&server, &["compaction", "12", "--physical"])?;
     let directory = format!("--data-dir={}", server.data_dir().display());
     let in_use = run(&etcdutl, &["defrag", &directory, "--timeout=100ms"]);
-    equal("a folder in use is left alone", &in_use.is_err(), &true)?;
+    assert!(in_use.is_err(), "a folder in use is left alone");
     let hash = etcdctl(&server, &["endpoint", "hashkv"])?;
-    runtime.block_on(server.stop())?;
+    server.stop().await?;
 
     let db = server.data_dir().join("member/snap/db");
     let bytes = || std::fs::metadata(&db).map(|file| file.len()).map_err(|e| e.to_string());
     let before = bytes()?;
     run(&etcdutl, &["defrag", &directory])?;
-    equal("it is smaller", &(bytes()? < before / 2), &true)?;
+    assert!(bytes()? < before / 2, "it is smaller");
     let version = || {
         let status = run(&etcdutl, &["snapshot", "status", &db.display().to_string()])?;
         Ok::<_, String>(status.trim_end().rsplit(", ").next().unwrap_or_default().to_owned())
     };
     let own = version()?;
     run(&etcdutl, &["migrate", &directory, "--target-version=3.6"])?;
-    equal("version", &version()?, &"3.6.0".to_owned())?;
+    assert_eq!(version()?, "3.6.0", "version");
     run(&etcdutl, &["migrate", &directory, "--target-version=3.8", "--force"])?;
-    equal("forced version", &version()?, &"3.8.0".to_owned())?;
+    assert_eq!(version()?, "3.8.0", "forced version");
     let target = format!("--target-version={}", tools.reference_minor()?);
     run(&etcdutl, &["migrate", &directory, &target])?;
-    equal("version", &version()?, &own)?;
+    assert_eq!(version()?, own, "version");
     for wrong in ["3.4", "3.8", "3.5.1", "x"] {
         let flag = format!("--target-version={wrong}");
-        equal(&flag, &run(&etcdutl, &["migrate", &directory, &flag]).is_err(), &true)?;
+        assert!(run(&etcdutl, &["migrate", &directory, &flag]).is_err(), "{flag}");
     }
-    runtime.block_on(server.launch())?;
-    equal("hash", &etcdctl(&server, &["endpoint", "hashkv"])?, &hash)
-}
-
-fn equal<T: PartialEq + std::fmt::Debug>(what: &str, left: &T, right: &T) -> Result<(), String> {
-    if left == right { Ok(()) } else { Err(format!("{what}: {left:?} and {right:?}")) }
+    server.launch().await?;
+    assert_eq!(etcdctl(&server, &["endpoint", "hashkv"])?, hash, "hash");
+    Ok(())
 }

@@ -3,79 +3,44 @@
 use std::cell::RefCell;
 
 use conformance::command::{run, run_on_thread};
-use conformance::grpc_client::{channel, is_ready_for_grpc};
-use conformance::trial::{self, Trial};
+use conformance::files::copy;
+use conformance::grpc_client::channel;
+use conformance::members::{LAST, Members, has_keys};
+use conformance::observe::{wait_for_exit_without_quorum, wait_for_health, wait_until_refusing};
+use conformance::trial::{Trial, TrialResult};
 use futures_util::{StreamExt, stream};
 use grpc::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
-use testkit::{eventually, http};
-
-use crate::damage::expect;
-use crate::lineages::{has_keys, wait_for_exit_without_quorum, wait_for_health};
-use crate::lost_data::{LAST, Members, copy};
+use testkit::{ensure, eventually, http};
 
 const CHANGE_AT_ONCE: &str = "--strict-reconfig-check=false";
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("removed_members_that_return_together_do_not_serve", |tools| {
-            trial::runtime()?.block_on(return_after_force(tools))
-        }),
-        Trial::old("halted_member_ends_its_streams_until_it_is_removed", |tools| {
-            trial::runtime()?.block_on(halt_first_member(tools))
-        }),
-        Trial::old("endpoint_keep_reaches_a_halted_member_at_a_unix_socket", |tools| {
-            trial::runtime()?.block_on(keep_at_a_unix_socket(tools))
-        }),
-        Trial::old("members_that_lose_their_data_together_are_not_both_replaced", |tools| {
-            trial::runtime()?.block_on(wipe_two_of_five(tools))
-        }),
-        Trial::old("restored_member_serves_beside_a_survivor_without_quorum", |tools| {
-            trial::runtime()?.block_on(restore_beside_a_survivor(tools))
-        }),
-        Trial::old("member_with_data_serves_beside_an_empty_cluster_that_lists_it", |tools| {
-            trial::runtime()?.block_on(grow_without_member_add(tools))
-        }),
-        Trial::old("replaced_member_keeps_its_data_beside_an_empty_cluster_with_its_id", |tools| {
-            trial::runtime()?.block_on(bootstrap_without_the_replaced_member(tools))
-        }),
-        Trial::old("member_that_refuses_its_leaders_state_is_out_of_service", |tools| {
-            trial::runtime()?.block_on(return_with_other_data(tools))
-        }),
-        Trial::old("wiped_member_that_lists_only_itself_joins_after_member_replace", |tools| {
-            trial::runtime()?.block_on(wipe_member_that_lists_only_itself(tools))
-        }),
-        Trial::old("members_with_exchanged_addresses_serve", |tools| {
-            trial::runtime()?.block_on(exchange_addresses(tools))
-        }),
-        Trial::old("copy_of_a_member_exits_when_the_original_starts", |tools| {
-            trial::runtime()?.block_on(start_copy_before_the_original(tools))
-        }),
-        Trial::old("rollout_without_volumes_stops_at_the_second_of_three", |tools| {
-            trial::runtime()?.block_on(roll_out_on_three(tools))
-        }),
-        Trial::old("rollout_without_volumes_stops_at_the_second_of_five", |tools| {
-            trial::runtime()?.block_on(roll_out_on_five(tools))
-        }),
-        Trial::old("health_names_stored_peer_urls_that_differ_from_the_flag", |tools| {
-            trial::runtime()?.block_on(change_the_peer_scheme(tools))
-        }),
+        Trial::new("removed_members_that_return_together_do_not_serve", return_after_force),
+        Trial::new("halted_member_ends_its_streams_until_it_is_removed", halt_first_member),
+        Trial::new("endpoint_keep_reaches_a_halted_member_at_a_unix_socket", keep_at_a_unix_socket),
+        Trial::new("members_that_lose_their_data_together_are_not_both_replaced", wipe_two_of_five),
+        Trial::new("restored_member_serves_beside_a_survivor_without_quorum", restore_beside_a_survivor),
+        Trial::new("member_with_data_serves_beside_an_empty_cluster_that_lists_it", grow_without_member_add),
+        Trial::new(
+            "replaced_member_keeps_its_data_beside_an_empty_cluster_with_its_id",
+            bootstrap_without_the_replaced_member,
+        ),
+        Trial::new("member_that_refuses_its_leaders_state_is_out_of_service", return_with_other_data),
+        Trial::new(
+            "wiped_member_that_lists_only_itself_joins_after_member_replace",
+            wipe_member_that_lists_only_itself,
+        ),
+        Trial::new("members_with_exchanged_addresses_serve", exchange_addresses),
+        Trial::new("copy_of_a_member_exits_when_the_original_starts", start_copy_before_the_original),
+        Trial::new("rollout_without_volumes_stops_at_the_second_of_three", roll_out_on_three),
+        Trial::new("rollout_without_volumes_stops_at_the_second_of_five", roll_out_on_five),
+        Trial::new("health_names_stored_peer_urls_that_differ_from_the_flag", change_the_peer_scheme),
     ]
-}
-
-/// Waits until the client port takes no gRPC connection, and refuses the JSON gateway.
-pub(crate) async fn wait_until_refusing(server: &Server) -> Result<(), String> {
-    eventually("the member is out of service", async || {
-        let read = r#"{"key":"AA==","serializable":true}"#;
-        let response = http::request(server.address(), "POST", "/v3/kv/range", read).await;
-        let status = response.map_err(|error| error.to_string())?.status;
-        expect(status.starts_with("503"), &status)?;
-        expect(!is_ready_for_grpc(server.address()).await, "it accepts gRPC")
-    })
-    .await
 }
 
 fn wipe(server: &mut Server) -> Result<(), String> {
@@ -83,22 +48,22 @@ fn wipe(server: &mut Server) -> Result<(), String> {
     server.remove_data()
 }
 
-async fn return_after_force(tools: &Tools) -> Result<(), String> {
+async fn return_after_force(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.0.iter_mut().for_each(Server::kill);
     members.0[0].add_flag("--force-new-cluster".to_owned());
     members.0[0].launch().await?;
     members.0[1..].iter_mut().try_for_each(Server::spawn)?;
     for server in &mut members.0[1..] {
-        expect(server.wait_for_exit().await?.success(), &server.log_end())?;
+        assert!(server.wait_for_exit().await?.success(), "{}", server.log_end());
         let log = server.log_lines().join("\n");
         let (_, after) = log.split_once("permanently removed").ok_or(log.as_str())?;
-        expect(!after.contains("ready to serve") && after.contains("late mount"), after)?;
+        assert!(!after.contains("ready to serve") && after.contains("late mount"), "{after}");
     }
     Ok(())
 }
 
-async fn halt_first_member(tools: &Tools) -> Result<(), String> {
+async fn halt_first_member(tools: &Tools) -> TrialResult {
     let mut members = Members::grow(tools, &tools.ours, &[CHANGE_AT_ONCE.to_owned()]).await?;
     let id = members.id_of(tools, 0).await?;
     members.0.iter_mut().for_each(Server::kill);
@@ -113,7 +78,7 @@ async fn halt_first_member(tools: &Tools) -> Result<(), String> {
     };
     let mut watches = WatchClient::new(channel(members.0[0].address()));
     let watch = watches.watch(stream::iter([create]).chain(stream::pending())).await;
-    let mut watch = watch.map_err(|status| status.to_string())?.into_inner();
+    let mut watch = watch?.into_inner();
 
     members.0[1..].iter_mut().try_for_each(Server::spawn)?;
     let removal = format!("`etcdctl member remove {id}`");
@@ -123,10 +88,11 @@ async fn halt_first_member(tools: &Tools) -> Result<(), String> {
 
     let remove = async || members.etcdctl(tools, 1, &["member", "remove", &id]).await;
     eventually("the other cluster removes it", remove).await?;
-    eventually("it serves again", async || has_keys(tools, &members, 0, "own\n1\n").await).await
+    eventually("it serves again", async || has_keys(tools, &members, 0, "own\n1\n").await).await?;
+    Ok(())
 }
 
-async fn keep_at_a_unix_socket(tools: &Tools) -> Result<(), String> {
+async fn keep_at_a_unix_socket(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
     let mut members = Members::grow(tools, &tools.ours, &[CHANGE_AT_ONCE.to_owned()]).await?;
     members.0.iter_mut().for_each(Server::kill);
@@ -143,10 +109,11 @@ async fn keep_at_a_unix_socket(tools: &Tools) -> Result<(), String> {
         run_on_thread(&tools.etcdctl, &[&endpoint, "endpoint", "keep"]).await?;
         has_keys(tools, &members, 0, "own\n1\n").await
     })
-    .await
+    .await?;
+    Ok(())
 }
 
-async fn wipe_two_of_five(tools: &Tools) -> Result<(), String> {
+async fn wipe_two_of_five(tools: &Tools) -> TrialResult {
     let mut members = Members::start([tools.ours.as_path(); 5]).await?;
     let wiped = &mut members.0[3..];
     wiped.iter_mut().try_for_each(wipe)?;
@@ -159,12 +126,13 @@ async fn wipe_two_of_five(tools: &Tools) -> Result<(), String> {
         let has_given_way = |server: &mut Server| {
             server.try_exit_status().is_ok_and(|it| it.is_some()) && server.has_logged("Then start it again")
         };
-        expect(wiped.borrow_mut().iter_mut().any(has_given_way), "both wait")
+        ensure(wiped.borrow_mut().iter_mut().any(has_given_way), "both wait")
     })
-    .await
+    .await?;
+    Ok(())
 }
 
-async fn restore_beside_a_survivor(tools: &Tools) -> Result<(), String> {
+async fn restore_beside_a_survivor(tools: &Tools) -> TrialResult {
     let mut members = Members::grow(tools, &tools.ours, &[CHANGE_AT_ONCE.to_owned()]).await?;
     let backup = members.0[0].directory().join("backup.db").display().to_string();
     members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
@@ -179,10 +147,11 @@ async fn restore_beside_a_survivor(tools: &Tools) -> Result<(), String> {
     first.launch().await?;
     wait_for_health(first, &["\"true\"", "TWO HISTORIES"]).await?;
     members.etcdctl(tools, 0, &["put", "new", "1"]).await?;
-    has_keys(tools, &members, 0, "new\n1\nsaved\nkept\n").await
+    has_keys(tools, &members, 0, "new\n1\nsaved\nkept\n").await?;
+    Ok(())
 }
 
-async fn grow_without_member_add(tools: &Tools) -> Result<(), String> {
+async fn grow_without_member_add(tools: &Tools) -> TrialResult {
     let mut members = Members::new(tools.member_binaries(3), &[])?;
     let first = &mut members.0[0];
     first.add_flag(format!("--initial-cluster=m1={}", first.peer_url()));
@@ -194,11 +163,12 @@ async fn grow_without_member_add(tools: &Tools) -> Result<(), String> {
     for server in members.0.iter().rev() {
         wait_for_health(server, &["\"true\"", "TWO HISTORIES"]).await?;
     }
-    has_keys(tools, &members, 0, "before\nkept\n").await
+    has_keys(tools, &members, 0, "before\nkept\n").await?;
+    Ok(())
 }
 
 /// The last member has an ID that the flags do not give, so a second bootstrap does not list that ID.
-async fn bootstrap_without_the_replaced_member(tools: &Tools) -> Result<(), String> {
+async fn bootstrap_without_the_replaced_member(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
     let last = &mut members.0[LAST];
@@ -219,12 +189,13 @@ async fn bootstrap_without_the_replaced_member(tools: &Tools) -> Result<(), Stri
     members.0.iter_mut().for_each(Server::kill);
     members.0[LAST].add_flag("--force-new-cluster".to_owned());
     members.0[LAST].launch().await?;
-    has_keys(tools, &members, LAST, "before\nkept\n").await
+    has_keys(tools, &members, LAST, "before\nkept\n").await?;
+    Ok(())
 }
 
 /// The last member is left out of a restore, but gets the identity of the restored cluster. That is the state
 /// after a migration of etcd members whose data differs.
-async fn return_with_other_data(tools: &Tools) -> Result<(), String> {
+async fn return_with_other_data(tools: &Tools) -> TrialResult {
     /// After so many writes, the leader can only send its state to the last member.
     const WRITES: usize = 30;
     let tools = &tools.with_our_tools();
@@ -248,17 +219,18 @@ async fn return_with_other_data(tools: &Tools) -> Result<(), String> {
     }
     for file in ["member/kv/HISTORY", "member/wal/HISTORY"] {
         let [from, to] = [0, LAST].map(|number| members.0[number].data_dir().join(file));
-        std::fs::copy(from, to).map_err(|error| error.to_string())?;
+        std::fs::copy(from, to)?;
     }
 
     members.0[LAST].spawn()?;
     wait_for_health(&members.0[LAST], &["\"false\"", "`etcdctl member replace`"]).await?;
     wait_until_refusing(&members.0[LAST]).await?;
-    put(&members, 0, "later").await.map(drop)
+    put(&members, 0, "later").await?;
+    Ok(())
 }
 
 /// `kubeadm upgrade` writes such flags on every node.
-async fn wipe_member_that_lists_only_itself(tools: &Tools) -> Result<(), String> {
+async fn wipe_member_that_lists_only_itself(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
     let mut members = Members::grow(tools, &tools.ours, &[CHANGE_AT_ONCE.to_owned()]).await?;
     members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
@@ -273,10 +245,11 @@ async fn wipe_member_that_lists_only_itself(tools: &Tools) -> Result<(), String>
     wait_for_health(second, &[&removal, "`etcdctl member replace NAME`"]).await?;
     let replace = async || members.etcdctl(tools, 0, &["member", "replace", "m2"]).await;
     eventually("the member is replaced", replace).await?;
-    eventually("it has the data", async || has_keys(tools, &members, 1, "before\nkept\n").await).await
+    eventually("it has the data", async || has_keys(tools, &members, 1, "before\nkept\n").await).await?;
+    Ok(())
 }
 
-async fn exchange_addresses(tools: &Tools) -> Result<(), String> {
+async fn exchange_addresses(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
     members.0.iter_mut().for_each(Server::kill);
@@ -290,12 +263,12 @@ async fn exchange_addresses(tools: &Tools) -> Result<(), String> {
     let read = async || has_keys(tools, &members, LAST, "before\nkept\n").await;
     eventually("the cluster serves", read).await?;
     for server in &mut members.0 {
-        expect(server.try_exit_status()?.is_none(), &server.log_end())?;
+        assert!(server.try_exit_status()?.is_none(), "{}", server.log_end());
     }
     Ok(())
 }
 
-async fn start_copy_before_the_original(tools: &Tools) -> Result<(), String> {
+async fn start_copy_before_the_original(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.0[0].stop().await?;
     wipe(&mut members.0[LAST])?;
@@ -304,13 +277,14 @@ async fn start_copy_before_the_original(tools: &Tools) -> Result<(), String> {
     members.0[0].spawn()?;
     let copy = &mut members.0[LAST];
     let is_refused = !copy.wait_for_exit().await?.success() && copy.has_logged("which is already running at");
-    expect(is_refused, &copy.log_end())
+    assert!(is_refused, "{}", copy.log_end());
+    Ok(())
 }
 
 /// Empties the last member, which then waits to be replaced, and the one before it.
-async fn roll_out(members: &mut Members) -> Result<&mut Server, String> {
+async fn roll_out(members: &mut Members) -> TrialResult<&mut Server> {
     let [.., second, first] = &mut members.0[..] else {
-        return Err("too few members".into());
+        panic!("too few members");
     };
     wipe(first)?;
     first.add_flag("--auto-replace-delay=1h".to_owned());
@@ -318,7 +292,7 @@ async fn roll_out(members: &mut Members) -> Result<&mut Server, String> {
     wait_for_health(first, &["is replaced after --auto-replace-delay"]).await?;
     eventually("the first one tells others that it waits", async || {
         let response = http::request(first.ports.at(first.ports.peer), "GET", "/members", "").await;
-        expect(response.is_ok_and(|it| it.status.starts_with("503")), "it does not")
+        ensure(response.is_ok_and(|it| it.status.starts_with("503")), "it does not")
     })
     .await?;
     wipe(second)?;
@@ -326,20 +300,22 @@ async fn roll_out(members: &mut Members) -> Result<&mut Server, String> {
     Ok(second)
 }
 
-async fn roll_out_on_three(tools: &Tools) -> Result<(), String> {
+async fn roll_out_on_three(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
-    wait_for_exit_without_quorum(roll_out(&mut members).await?).await
+    wait_for_exit_without_quorum(roll_out(&mut members).await?).await?;
+    Ok(())
 }
 
-async fn roll_out_on_five(tools: &Tools) -> Result<(), String> {
+async fn roll_out_on_five(tools: &Tools) -> TrialResult {
     let mut members = Members::start([tools.ours.as_path(); 5]).await?;
     let second = roll_out(&mut members).await?;
     let has_ended =
         second.wait_for_exit().await?.code() == Some(1) && second.has_logged("Then start it again");
-    expect(has_ended, &second.log_end())
+    assert!(has_ended, "{}", second.log_end());
+    Ok(())
 }
 
-async fn change_the_peer_scheme(tools: &Tools) -> Result<(), String> {
+async fn change_the_peer_scheme(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.0[0].stop().await?;
     members.0.iter_mut().for_each(Server::kill);
@@ -347,5 +323,6 @@ async fn change_the_peer_scheme(tools: &Tools) -> Result<(), String> {
     let url = first.peer_url().replace("http:", "https:");
     first.add_flag(format!("--initial-advertise-peer-urls={url}"));
     first.spawn()?;
-    wait_for_health(first, &["\"false\"", "the stored peer URLs of this member differ"]).await
+    wait_for_health(first, &["\"false\"", "the stored peer URLs of this member differ"]).await?;
+    Ok(())
 }

@@ -5,14 +5,14 @@
 //! requests go to the etcd member, because it accepts more of them than ours. After each one, both members
 //! must have the same roles and the same revision.
 
-use std::path::Path;
 use std::time::Duration;
 
 use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
+use conformance::cluster::slow_disk::AdjustableDisk;
 use conformance::grpc_client::{channel, with_timeout};
 use conformance::login::User;
-use conformance::trial::{self, Trial, number};
+use conformance::trial::{Trial, TrialResult, number, text};
+use conformance::users::{ROLES, SHARED_KEY, USERS, grant, permission, with_users};
 use grpc::etcdserverpb::auth_client::AuthClient;
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::lease_client::LeaseClient;
@@ -22,60 +22,43 @@ use proto::etcdserverpb::*;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use testkit::eventually;
 use testkit::tools::Tools;
+use testkit::{ensure, eventually};
 use tonic::{Code, Status};
-
-use crate::cluster::slow_disk::AdjustableDisk;
-use crate::damage::expect;
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("random_permissions_are_enforced_as_by_etcd", |tools| {
+        Trial::new("random_permissions_are_enforced_as_by_etcd", async |tools| {
             let rounds = number("KEELSON_PERMISSION_ROUNDS", 2);
             let seed = number("KEELSON_PERMISSION_SEED", 1) as u64;
-            trial::runtime()?.block_on(compare_random_requests(tools, rounds, seed))
+            compare_random_requests(tools, rounds, seed).await
         })
         .with_etcd(),
-        Trial::old("repeated_grant_replaces_the_permission", |tools| {
-            trial::runtime()?.block_on(check_repeated_grant(tools))
-        }),
-        Trial::old("lease_renewal_on_a_lagging_member_checks_new_keys", |tools| {
-            trial::runtime()?.block_on(check_renewal_on_lagging_member(tools))
-        }),
-        Trial::old("lease_renewal_needs_no_disk_of_its_follower", |tools| {
-            trial::runtime()?.block_on(check_renewal_with_hanging_disk(tools))
-        }),
-        Trial::old("lease_renewal_with_the_jwt_of_root_outlasts_a_change_of_roles", |tools| {
-            trial::runtime()?.block_on(check_renewal_with_old_jwt(tools))
-        }),
+        Trial::new("repeated_grant_replaces_the_permission", check_repeated_grant),
+        Trial::new("lease_renewal_on_a_lagging_member_checks_new_keys", check_renewal_on_lagging_member),
+        Trial::new("lease_renewal_needs_no_disk_of_its_follower", check_renewal_with_hanging_disk),
+        Trial::new(
+            "lease_renewal_with_the_jwt_of_root_outlasts_a_change_of_roles",
+            check_renewal_with_old_jwt,
+        ),
     ]
 }
 
 /// Requests per round.
 const STEPS: usize = 150;
 
-const USERS: [&str; 3] = ["alice", "bob", "carol"];
-const ROLES: [&str; 2] = ["many", "few"];
-
-/// The keys are few, so that many ranges begin at the same one.
+// The keys are few, so that many ranges begin at the same one.
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "d/1", "e", "f", "g"];
-
-/// A key that all users may write. It is before all others.
-const SHARED_KEY: &str = "0";
 
 /// Longer than a test runs.
 const LEASE_TTL_SECS: i64 = 3600;
-
-/// With this flag, logins are fast.
-const FLAGS: [&str; 1] = ["--bcrypt-cost=4"];
 
 /// The numbers of the two members.
 const ETCD: usize = 0;
 const OURS: usize = 1;
 
 /// Makes rounds of random requests, and compares the members.
-pub(crate) async fn compare_random_requests(tools: &Tools, rounds: usize, seed: u64) -> Result<(), String> {
+pub(crate) async fn compare_random_requests(tools: &Tools, rounds: usize, seed: u64) -> TrialResult {
     let cluster = with_users(&[&tools.reference, &tools.ours]).await?;
     for round in 0..rounds as u64 {
         let mut requests = RandomRequests {
@@ -92,29 +75,26 @@ pub(crate) async fn compare_random_requests(tools: &Tools, rounds: usize, seed: 
 
 /// Grants one range twice, after another permission with the same first key. The second grant replaces the
 /// first one; in etcd, the first one stays.
-pub(crate) async fn check_repeated_grant(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn check_repeated_grant(tools: &Tools) -> TrialResult {
     let cluster = with_users(&[&tools.ours]).await?;
     for (perm_type, key, end) in
         [(Type::Write, "foo", "fop"), (Type::Write, "foo", "foq"), (Type::Read, "foo", "foq")]
     {
-        grant(&cluster, 0, ROLES[0], permission(perm_type, key, end))
-            .await
-            .map_err(|status| status.to_string())?;
+        grant(&cluster, 0, ROLES[0], permission(perm_type, key, end)).await?;
     }
     let expected = [
         permission(Type::Readwrite, SHARED_KEY, ""),
         permission(Type::Write, "foo", "fop"),
         permission(Type::Read, "foo", "foq"),
     ];
-    match role(&cluster, 0, ROLES[0]).await? {
-        granted if granted == expected => Ok(()),
-        granted => Err(format!("{granted:?}")),
-    }
+    let granted = role(&cluster, 0, ROLES[0]).await?;
+    assert_eq!(granted, expected);
+    Ok(())
 }
 
 /// Renews a lease at a member that has not yet applied that a key was attached to it, which the user may not
 /// write.
-pub(crate) async fn check_renewal_on_lagging_member(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn check_renewal_on_lagging_member(tools: &Tools) -> TrialResult {
     /// Longer than the calls before the renewal take.
     const DELAY: Duration = Duration::from_millis(500);
     const LEASE: i64 = 7;
@@ -133,13 +113,12 @@ pub(crate) async fn check_renewal_on_lagging_member(tools: &Tools) -> Result<(),
     put.await.map_err(refused)?;
     match renew(&cluster, follower, &alice, LEASE).await {
         Err(status) if status.code() == Code::PermissionDenied => Ok(()),
-        other => Err(format!("not refused: {other:?}")),
+        other => panic!("not refused: {other:?}"),
     }
 }
 
-async fn check_renewal_with_hanging_disk(tools: &Tools) -> Result<(), String> {
+async fn check_renewal_with_hanging_disk(tools: &Tools) -> TrialResult {
     const FOLLOWER: usize = 2;
-    let text = |status: Status| status.to_string();
     let disk = AdjustableDisk::new(tools)?;
     let cluster = with_users(&[&tools.ours, &tools.ours, &disk.binary]).await?;
     cluster.move_leader(0).await?;
@@ -156,7 +135,7 @@ async fn check_renewal_with_hanging_disk(tools: &Tools) -> Result<(), String> {
     eventually("the follower lags", async || {
         let put = PutRequest { key: SHARED_KEY.into(), lease: id, ..PutRequest::default() };
         cluster.call(0, put, async |at, put| KvClient::new(at).put(put).await).await.map_err(text)?;
-        expect(cluster.server(FOLLOWER).has_logged("raft log does not finish"), "its disk works")
+        ensure(cluster.server(FOLLOWER).has_logged("raft log does not finish"), "its disk works")
     })
     .await?;
 
@@ -174,24 +153,23 @@ async fn check_renewal_with_hanging_disk(tools: &Tools) -> Result<(), String> {
     Ok(())
 }
 
-async fn check_renewal_with_old_jwt(tools: &Tools) -> Result<(), String> {
-    let text = |status: Status| status.to_string();
+async fn check_renewal_with_old_jwt(tools: &Tools) -> TrialResult {
     let mut cluster = with_users(&[&tools.ours]).await?;
     let key = cluster.server(0).directory().join("jwt.key");
-    std::fs::write(&key, [b'k'; 32]).map_err(|error| error.to_string())?;
+    std::fs::write(&key, [b'k'; 32])?;
     cluster.stop(0).await?;
     cluster.server_mut(0).add_flag(format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display()));
     cluster.launch(0).await?;
 
     let id = grant_lease(&cluster).await?;
     let root = User::root();
-    root.log_in(channel(cluster.address(0))).await.map_err(text)?;
-    grant(&cluster, 0, ROLES[0], permission(Type::Read, "new", "")).await.map_err(text)?;
+    root.log_in(channel(cluster.address(0))).await?;
+    grant(&cluster, 0, ROLES[0], permission(Type::Read, "new", "")).await?;
 
     // `renew` would hide a refusal, because it logs in again.
     let request = root.request(tokio_stream::once(LeaseKeepAliveRequest { id }));
     let responses = LeaseClient::new(channel(cluster.address(0))).lease_keep_alive(request).await;
-    let response = responses.map_err(text)?.into_inner().message().await.map_err(text)?;
+    let response = responses?.into_inner().message().await?;
     assert_eq!(response.map(|response| response.ttl), Some(LEASE_TTL_SECS));
     Ok(())
 }
@@ -212,61 +190,6 @@ async fn renew(cluster: &Cluster, number: usize, user: &User, id: i64) -> Result
         Ok(tonic::Response::new(response.map_or(0, |response| response.ttl)))
     });
     with_timeout(renewed).await
-}
-
-/// Starts a cluster with authentication enabled. The first two users have the first role, the last two the
-/// second.
-pub(crate) async fn with_users(binaries: &[&Path]) -> Result<Cluster, String> {
-    let flags = FLAGS.map(str::to_owned);
-    let cluster = Cluster::start(Network::relayed()?, binaries, &flags).await?;
-    cluster.leader().await?;
-    let created = async {
-        for name in USERS.into_iter().chain(["root"]) {
-            let user = AuthUserAddRequest {
-                name: name.into(),
-                password: "pw".into(),
-                ..AuthUserAddRequest::default()
-            };
-            cluster.call(0, user, async |at, request| AuthClient::new(at).user_add(request).await).await?;
-        }
-        for role in ROLES {
-            let role = AuthRoleAddRequest { name: role.into() };
-            cluster.call(0, role, async |at, request| AuthClient::new(at).role_add(request).await).await?;
-        }
-        let holders = [
-            ("root", "root"),
-            (USERS[0], ROLES[0]),
-            (USERS[1], ROLES[0]),
-            (USERS[1], ROLES[1]),
-            (USERS[2], ROLES[1]),
-        ];
-        for (user, role) in holders {
-            let grant = AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
-            cluster
-                .call(0, grant, async |at, request| AuthClient::new(at).user_grant_role(request).await)
-                .await?;
-        }
-        cluster
-            .call(0, AuthEnableRequest {}, async |at, request| AuthClient::new(at).auth_enable(request).await)
-            .await
-    };
-    created.await.map_err(|status: Status| status.to_string())?;
-    for role in ROLES {
-        let granted = grant(&cluster, 0, role, permission(Type::Readwrite, SHARED_KEY, ""));
-        granted.await.map_err(|status| status.to_string())?;
-    }
-    Ok(cluster)
-}
-
-fn permission(perm_type: Type, key: &str, end: &str) -> Permission {
-    Permission { perm_type: perm_type.into(), key: key.to_owned().into(), range_end: end.to_owned().into() }
-}
-
-async fn grant(cluster: &Cluster, number: usize, role: &str, perm: Permission) -> Result<(), Status> {
-    let grant = AuthRoleGrantPermissionRequest { name: role.into(), perm: Some(perm) };
-    let granted = cluster
-        .call(number, grant, async |at, request| AuthClient::new(at).role_grant_permission(request).await);
-    granted.await.map(drop)
 }
 
 /// The permissions of a role, as a member returns them.

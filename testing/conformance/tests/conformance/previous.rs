@@ -8,12 +8,11 @@ mod rollout;
 use std::path::Path;
 
 use conformance::mistakes;
+use conformance::mistakes::{parallel_sequences, selected_seeds};
 use conformance::script::pairing::Agreement;
 use conformance::script::{self, Script};
-use conformance::trial::{self, Trial};
+use conformance::trial::{Trial, TrialResult};
 use testkit::tools::Tools;
-
-use crate::mistakes::{parallel_sequences, selected_seeds};
 
 /// The sequences of mistakes, unless `KEELSON_MISTAKE_SEEDS` selects others.
 const MISTAKE_SEEDS: &str = "0..24";
@@ -22,38 +21,38 @@ pub(crate) fn trials(programs: &Path) -> Vec<Trial> {
     let mut trials = Vec::new();
     for (name, members) in [("cluster_upgrades_and_goes_back", 3), ("sole_member_upgrades_and_goes_back", 1)]
     {
-        trials.push(with_both(name, programs, move |old, new| {
-            trial::runtime()?.block_on(rollout::upgrade_and_go_back(old, new, members))
+        let programs = programs.to_owned();
+        trials.push(Trial::new(name, async move |tools| {
+            rollout::upgrade_and_go_back(&earlier(tools, &programs), &tools.with_our_tools(), members).await
         }));
     }
 
     let scripts = ["cluster", "etcdctl", "our_tools"].into_iter().flat_map(script::in_directory);
     for script in scripts.filter(Script::runs_tools) {
-        let name = format!("tools::{}", script.name);
-        trials.push(with_both(&name, programs, move |old, new| exchange_tools(&script, old, new)));
+        let programs = programs.to_owned();
+        trials.push(Trial::blocking(format!("tools::{}", script.name), move |tools| {
+            exchange_tools(&script, &earlier(tools, &programs), &tools.with_our_tools())
+        }));
     }
 
-    trials.push(with_both("mistakes_do_no_more_harm", programs, |old, new| {
-        mistakes::run_beside_release(old, new, &selected_seeds(MISTAKE_SEEDS)?, parallel_sequences())
+    let programs = programs.to_owned();
+    trials.push(Trial::new("mistakes_do_no_more_harm", async move |tools| {
+        let old = earlier(tools, &programs);
+        let seeds = selected_seeds(MISTAKE_SEEDS)?;
+        mistakes::run_beside_release(&old, &tools.with_our_tools(), &seeds, parallel_sequences())?;
+        Ok(())
     }));
-    trials
+    trials.into_iter().map(|trial| trial.in_group("previous")).collect()
 }
 
-/// A trial that gets the programs of the earlier release, and then today's.
-fn with_both(
-    name: &str,
-    programs: &Path,
-    work: impl FnOnce(&Tools, &Tools) -> Result<(), String> + Send + 'static,
-) -> Trial {
-    let old_server = programs.join("etcd");
-    Trial::old(format!("previous::{name}"), move |tools| {
-        let old = Tools { ours: old_server, ..tools.clone() };
-        work(&old.with_our_tools(), &tools.with_our_tools())
-    })
+/// The server and the tools of the earlier release.
+fn earlier(tools: &Tools, programs: &Path) -> Tools {
+    Tools { ours: programs.join("etcd"), ..tools.clone() }.with_our_tools()
 }
 
-fn exchange_tools(script: &Script, old: &Tools, new: &Tools) -> Result<(), String> {
+fn exchange_tools(script: &Script, old: &Tools, new: &Tools) -> TrialResult {
     let agreement = Agreement::find(script, old, &old.ours)?;
     agreement.check(script, old, &new.ours).map_err(|error| format!("old tools, new server: {error}"))?;
-    agreement.check(script, new, &old.ours).map_err(|error| format!("new tools, old server: {error}"))
+    agreement.check(script, new, &old.ours).map_err(|error| format!("new tools, old server: {error}"))?;
+    Ok(())
 }

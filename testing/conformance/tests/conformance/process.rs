@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use conformance::trial::{self, Trial, TrialError};
+use conformance::trial::{Trial, TrialError, TrialResult, text};
 use rustix::process::{Pid, Signal, kill_process};
 use testkit::binaries::write_script;
 use testkit::eventually;
@@ -15,12 +15,13 @@ use testkit::tools::Tools;
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("signals_end_process_1", signals_end_process_1),
-        Trial::old("server_starts_if_a_filter_kills_for_landlock", |tools: &Tools| {
+        Trial::new("signals_end_process_1", signals_end_process_1),
+        Trial::new("server_starts_if_a_filter_kills_for_landlock", async |tools| {
             start_under_filter(tools, KILL_PROCESS, "a system call filter ends a process that uses Landlock")
+                .await
         }),
-        Trial::old("server_names_a_filter_that_refuses_landlock", |tools: &Tools| {
-            start_under_filter(tools, RETURN_EPERM, "a system call filter refuses Landlock")
+        Trial::new("server_names_a_filter_that_refuses_landlock", async |tools| {
+            start_under_filter(tools, RETURN_EPERM, "a system call filter refuses Landlock").await
         }),
     ]
 }
@@ -28,22 +29,18 @@ pub(crate) fn trials() -> Vec<Trial> {
 /// Runs a command as the first process of a new PID namespace.
 const AS_PROCESS_1: [&str; 5] = ["--user", "--map-root-user", "--pid", "--fork", "--kill-child"];
 
-fn text(error: impl ToString) -> String {
-    error.to_string()
-}
-
-fn require(program: &str, arguments: &[&str]) -> Result<(), TrialError> {
+fn require(program: &str, arguments: &[&str]) -> TrialResult {
     let output = Command::new(program).args(arguments).output();
     let works = output.is_ok_and(|output| output.status.success());
     works.then_some(()).ok_or_else(|| TrialError::Unsupported(format!("{program} does not work here")))
 }
 
-fn signals_end_process_1(tools: &Tools) -> Result<(), TrialError> {
+async fn signals_end_process_1(tools: &Tools) -> TrialResult {
     require("unshare", &[&AS_PROCESS_1[..], &["true"]].concat())?;
-    let directory = tempfile::tempdir().map_err(text)?;
+    let directory = tempfile::tempdir()?;
     // It never responds, so each command waits.
-    let silent = TcpListener::bind("127.0.0.1:0").map_err(text)?;
-    let endpoint = silent.local_addr().map_err(text)?;
+    let silent = TcpListener::bind("127.0.0.1:0")?;
+    let endpoint = silent.local_addr()?;
     let lines = [
         format!("etcdctl --endpoints={endpoint} watch k"),
         format!("etcdctl --endpoints={endpoint} lease keep-alive 1"),
@@ -54,12 +51,11 @@ fn signals_end_process_1(tools: &Tools) -> Result<(), TrialError> {
         "etcd --config-file=fifo".to_owned(),
         format!("etcdutl archive list file://{} --archive-key-file=fifo", directory.path().display()),
     ];
-    let made = Command::new("mkfifo").arg(directory.path().join("fifo")).status();
-    made.map_err(text)?;
+    Command::new("mkfifo").arg(directory.path().join("fifo")).status()?;
     for line in &lines {
         for signal in [Signal::TERM, Signal::INT] {
             let ended = end_process_1(tools, directory.path(), line, signal);
-            let code = trial::runtime()?.block_on(ended).map_err(|error| format!("{line}: {error}"))?;
+            let code = ended.await.map_err(|error| format!("{line}: {error}"))?;
             assert_eq!(code, Some(128 + signal.as_raw()), "{line}");
         }
     }
@@ -111,12 +107,12 @@ assert prctl(SET_SECCOMP, word(MODE_FILTER), struct.pack("HP", len(steps), ctype
 os.execv(sys.argv[2], sys.argv[2:])
 "#;
 
-fn start_under_filter(tools: &Tools, action: u32, reason: &str) -> Result<(), TrialError> {
+async fn start_under_filter(tools: &Tools, action: u32, reason: &str) -> TrialResult {
     require("python3", &["-c", FILTER, &action.to_string(), "/bin/true"])?;
-    let directory = tempfile::tempdir().map_err(text)?;
+    let directory = tempfile::tempdir()?;
     let script = directory.path().join("etcd");
     write_script(&script, &format!("exec python3 -c '{FILTER}' {action} '{}' \"$@\"", tools.ours.display()))?;
-    let server = trial::runtime()?.block_on(Server::start(&script, &[]))?;
+    let server = Server::start(&script, &[]).await?;
     assert!(server.has_logged(reason), "{}", server.log_lines().join("\n"));
     Ok(())
 }

@@ -1,17 +1,16 @@
 //! Members count the voters of their log, also in a cluster that etcd's `etcdutl` has restored with another
 //! size.
 
-use conformance::trial::{self, Trial};
+use conformance::members::Members;
+use conformance::trial::{Trial, TrialResult};
 use testkit::eventually;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 
-use crate::lost_data::Members;
-
 pub(crate) fn trials() -> Vec<Trial> {
     let trial = |(name, has_run): (&str, bool)| {
-        let work = move |tools: &Tools| trial::runtime()?.block_on(migrate_after_restore(tools, has_run));
-        Trial::old(name, work).with_etcd()
+        let work = async move |tools: &Tools| migrate_after_restore(tools, has_run).await;
+        Trial::new(name, work).with_etcd()
     };
     let cases = [
         ("member_restored_as_one_of_three_needs_a_quorum_after_its_migration", true),
@@ -21,7 +20,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 }
 
 /// The backup is of a single member that has the URL, and so the ID, of the first of three.
-async fn migrate_after_restore(tools: &Tools, has_run: bool) -> Result<(), String> {
+async fn migrate_after_restore(tools: &Tools, has_run: bool) -> TrialResult {
     let mut members = Members::new([tools.reference.as_path(); 3], &[])?;
     let ports = members.0[0].ports;
     let mut single = Server::new(&tools.reference, &[], ports, MemberConfig::alone(ports))?;
@@ -48,7 +47,7 @@ async fn migrate_after_restore(tools: &Tools, has_run: bool) -> Result<(), Strin
     members.0[1..].iter_mut().for_each(Server::kill);
     let words = ["put", "alone", "yes", "--command-timeout=2s"];
     match members.etcdctl(tools, 0, &words).await {
-        Ok(_) => Err("one of three members has acknowledged a write".into()),
+        Ok(_) => panic!("one of three members has acknowledged a write"),
         Err(_) => Ok(()),
     }
 }

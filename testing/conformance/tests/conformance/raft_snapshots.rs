@@ -2,30 +2,30 @@
 
 use std::fs;
 
-use conformance::trial::{self, Trial};
+use conformance::trial::{Trial, TrialResult};
 use testkit::http;
 use testkit::server::Server;
 use testkit::tools::Tools;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let work = |tools: &Tools| trial::runtime()?.block_on(each_interval_gets_its_file(tools));
-    vec![Trial::old("each_interval_gets_its_file", work)]
+    let work = async |tools: &Tools| each_interval_gets_its_file(tools).await;
+    vec![Trial::new("each_interval_gets_its_file", work)]
 }
 
 /// The writes come while the maintenance loop still prepares a file for the log.
-async fn each_interval_gets_its_file(tools: &Tools) -> Result<(), String> {
+async fn each_interval_gets_its_file(tools: &Tools) -> TrialResult {
     let flags = ["--snapshot-count=10", "--max-snapshots=0"].map(str::to_owned);
     let mut server = Server::start(&tools.ours, &flags).await?;
     for _ in 0..55 {
-        let put = http::request(server.address(), "POST", "/v3/kv/put", r#"{"key": "YQ=="}"#).await;
-        put.map_err(|error| error.to_string())?;
+        http::request(server.address(), "POST", "/v3/kv/put", r#"{"key": "YQ=="}"#).await?;
     }
     server.stop().await?;
-    let files = fs::read_dir(server.data_dir().join("member/snap")).map_err(|error| error.to_string())?;
+    let files = fs::read_dir(server.data_dir().join("member/snap"))?;
     let index = |name: &str| u64::from_str_radix(name.strip_suffix(".snap")?.split_once('-')?.1, 16).ok();
     let mut indexes: Vec<u64> = files.filter_map(|file| index(file.ok()?.file_name().to_str()?)).collect();
     indexes.sort_unstable();
     // The member's own entries may be applied together with a put.
     let is_regular = indexes.is_sorted_by(|a, b| (11..=13).contains(&(b - a)));
-    if indexes.len() >= 4 && is_regular { Ok(()) } else { Err(format!("there are snapshots at {indexes:?}")) }
+    assert!(indexes.len() >= 4 && is_regular, "there are snapshots at {indexes:?}");
+    Ok(())
 }

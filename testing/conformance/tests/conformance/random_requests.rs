@@ -12,9 +12,9 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
-use conformance::trial::{self, Trial, number};
+use conformance::cluster::{Cluster, faults};
+use conformance::trial::{Trial, TrialResult, number};
 use prost::Message;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 use proto::etcdserverpb::request_op::Request;
@@ -27,16 +27,14 @@ use testkit::messages::message;
 use testkit::raw_grpc::{call, framed};
 use testkit::tools::Tools;
 
-use crate::cluster::faults;
-
 pub(crate) fn trials() -> Vec<Trial> {
     let name = "our_member_and_etcd_members_reach_the_same_state";
-    let work = |tools: &Tools| {
+    let work = async |tools: &Tools| {
         let rounds = number("KEELSON_RANDOM_ROUNDS", 1);
         let seed = number("KEELSON_RANDOM_SEED", 1) as u64;
-        trial::runtime()?.block_on(run(tools, rounds, seed))
+        run(tools, rounds, seed).await
     };
-    vec![Trial::old(name, work).with_etcd()]
+    vec![Trial::new(name, work).with_etcd()]
 }
 
 /// Requests while all members run, and while ours is stopped. The latter are more than the log keeps.
@@ -76,7 +74,7 @@ const CALLS: [(&str, &str); 16] = [
 /// asked for it.
 const NAMES: [&[u8]; 4] = [b"a", b"b", b"c", b"\0"];
 
-async fn run(tools: &Tools, rounds: usize, seed: u64) -> Result<(), String> {
+async fn run(tools: &Tools, rounds: usize, seed: u64) -> TrialResult {
     let flags = [faults::flags(), vec!["--bcrypt-cost=4".to_owned()]].concat();
     let binaries = [&*tools.reference, &tools.reference, &tools.ours];
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;

@@ -2,11 +2,12 @@
 //! about members that are replaced, wait or belong to another cluster.
 
 use std::path::Path;
-use std::process::Command;
 
-use conformance::command::{etcdctl, run};
+use conformance::command::{doctor, etcdctl, run};
 use conformance::grpc_client::{channel, with_timeout};
-use conformance::trial::{self, Trial};
+use conformance::members::{LAST, Members, binaries, wipe};
+use conformance::observe::wait_for_health;
+use conformance::trial::{Trial, TrialResult, assert_contains};
 use grpc::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::{MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest};
 use testkit::ports::Ports;
@@ -14,68 +15,37 @@ use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 use testkit::{eventually, http};
 
-use crate::lineages::wait_for_health;
-use crate::lost_data::{LAST, Members, binaries};
-
 const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
 const NEEDS_OPERATOR: &str = "`etcdctl member replace NAME`";
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let mut trials = vec![Trial::old("doctor_finds_the_leaders_of_two_clusters", |tools| {
-        trial::runtime()?.block_on(examine_two_clusters(tools))
-    })];
-    trials.push(Trial::old("doctor_advice_for_lost_members_works", |tools| {
-        trial::runtime()?.block_on(follow_advice(tools))
-    }));
-    trials.push(Trial::old("member_that_may_not_replace_itself_prints_a_command_that_works", |tools| {
-        trial::runtime()?.block_on(replace_as_the_error_says(tools))
-    }));
-    trials.push(Trial::old("promotion_finds_a_learner_that_was_just_added", |tools| {
-        trial::runtime()?.block_on(promote_at_once(tools))
-    }));
-    trials.push(Trial::old("membership_changes_are_logged_and_audited_once", |tools| {
-        trial::runtime()?.block_on(log_membership(tools))
-    }));
+    let mut trials = vec![Trial::new("doctor_finds_the_leaders_of_two_clusters", examine_two_clusters)];
+    trials.push(Trial::new("doctor_advice_for_lost_members_works", follow_advice));
+    trials.push(Trial::new(
+        "member_that_may_not_replace_itself_prints_a_command_that_works",
+        replace_as_the_error_says,
+    ));
+    trials.push(Trial::new("promotion_finds_a_learner_that_was_just_added", promote_at_once));
+    trials.push(Trial::new("membership_changes_are_logged_and_audited_once", log_membership));
     for (beside, ours) in [("ours", 3), ("etcd", 1)] {
         let name = |name: &str| format!("{name}_beside_{beside}");
         let each = [
-            Trial::old(name("process_ends_if_its_id_is_alive"), move |tools| {
-                trial::runtime()?.block_on(start_clone(tools, binaries(tools, ours)))
+            Trial::new(name("process_ends_if_its_id_is_alive"), async move |tools| {
+                start_clone(tools, binaries(tools, ours)).await
             }),
-            Trial::old(name("second_replacement_waits_for_an_operator"), move |tools| {
-                trial::runtime()?.block_on(lose_two_members(tools, binaries(tools, ours)))
+            Trial::new(name("second_replacement_waits_for_an_operator"), async move |tools| {
+                lose_two_members(tools, binaries(tools, ours)).await
             }),
-            Trial::old(name("learner_that_is_wiped_again_becomes_a_voter"), move |tools| {
-                trial::runtime()?.block_on(wipe_learner(tools, binaries(tools, ours)))
+            Trial::new(name("learner_that_is_wiped_again_becomes_a_voter"), async move |tools| {
+                wipe_learner(tools, binaries(tools, ours)).await
             }),
-            Trial::old(name("member_replace_checks_before_it_removes"), move |tools| {
-                trial::runtime()?.block_on(replace_in_vain(tools, binaries(tools, ours)))
+            Trial::new(name("member_replace_checks_before_it_removes"), async move |tools| {
+                replace_in_vain(tools, binaries(tools, ours)).await
             }),
         ];
         trials.extend(each.map(|trial| trial.with_etcd_if(ours < 3)));
     }
     trials
-}
-
-/// The findings of our `etcdctl doctor` for these servers, as JSON.
-pub(crate) fn doctor(tools: &Tools, servers: &[&Server]) -> Result<String, String> {
-    prepare_doctor(tools, servers)()
-}
-
-/// Like [`doctor`], for a cluster whose relays run on this thread.
-pub(crate) async fn doctor_on_thread(tools: &Tools, server: &Server) -> Result<String, String> {
-    let report = tokio::task::spawn_blocking(prepare_doctor(tools, &[server])).await;
-    report.map_err(|error| error.to_string())?
-}
-
-fn prepare_doctor(tools: &Tools, servers: &[&Server]) -> impl FnOnce() -> Result<String, String> + use<> {
-    let endpoints: Vec<String> = servers.iter().map(|server| server.endpoint()).collect();
-    let mut command = Command::new(tools.with_our_tools().etcdctl);
-    command.args(["--endpoints", &endpoints.join(","), "doctor", "-w", "json"]);
-    move || {
-        let output = command.output().map_err(|error| error.to_string())?;
-        Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
-    }
 }
 
 fn contains(text: &str, parts: &[&str]) -> Result<(), String> {
@@ -85,13 +55,8 @@ fn contains(text: &str, parts: &[&str]) -> Result<(), String> {
     }
 }
 
-pub(crate) fn wipe(server: &mut Server) -> Result<(), String> {
-    server.kill();
-    server.remove_data()
-}
-
 /// A second process has the flags of the last member, and no data.
-async fn start_clone(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+async fn start_clone(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
     let members = Members::start(binaries).await?;
     let id = members.id_of(tools, LAST).await?;
     let (real, ports) = (&members.0[LAST], Ports::free());
@@ -102,14 +67,14 @@ async fn start_clone(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> 
     let flags = [format!("--initial-advertise-peer-urls={}", real.peer_url())];
     let mut clone = Server::new(&tools.ours, &flags, ports, member)?;
     clone.spawn()?;
-    if clone.wait_for_exit().await?.success() || members.id_of(tools, LAST).await? != id {
-        return Err(clone.log_end());
-    }
-    contains(&clone.log_end(), &[&format!("member {id} is running")])
+    assert!(!clone.wait_for_exit().await?.success(), "{}", clone.log_end());
+    assert_eq!(members.id_of(tools, LAST).await?, id, "{}", clone.log_end());
+    assert_contains(&clone.log_end(), &format!("member {id} is running"));
+    Ok(())
 }
 
 /// The last member is replaced by itself. Then the second one loses its data.
-async fn lose_two_members(tools: &Tools, mut binaries: [&Path; 3]) -> Result<(), String> {
+async fn lose_two_members(tools: &Tools, mut binaries: [&Path; 3]) -> TrialResult {
     let ours = tools.with_our_tools();
     binaries[1] = binaries[LAST];
     let mut members = Members::start(binaries).await?;
@@ -118,8 +83,8 @@ async fn lose_two_members(tools: &Tools, mut binaries: [&Path; 3]) -> Result<(),
     members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
     members.0[LAST].launch().await?;
     let metrics = http::request(members.0[LAST].address(), "GET", "/metrics", "").await;
-    let metrics = metrics.map_err(|error| error.to_string())?.body;
-    contains(&String::from_utf8_lossy(&metrics), &["\nkeelson_replaced_time_seconds "])?;
+    let metrics = metrics?.body;
+    assert_contains(&String::from_utf8_lossy(&metrics), "\nkeelson_replaced_time_seconds ");
 
     let lost_id = members.id_of(tools, 1).await?;
     wipe(&mut members.0[1])?;
@@ -135,43 +100,47 @@ async fn lose_two_members(tools: &Tools, mut binaries: [&Path; 3]) -> Result<(),
     .await?;
     members.etcdctl(&ours, 0, &["member", "replace", &lost_id]).await?;
     members.0[1].ready().await?;
-    contains(&members.etcdctl(tools, 1, &["get", "before"]).await?, &["kept"])?;
+    assert_contains(&members.etcdctl(tools, 1, &["get", "before"]).await?, "kept");
 
     // With the flag there is no limit.
     wipe(&mut members.0[1])?;
     members.0[1].add_flag(REPLACE_AT_ONCE.to_owned());
-    members.0[1].launch().await
+    members.0[1].launch().await?;
+    Ok(())
 }
 
 /// The last member loses its data while it is the learner of its own replacement. The first process gets no
 /// further, because it can't create its log.
-async fn wipe_learner(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+async fn wipe_learner(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
     let mut members = Members::start(binaries).await?;
     let last = &mut members.0[LAST];
     wipe(last)?;
     let (link, missing) = (last.directory().join("link"), last.directory().join("missing"));
-    std::os::unix::fs::symlink(&missing, &link).map_err(|error| error.to_string())?;
+    std::os::unix::fs::symlink(&missing, &link)?;
     last.add_flag(format!("--wal-dir={}", link.join("wal").display()));
     last.add_flag(REPLACE_AT_ONCE.to_owned());
     last.spawn()?;
     last.wait_for_exit().await?;
     let log = last.log_end();
     wipe(last)?;
-    std::fs::create_dir(missing).map_err(|error| error.to_string())?;
+    std::fs::create_dir(missing)?;
     let list = members.etcdctl(tools, 0, &["member", "list"]).await?;
     contains(&list, &[", true"]).map_err(|error| format!("{error}\n{log}"))?;
     members.0[LAST].launch().await?;
     // It serves clients only as a voter, and a learner refuses this request.
     let list = members.etcdctl(tools, LAST, &["member", "list"]).await?;
     match list.matches(", false").count() {
-        3 => contains(&members.0[LAST].log_lines().concat(), &["the member that lost its data is replaced"]),
-        _ => Err(list),
+        3 => Ok(contains(
+            &members.0[LAST].log_lines().concat(),
+            &["the member that lost its data is replaced"],
+        )?),
+        _ => panic!("{list}"),
     }
 }
 
 /// `member replace` has to refuse a healthy member with client URLs that lead nowhere, and any member while
 /// the cluster has no room for a learner.
-async fn replace_in_vain(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+async fn replace_in_vain(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
     let ours = tools.with_our_tools();
     let mut members = Members::start(binaries).await?;
     let id = members.id_of(tools, LAST).await?;
@@ -180,7 +149,7 @@ async fn replace_in_vain(tools: &Tools, binaries: [&Path; 3]) -> Result<(), Stri
     members.0[LAST].add_flag(format!("--advertise-client-urls=http://{}", unused.at(unused.client)));
     members.0[LAST].launch().await?;
     let (Ok(text) | Err(text)) = members.etcdctl(&ours, 0, &["member", "replace", &id]).await;
-    contains(&text, &["other members are connected to it"])?;
+    assert_contains(&text, "other members are connected to it");
 
     let urls = format!("--peer-urls={}", unused.peer_url());
     eventually("a learner is added", async || {
@@ -189,12 +158,13 @@ async fn replace_in_vain(tools: &Tools, binaries: [&Path; 3]) -> Result<(), Stri
     .await?;
     members.0[LAST].stop().await?;
     let (Ok(text) | Err(text)) = members.etcdctl(&ours, 0, &["member", "replace", &id]).await;
-    contains(&text, &["has a learner already"])?;
-    contains(&members.id_of(tools, LAST).await?, &[&id])
+    assert_contains(&text, "has a learner already");
+    assert_contains(&members.id_of(tools, LAST).await?, &id);
+    Ok(())
 }
 
 /// Each request goes to another member than the one before, which may not have applied that one yet.
-async fn promote_at_once(tools: &Tools) -> Result<(), String> {
+async fn promote_at_once(tools: &Tools) -> TrialResult {
     const ROUNDS: usize = 100;
     let flags = ["--strict-reconfig-check=false", "--election-timeout=5000"].map(str::to_owned);
     let members = Members::start_with_flags(binaries(tools, 3), &flags).await?;
@@ -211,7 +181,7 @@ async fn promote_at_once(tools: &Tools) -> Result<(), String> {
         let added = added.map_err(|error| format!("addition {round}: {error}"))?;
         let id = added.member.unwrap_or_default().id;
         let promoted = with_timeout(client(round + 1).member_promote(MemberPromoteRequest { id })).await;
-        contains(&format!("{promoted:?}"), &["in sync with leader"])?;
+        assert_contains(&format!("{promoted:?}"), "in sync with leader");
         let removed = with_timeout(client(round + 2).member_remove(MemberRemoveRequest { id })).await;
         removed.map_err(|error| format!("removal {round}: {error}"))?;
     }
@@ -219,7 +189,7 @@ async fn promote_at_once(tools: &Tools) -> Result<(), String> {
 }
 
 /// The first member logs the replacement of the last one, and a new URL of it. Its own restart is no change.
-async fn log_membership(tools: &Tools) -> Result<(), String> {
+async fn log_membership(tools: &Tools) -> TrialResult {
     let mut members = Members::new(binaries(tools, 3), &[])?;
     let mut audit_logs = Vec::new();
     for server in &mut members.0 {
@@ -262,23 +232,22 @@ async fn log_membership(tools: &Tools) -> Result<(), String> {
         let lines = log
             .iter()
             .filter(|line| line.contains(&message) && line.contains(&id) && line.contains("cluster-id"));
-        if lines.count() != 1 {
-            return Err(format!("not exactly one line has {message}, {id} and cluster-id: {log:#?}"));
-        }
+        assert_eq!(lines.count(), 1, "not exactly one line has {message}, {id} and cluster-id: {log:#?}");
     }
     Ok(())
 }
 
-async fn examine_two_clusters(tools: &Tools) -> Result<(), String> {
+async fn examine_two_clusters(tools: &Tools) -> TrialResult {
     let one = Server::start(&tools.ours, &[]).await?;
     let other = Server::start(&tools.ours, &[]).await?;
-    contains(&doctor(tools, &[&one, &other])?, &["two-leaders", "member-lists-differ"])
+    contains(&doctor(tools, &[&one, &other])?, &["two-leaders", "member-lists-differ"])?;
+    Ok(())
 }
 
 /// Waits until doctor advises a command of this tool for a member that does not respond. Returns its
 /// arguments.
-async fn advised(tools: &Tools, server: &Server, tool: &str) -> Result<String, String> {
-    eventually("doctor gives advice", async || {
+async fn advised(tools: &Tools, server: &Server, tool: &str) -> TrialResult<String> {
+    Ok(eventually("doctor gives advice", async || {
         let text = doctor(tools, &[server])?;
         let report: serde_json::Value = serde_json::from_str(&text).map_err(|_| text.clone())?;
         let mut findings = report["findings"].as_array().into_iter().flatten();
@@ -286,11 +255,11 @@ async fn advised(tools: &Tools, server: &Server, tool: &str) -> Result<String, S
         let command = finding.and_then(|finding| finding["cure"].as_str()?.split_once(&format!(": {tool} ")));
         command.map(|(_, arguments)| arguments.to_owned()).ok_or(text)
     })
-    .await
+    .await?)
 }
 
 /// The packages and the guides turn the automatic replacement off.
-async fn replace_as_the_error_says(tools: &Tools) -> Result<(), String> {
+async fn replace_as_the_error_says(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
     let flags = ["--auto-replace-delay=0s".to_owned()];
     let mut members = Members::start_with_flags(binaries(tools, 3), &flags).await?;
@@ -301,7 +270,7 @@ async fn replace_as_the_error_says(tools: &Tools) -> Result<(), String> {
     members.0[LAST].wait_for_exit().await?;
     let error = members.0[LAST].log_lines().pop().unwrap_or_default();
     let command = error.split('`').nth(1).ok_or(error.as_str())?;
-    contains(command, &["etcdctl member replace "])?;
+    assert_contains(command, "etcdctl member replace ");
 
     // The command waits for the start of the new member, whose flags stay as they are.
     let words: Vec<_> = command.split(' ').skip(1).collect();
@@ -314,11 +283,12 @@ async fn replace_as_the_error_says(tools: &Tools) -> Result<(), String> {
     };
     tokio::try_join!(etcdctl(tools, address, &words), start)?;
     let read = async || contains(&members.etcdctl(tools, LAST, &["get", "before"]).await?, &["kept"]);
-    eventually("the member has the data", read).await
+    eventually("the member has the data", read).await?;
+    Ok(())
 }
 
 /// Runs the commands that doctor prints: first with one member lost, then with two.
-async fn follow_advice(tools: &Tools) -> Result<(), String> {
+async fn follow_advice(tools: &Tools) -> TrialResult {
     let ours = tools.with_our_tools();
     let mut members = Members::start(binaries(tools, 3)).await?;
     members.etcdctl(&ours, 0, &["put", "before", "kept"]).await?;
@@ -336,7 +306,7 @@ async fn follow_advice(tools: &Tools) -> Result<(), String> {
         members.0[LAST].launch().await
     };
     tokio::try_join!(etcdctl(&ours, address, &words), start)?;
-    contains(&members.etcdctl(&ours, LAST, &["get", "before"]).await?, &["kept"])?;
+    assert_contains(&members.etcdctl(&ours, LAST, &["get", "before"]).await?, "kept");
 
     wipe(&mut members.0[1])?;
     wipe(&mut members.0[LAST])?;
@@ -354,5 +324,6 @@ async fn follow_advice(tools: &Tools) -> Result<(), String> {
     run(&ours.etcdutl, &advice.split(' ').collect::<Vec<_>>())?;
     recovered.launch().await?;
     let read = etcdctl(&ours, recovered.address(), &["get", "before"]).await?;
-    contains(&read, &["kept"])
+    assert_contains(&read, "kept");
+    Ok(())
 }

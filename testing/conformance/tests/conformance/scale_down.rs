@@ -1,31 +1,20 @@
 //! Members that get the signal to stop in a pod of the Helm chart, with `KEELSON_HOLD_URL`.
 
-use conformance::trial::{self, Trial};
-use testkit::eventually;
+use conformance::members::{Members, has_keys};
+use conformance::trial::{Trial, TrialResult};
 use testkit::ports::Ports;
 use testkit::server::Server;
 use testkit::tools::Tools;
+use testkit::{ensure, eventually};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::damage::expect;
-use crate::lineages::has_keys;
-use crate::lost_data::Members;
-
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("members_that_are_scaled_away_remove_themselves", |tools| {
-            trial::runtime()?.block_on(scale_to_one(tools))
-        }),
-        Trial::old("member_that_is_scaled_away_outwaits_a_silent_service", |tools| {
-            trial::runtime()?.block_on(respond_late(tools))
-        }),
-        Trial::old("member_that_restarts_stays_in_the_cluster", |tools| {
-            trial::runtime()?.block_on(restart(tools))
-        }),
-        Trial::old("leader_hands_over_before_it_delays_its_stop", |tools| {
-            trial::runtime()?.block_on(hand_over(tools))
-        }),
+        Trial::new("members_that_are_scaled_away_remove_themselves", scale_to_one),
+        Trial::new("member_that_is_scaled_away_outwaits_a_silent_service", respond_late),
+        Trial::new("member_that_restarts_stays_in_the_cluster", restart),
+        Trial::new("leader_hands_over_before_it_delays_its_stop", hand_over),
     ]
 }
 
@@ -33,16 +22,17 @@ fn metrics_url(ports: Ports) -> String {
     format!("http://{}", ports.at(ports.metrics))
 }
 
-async fn has_members(tools: &Tools, members: &Members, asked: usize, count: usize) -> Result<(), String> {
+async fn has_members(tools: &Tools, members: &Members, asked: usize, count: usize) -> TrialResult {
     eventually("the cluster has the expected members", async || {
         let list = members.etcdctl(tools, asked, &["member", "list"]).await?;
-        expect(list.lines().count() == count, &list)
+        ensure(list.lines().count() == count, &list)
     })
-    .await
+    .await?;
+    Ok(())
 }
 
 /// The member that stays is away when the others get their signal.
-async fn scale_to_one(tools: &Tools) -> Result<(), String> {
+async fn scale_to_one(tools: &Tools) -> TrialResult {
     let mut members = Members::new([tools.ours.as_path(); 3], &[])?;
     for server in &mut members.0[1..] {
         server.set_variable("KEELSON_HOLD_URL", &metrics_url(server.ports));
@@ -62,15 +52,15 @@ async fn scale_to_one(tools: &Tools) -> Result<(), String> {
     for server in &mut members.0[1..] {
         server.wait_for_exit().await?;
     }
-    has_keys(tools, &members, 0, "before\nkept\n").await
+    has_keys(tools, &members, 0, "before\nkept\n").await?;
+    Ok(())
 }
 
 /// The first request for the hold gets no response, and its timeout is as long as the usual delay of a stop.
-async fn respond_late(tools: &Tools) -> Result<(), String> {
+async fn respond_late(tools: &Tools) -> TrialResult {
     let mut members = Members::new([tools.ours.as_path(); 3], &[])?;
     let (hold, metrics) = (Ports::free(), members.0[2].ports);
-    let listener = TcpListener::bind(hold.at(hold.metrics)).await;
-    let listener = listener.map_err(|error| error.to_string())?;
+    let listener = TcpListener::bind(hold.at(hold.metrics)).await?;
     tokio::spawn(async move {
         let _silent = listener.accept().await;
         while let Ok((mut caller, _)) = listener.accept().await
@@ -85,7 +75,7 @@ async fn respond_late(tools: &Tools) -> Result<(), String> {
     has_members(tools, &members, 0, 2).await
 }
 
-async fn restart(tools: &Tools) -> Result<(), String> {
+async fn restart(tools: &Tools) -> TrialResult {
     let mut members = Members::new([tools.ours.as_path(); 3], &[])?;
     members.0[2].set_variable("KEELSON_HOLD_URL", &metrics_url(Ports::free()));
     members.launch().await?;
@@ -94,7 +84,7 @@ async fn restart(tools: &Tools) -> Result<(), String> {
 }
 
 /// The first member is held, but may not leave before the others. So it delays its stop without end.
-async fn hand_over(tools: &Tools) -> Result<(), String> {
+async fn hand_over(tools: &Tools) -> TrialResult {
     let mut members = Members::new([tools.ours.as_path(); 3], &[])?;
     let hold = metrics_url(members.0[0].ports);
     members.0[0].set_variable("KEELSON_HOLD_URL", &hold);
@@ -102,7 +92,7 @@ async fn hand_over(tools: &Tools) -> Result<(), String> {
 
     let has_role = async |leads: bool| {
         let status = members.etcdctl(tools, 0, &["endpoint", "status"]).await?;
-        expect(status.contains(", true, ") == leads, &status)
+        ensure(status.contains(", true, ") == leads, &status)
     };
     eventually("the first member leads", async || {
         let first = members.id_of(tools, 0).await?;
@@ -115,5 +105,6 @@ async fn hand_over(tools: &Tools) -> Result<(), String> {
     .await?;
 
     members.0[0].terminate()?;
-    eventually("the first member still serves, as a follower", async || has_role(false).await).await
+    eventually("the first member still serves, as a follower", async || has_role(false).await).await?;
+    Ok(())
 }

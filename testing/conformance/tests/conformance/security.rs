@@ -5,8 +5,7 @@ use std::iter::repeat_n;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use conformance::cluster::namespaces::Namespaces;
-use conformance::trial::{self, Trial, TrialError};
+use conformance::trial::{self, Trial, TrialResult, text};
 use futures_util::future::join_all;
 use grpc::etcdserverpb::auth_client::AuthClient;
 use grpc::etcdserverpb::kv_client::KvClient;
@@ -24,41 +23,39 @@ use tonic::transport::{Channel, Endpoint};
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("passwords_and_tokens_are_not_written_to_files", secrets),
-        Trial::old("short_passwords_are_refused", short_passwords),
-        Trial::old("failed_login_is_logged_once_with_its_cause", failed_logins),
-        Trial::old("login_limit_counts_a_repeated_password_once", login_limit),
-        Trial::old("logins_of_many_clients_at_once_succeed", many_logins),
-        Trial::old("peer_port_refuses_large_bodies", large_bodies),
-        Trial::old("open_peer_port_is_a_warning_if_users_exist", open_peer_port),
-        Trial::old("path_without_leading_slash_is_refused", path_without_slash),
-        Trial::old("invalid_metadata_adds_no_metric_series", invalid_metadata),
+        Trial::new("passwords_and_tokens_are_not_written_to_files", secrets),
+        Trial::new("short_passwords_are_refused", short_passwords),
+        Trial::new("failed_login_is_logged_once_with_its_cause", failed_logins),
+        Trial::new("login_limit_counts_a_repeated_password_once", login_limit),
+        Trial::new("logins_of_many_clients_at_once_succeed", many_logins),
+        Trial::new("peer_port_refuses_large_bodies", large_bodies),
+        Trial::new("open_peer_port_is_a_warning_if_users_exist", open_peer_port),
+        Trial::new("path_without_leading_slash_is_refused", path_without_slash),
+        Trial::new("invalid_metadata_adds_no_metric_series", invalid_metadata),
     ]
 }
 
 /// The peer port listens on all addresses, so the member runs in a network namespace.
-fn open_peer_port(tools: &Tools) -> Result<(), TrialError> {
-    Namespaces::check_support().map_err(TrialError::Unsupported)?;
-    Ok(Namespaces::run(|_| trial::runtime()?.block_on(enable_auth_beside_open_peer_port(tools)))?)
+async fn open_peer_port(tools: &Tools) -> TrialResult {
+    trial::in_namespaces(async |_| enable_auth_beside_open_peer_port(tools).await)
 }
 
-async fn enable_auth_beside_open_peer_port(tools: &Tools) -> Result<(), String> {
+async fn enable_auth_beside_open_peer_port(tools: &Tools) -> TrialResult {
     const WARNING: &str = "the peer port gives all data to callers without one";
     let (tools, ports) = (&tools.with_our_tools(), Ports::free());
     let flags = [format!("--listen-peer-urls=http://0.0.0.0:{}", ports.peer)];
     let mut server = Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))?;
     server.launch().await?;
     conformance::command::etcdctl(tools, server.address(), &["user", "add", "root:secret"]).await?;
-    if server.has_logged(WARNING) {
-        return Err("the member warns although authentication is off".to_owned());
-    }
+    assert!(!server.has_logged(WARNING), "the member warns although authentication is off");
     conformance::command::etcdctl(tools, server.address(), &["auth", "enable"]).await?;
     server.stop().await?;
     server.launch().await?;
     testkit::eventually("the member warns", async || {
         server.has_logged(WARNING).then_some(()).ok_or_else(|| server.log_end())
     })
-    .await
+    .await?;
+    Ok(())
 }
 
 /// Correct, wrong and former passwords.
@@ -66,146 +63,136 @@ const PASSWORDS: [&str; 5] =
     ["Canary-root-1", "Canary-user-2", "Canary-user-3", "Canary-wrong-4", "Canary-nobody-5"];
 
 /// Uses passwords and tokens with the log level `debug`. Then searches all files of the server for them.
-fn secrets(tools: &Tools) -> Result<(), String> {
+async fn secrets(tools: &Tools) -> TrialResult {
     let [root, old, new, wrong, nobody] = PASSWORDS;
-    trial::runtime()?.block_on(async {
-        let flags = ["--log-level=debug", "--bcrypt-cost=4", "--auth-token-ttl=1"].map(str::to_owned);
-        let mut server = Server::start(&tools.ours, &flags).await?;
-        let etcdctl = |words: &[&str]| etcdctl(tools, &server, words);
-        etcdctl(&["user", "add", &format!("root:{root}")])?;
-        etcdctl(&["user", "add", &format!("ann:{old}")])?;
-        etcdctl(&["role", "add", "reader"])?;
-        etcdctl(&["role", "grant-permission", "reader", "read", "a"])?;
-        etcdctl(&["user", "grant-role", "ann", "reader"])?;
-        etcdctl(&["user", "grant-role", "root", "root"])?;
-        etcdctl(&["auth", "enable"])?;
-        let by_root = format!("--user=root:{root}");
-        etcdctl(&[&by_root, "put", "a", "1"])?;
-        etcdctl(&[&format!("--user=ann:{old}"), "get", "a"])?;
-        for (name, password) in [("ann", wrong), ("nobody", nobody)] {
-            if etcdctl(&[&format!("--user={name}:{password}"), "get", "a"]).is_ok() {
-                return Err(format!("{name} was let in with {password}"));
-            }
-        }
-        change_password(tools, &server, &by_root, new)?;
-        let mut auth = AuthClient::new(channel(&server).await?);
-        let login = auth.authenticate(AuthenticateRequest { name: "ann".into(), password: new.into() });
-        let token = login.await.map_err(text)?.into_inner().token;
-        // A valid token, an invalid one, and a change of users that invalidates all.
-        range_with(&server, &token).await?;
-        let invalid_token = "CanaryToken.9";
-        if range_with(&server, invalid_token).await.is_ok() {
-            return Err("a made-up token was taken".into());
-        }
-        etcdctl(&[&by_root, "user", "delete", "ann"])?;
-        let saved = server.directory().join("saved");
-        etcdctl(&[&by_root, "snapshot", "save", &saved.display().to_string()])?;
-        let response = http::request(server.address(), "GET", "/metrics", "").await.map_err(text)?;
-        fs::write(server.directory().join("metrics"), response.body).map_err(text)?;
-        let response = http::request(server.address(), "GET", "/debug/vars", "").await.map_err(text)?;
-        fs::write(server.directory().join("vars"), response.body).map_err(text)?;
-        server.stop().await?;
-        server.launch().await?;
-        server.stop().await?;
+    let flags = ["--log-level=debug", "--bcrypt-cost=4", "--auth-token-ttl=1"].map(str::to_owned);
+    let mut server = Server::start(&tools.ours, &flags).await?;
+    let etcdctl = |words: &[&str]| etcdctl(tools, &server, words);
+    etcdctl(&["user", "add", &format!("root:{root}")])?;
+    etcdctl(&["user", "add", &format!("ann:{old}")])?;
+    etcdctl(&["role", "add", "reader"])?;
+    etcdctl(&["role", "grant-permission", "reader", "read", "a"])?;
+    etcdctl(&["user", "grant-role", "ann", "reader"])?;
+    etcdctl(&["user", "grant-role", "root", "root"])?;
+    etcdctl(&["auth", "enable"])?;
+    let by_root = format!("--user=root:{root}");
+    etcdctl(&[&by_root, "put", "a", "1"])?;
+    etcdctl(&[&format!("--user=ann:{old}"), "get", "a"])?;
+    for (name, password) in [("ann", wrong), ("nobody", nobody)] {
+        assert!(
+            etcdctl(&[&format!("--user={name}:{password}"), "get", "a"]).is_err(),
+            "{name} was let in with {password}"
+        );
+    }
+    change_password(tools, &server, &by_root, new)?;
+    let mut auth = AuthClient::new(channel(&server).await?);
+    let login = auth.authenticate(AuthenticateRequest { name: "ann".into(), password: new.into() });
+    let token = login.await?.into_inner().token;
+    // A valid token, an invalid one, and a change of users that invalidates all.
+    range_with(&server, &token).await?;
+    let invalid_token = "CanaryToken.9";
+    assert!(range_with(&server, invalid_token).await.is_err(), "a made-up token was taken");
+    etcdctl(&[&by_root, "user", "delete", "ann"])?;
+    let saved = server.directory().join("saved");
+    etcdctl(&[&by_root, "snapshot", "save", &saved.display().to_string()])?;
+    let response = http::request(server.address(), "GET", "/metrics", "").await?;
+    fs::write(server.directory().join("metrics"), response.body)?;
+    let response = http::request(server.address(), "GET", "/debug/vars", "").await?;
+    fs::write(server.directory().join("vars"), response.body)?;
+    server.stop().await?;
+    server.launch().await?;
+    server.stop().await?;
 
-        let mut searched = 0;
-        for file in files(server.directory())? {
-            let content = fs::read(&file).map_err(text)?;
-            // Most of a log file is preallocated, and would take long to search.
-            let mut bytes = &content[..];
-            while let Some(rest) = bytes.strip_suffix(&[0; 4096]) {
-                bytes = rest;
-            }
-            let has = |secret: &str| bytes.windows(secret.len()).any(|window| window == secret.as_bytes());
-            if let Some(found) = PASSWORDS.iter().find(|password| has(password)) {
-                return Err(format!("{} has {found}", file.display()));
-            }
-            // Members replicate tokens through the raft log, so that all members accept them.
-            let is_wal = file.extension().is_some_and(|extension| extension == "wal");
-            if [token.as_str(), invalid_token].iter().any(|token| has(token)) && !is_wal {
-                return Err(format!("{} has a token", file.display()));
-            }
-            searched += content.len();
+    let mut searched = 0;
+    for file in files(server.directory())? {
+        let content = fs::read(&file)?;
+        // Most of a log file is preallocated, and would take long to search.
+        let mut bytes = &content[..];
+        while let Some(rest) = bytes.strip_suffix(&[0; 4096]) {
+            bytes = rest;
         }
-        // The log, the store, the raft log, the snapshot and the metrics together are larger than that.
-        if searched > 100_000 { Ok(()) } else { Err(format!("only {searched} bytes were found to search")) }
-    })
+        let has = |secret: &str| bytes.windows(secret.len()).any(|window| window == secret.as_bytes());
+        if let Some(found) = PASSWORDS.iter().find(|password| has(password)) {
+            panic!("{} has {found}", file.display());
+        }
+        // Members replicate tokens through the raft log, so that all members accept them.
+        let is_wal = file.extension().is_some_and(|extension| extension == "wal");
+        assert!(
+            !([token.as_str(), invalid_token].iter().any(|token| has(token)) && !is_wal),
+            "{} has a token",
+            file.display()
+        );
+        searched += content.len();
+    }
+    // The log, the store, the raft log, the snapshot and the metrics together are larger than that.
+    assert!(searched > 100_000, "only {searched} bytes were found to search");
+    Ok(())
 }
 
-fn short_passwords(tools: &Tools) -> Result<(), String> {
-    trial::runtime()?.block_on(async {
-        let flags = ["--auth-min-password-length=8", "--bcrypt-cost=4"].map(str::to_owned);
-        let server = Server::start(&tools.ours, &flags).await?;
-        let mut auth = AuthClient::new(channel(&server).await?);
-        let add = |name: &str, password: &str, no_password| AuthUserAddRequest {
-            name: name.into(),
-            password: password.into(),
-            options: Some(UserAddOptions { no_password }),
-            ..Default::default()
-        };
-        let change = |password: &str| AuthUserChangePasswordRequest {
-            name: "long".into(),
-            password: password.into(),
-            ..Default::default()
-        };
-        // The limit is in characters, not in bytes.
-        auth.user_add(add("long", "\u{5bc6}\u{78bc}345678", false)).await.map_err(text)?;
-        auth.user_add(add("none", "", true)).await.map_err(text)?;
-        auth.user_change_password(change("87654321")).await.map_err(text)?;
-        let refusals = [
-            auth.user_add(add("short", "1234567", false)).await.err(),
-            auth.user_add(add("empty", "", false)).await.err(),
-            auth.user_change_password(change("\u{5bc6}\u{78bc}34567")).await.err(),
-            auth.user_change_password(change("")).await.err(),
-        ];
-        for refusal in refusals {
-            let refusal = refusal.ok_or("a short password was taken")?;
-            let expected =
-                "etcdserver: the password has fewer than 8 characters (--auth-min-password-length)";
-            if (refusal.code(), refusal.message()) != (Code::InvalidArgument, expected) {
-                return Err(text(refusal));
-            }
-        }
-        Ok(())
-    })
+async fn short_passwords(tools: &Tools) -> TrialResult {
+    let flags = ["--auth-min-password-length=8", "--bcrypt-cost=4"].map(str::to_owned);
+    let server = Server::start(&tools.ours, &flags).await?;
+    let mut auth = AuthClient::new(channel(&server).await?);
+    let add = |name: &str, password: &str, no_password| AuthUserAddRequest {
+        name: name.into(),
+        password: password.into(),
+        options: Some(UserAddOptions { no_password }),
+        ..Default::default()
+    };
+    let change = |password: &str| AuthUserChangePasswordRequest {
+        name: "long".into(),
+        password: password.into(),
+        ..Default::default()
+    };
+    // The limit is in characters, not in bytes.
+    auth.user_add(add("long", "\u{5bc6}\u{78bc}345678", false)).await?;
+    auth.user_add(add("none", "", true)).await?;
+    auth.user_change_password(change("87654321")).await?;
+    let refusals = [
+        auth.user_add(add("short", "1234567", false)).await.err(),
+        auth.user_add(add("empty", "", false)).await.err(),
+        auth.user_change_password(change("\u{5bc6}\u{78bc}34567")).await.err(),
+        auth.user_change_password(change("")).await.err(),
+    ];
+    for refusal in refusals {
+        let refusal = refusal.ok_or("a short password was taken")?;
+        let expected = "etcdserver: the password has fewer than 8 characters (--auth-min-password-length)";
+        assert_eq!((refusal.code(), refusal.message()), (Code::InvalidArgument, expected));
+    }
+    Ok(())
 }
 
 /// GHSA-vjg6: etcd's log had a wrong reason if a user without a password tried to log in with one.
-fn failed_logins(tools: &Tools) -> Result<(), String> {
-    trial::runtime()?.block_on(async {
-        let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
-        let etcdctl = |words: &[&str]| etcdctl(tools, &server, words);
-        etcdctl(&["user", "add", "root:pw"])?;
-        etcdctl(&["user", "add", "machine", "--no-password"])?;
-        etcdctl(&["user", "grant-role", "root", "root"])?;
-        etcdctl(&["auth", "enable"])?;
-        let mut auth = AuthClient::new(channel(&server).await?);
-        let mut lines = server.log_lines().len();
-        for (name, password, reason) in [
-            ("machine", "Canary-6", "auth: authentication failed, password was given for no password user"),
-            ("root", "Canary-7", "etcdserver: authentication failed, invalid user ID or password"),
-            ("stranger", "Canary-8", "etcdserver: authentication failed, invalid user ID or password"),
-        ] {
-            let request = AuthenticateRequest { name: name.into(), password: password.into() };
-            if auth.authenticate(request).await.is_ok() {
-                return Err(format!("{name} was let in"));
-            }
-            let log = server.log_lines();
-            let new = &log[lines..];
-            lines = log.len();
-            let is_expected = |line: &&String| {
-                [name, reason, "invalid authentication was requested"].iter().all(|word| line.contains(word))
-            };
-            if new.iter().filter(is_expected).count() != 1 || new.iter().any(|line| line.contains(password)) {
-                return Err(format!("{name}: {new:?}"));
-            }
-        }
-        Ok(())
-    })
+async fn failed_logins(tools: &Tools) -> TrialResult {
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+    let etcdctl = |words: &[&str]| etcdctl(tools, &server, words);
+    etcdctl(&["user", "add", "root:pw"])?;
+    etcdctl(&["user", "add", "machine", "--no-password"])?;
+    etcdctl(&["user", "grant-role", "root", "root"])?;
+    etcdctl(&["auth", "enable"])?;
+    let mut auth = AuthClient::new(channel(&server).await?);
+    let mut lines = server.log_lines().len();
+    for (name, password, reason) in [
+        ("machine", "Canary-6", "auth: authentication failed, password was given for no password user"),
+        ("root", "Canary-7", "etcdserver: authentication failed, invalid user ID or password"),
+        ("stranger", "Canary-8", "etcdserver: authentication failed, invalid user ID or password"),
+    ] {
+        let request = AuthenticateRequest { name: name.into(), password: password.into() };
+        assert!(auth.authenticate(request).await.is_err(), "{name} was let in");
+        let log = server.log_lines();
+        let new = &log[lines..];
+        lines = log.len();
+        let is_expected = |line: &&String| {
+            [name, reason, "invalid authentication was requested"].iter().all(|word| line.contains(word))
+        };
+        assert_eq!(new.iter().filter(is_expected).count(), 1, "{name}: {new:?}");
+        assert!(!new.iter().any(|line| line.contains(password)), "{name}: {new:?}");
+    }
+    Ok(())
 }
 
 /// Starts a server whose root has the password `new`.
-async fn with_root(tools: &Tools) -> Result<(Server, AuthClient<Channel>), String> {
+async fn with_root(tools: &Tools) -> TrialResult<(Server, AuthClient<Channel>)> {
     let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
     etcdctl(tools, &server, &["user", "add", "root:new"])?;
     etcdctl(tools, &server, &["auth", "enable"])?;
@@ -224,93 +211,83 @@ async fn login_errors(auth: &AuthClient<Channel>, passwords: impl Iterator<Item 
 }
 
 /// A job with an old password keeps nobody out. Guesses do, and both the error and the log say why.
-fn login_limit(tools: &Tools) -> Result<(), String> {
-    trial::runtime()?.block_on(async {
-        let (server, auth) = with_root(tools).await?;
-        let errors = login_errors(&auth, repeat_n("old".to_owned(), 100)).await;
-        if errors != ["etcdserver: authentication failed, invalid user ID or password"; 100] {
-            return Err(format!("the old password gets {errors:?}"));
-        }
-        etcdctl(tools, &server, &["--user=root:new", "get", "k"])?;
-        let limit = "the limit of 5 wrong passwords for this user from this address is reached";
-        let errors = login_errors(&auth, (0..20).map(|guess| format!("guess{guess}"))).await;
-        if errors.iter().any(|error| error.contains(limit)) && server.has_logged(limit) {
-            Ok(())
-        } else {
-            Err(format!("guesses get {errors:?}; the log ends with\n{}", server.log_end()))
-        }
-    })
+async fn login_limit(tools: &Tools) -> TrialResult {
+    let (server, auth) = with_root(tools).await?;
+    let errors = login_errors(&auth, repeat_n("old".to_owned(), 100)).await;
+    assert_eq!(
+        errors, ["etcdserver: authentication failed, invalid user ID or password"; 100],
+        "the old password gets {errors:?}"
+    );
+    etcdctl(tools, &server, &["--user=root:new", "get", "k"])?;
+    let limit = "the limit of 5 wrong passwords for this user from this address is reached";
+    let errors = login_errors(&auth, (0..20).map(|guess| format!("guess{guess}"))).await;
+    assert!(
+        errors.iter().any(|error| error.contains(limit)) && server.has_logged(limit),
+        "guesses get {errors:?}; the log ends with\n{}",
+        server.log_end()
+    );
+    Ok(())
 }
 
 /// After an outage, all clients log in at once, and those of a proxy from one address.
-fn many_logins(tools: &Tools) -> Result<(), String> {
-    trial::runtime()?.block_on(async {
-        let (_server, auth) = with_root(tools).await?;
-        let errors = login_errors(&auth, repeat_n("new".to_owned(), 500)).await;
-        match errors.first() {
-            None => Ok(()),
-            Some(error) => Err(format!("{} logins failed: {error}", errors.len())),
-        }
-    })
+async fn many_logins(tools: &Tools) -> TrialResult {
+    let (_server, auth) = with_root(tools).await?;
+    let errors = login_errors(&auth, repeat_n("new".to_owned(), 500)).await;
+    match errors.first() {
+        None => Ok(()),
+        Some(error) => panic!("{} logins failed: {error}", errors.len()),
+    }
 }
 
-fn change_password(tools: &Tools, server: &Server, by_root: &str, password: &str) -> Result<(), String> {
+fn change_password(tools: &Tools, server: &Server, by_root: &str, password: &str) -> TrialResult {
     use std::io::Write;
     let mut child = Command::new(&tools.etcdctl)
         .arg(format!("--endpoints={}", server.endpoint()))
         .args([by_root, "user", "passwd", "ann", "--interactive=false"])
         .stdin(std::process::Stdio::piped())
         .stdout(std::process::Stdio::null())
-        .spawn()
-        .map_err(text)?;
+        .spawn()?;
     let mut stdin = child.stdin.take().ok_or("no standard input")?;
-    writeln!(stdin, "{password}").map_err(text)?;
+    writeln!(stdin, "{password}")?;
     drop(stdin);
-    if child.wait().map_err(text)?.success() { Ok(()) } else { Err("the password was not changed".into()) }
+    assert!(child.wait()?.success(), "the password was not changed");
+    Ok(())
 }
 
 /// All files below a directory.
-fn files(directory: &Path) -> Result<Vec<PathBuf>, String> {
+fn files(directory: &Path) -> TrialResult<Vec<PathBuf>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(directory).map_err(text)? {
-        let path = entry.map_err(text)?.path();
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
         if path.is_dir() { found.extend(files(&path)?) } else { found.push(path) }
     }
     Ok(found)
 }
 
-fn large_bodies(tools: &Tools) -> Result<(), String> {
-    trial::runtime()?.block_on(async {
-        let server = Server::start(&tools.ours, &[]).await?;
-        let peer = server.ports.at(server.ports.peer);
-        let large = "x".repeat((64 << 10) + 1);
-        for (method, path) in [("POST", "/leases"), ("POST", "/leases/internal"), ("GET", "/members/hashkv")]
-        {
-            let response = http::request(peer, method, path, &large).await.map_err(text)?;
-            if !response.status.starts_with("413") {
-                return Err(format!("{path}: {}", response.status));
-            }
-        }
-        Ok(())
-    })
+async fn large_bodies(tools: &Tools) -> TrialResult {
+    let server = Server::start(&tools.ours, &[]).await?;
+    let peer = server.ports.at(server.ports.peer);
+    let large = "x".repeat((64 << 10) + 1);
+    for (method, path) in [("POST", "/leases"), ("POST", "/leases/internal"), ("GET", "/members/hashkv")] {
+        let response = http::request(peer, method, path, &large).await?;
+        assert!(response.status.starts_with("413"), "{path}: {}", response.status);
+    }
+    Ok(())
 }
 
 /// A proxy that checks the path would not recognize one without its slash, so the server must not accept it.
-fn path_without_slash(tools: &Tools) -> Result<(), String> {
-    trial::runtime()?.block_on(async {
-        let server = Server::start(&tools.ours, &[]).await?;
-        let succeeded = raw_call(&server, "etcdserverpb.KV/Put").await?;
-        if succeeded {
-            return Err("a path without a slash was answered like any other".into());
-        }
-        let mut kv = KvClient::new(channel(&server).await?);
-        let found = kv.range(range()).await.map_err(text)?.into_inner();
-        if found.kvs.is_empty() { Ok(()) } else { Err("a path without a slash was carried out".into()) }
-    })
+async fn path_without_slash(tools: &Tools) -> TrialResult {
+    let server = Server::start(&tools.ours, &[]).await?;
+    let succeeded = raw_call(&server, "etcdserverpb.KV/Put").await?;
+    assert!(!succeeded, "a path without a slash was answered like any other");
+    let mut kv = KvClient::new(channel(&server).await?);
+    let found = kv.range(range()).await?.into_inner();
+    assert!(found.kvs.is_empty(), "a path without a slash was carried out");
+    Ok(())
 }
 
 /// Puts the key `k` with a request that has this path. Returns whether it succeeded.
-async fn raw_call(server: &Server, path: &str) -> Result<bool, String> {
+async fn raw_call(server: &Server, path: &str) -> TrialResult<bool> {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
         let mut frame = (payload.len() as u32).to_be_bytes()[1..].to_vec();
@@ -331,8 +308,8 @@ async fn raw_call(server: &Server, path: &str) -> Result<bool, String> {
     bytes.extend(frame(1, 4, 1, &block));
     // A PutRequest with the key `k`.
     bytes.extend(frame(0, 1, 1, b"\0\0\0\0\x03\x0a\x01k"));
-    let mut stream = tokio::net::TcpStream::connect(server.address()).await.map_err(text)?;
-    stream.write_all(&bytes).await.map_err(text)?;
+    let mut stream = tokio::net::TcpStream::connect(server.address()).await?;
+    stream.write_all(&bytes).await?;
     loop {
         let mut head = [0; 9];
         if stream.read_exact(&mut head).await.is_err() {
@@ -340,7 +317,7 @@ async fn raw_call(server: &Server, path: &str) -> Result<bool, String> {
         }
         let [a, b, c, kind, flags, _, _, _, id] = head;
         let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
-        stream.read_exact(&mut payload).await.map_err(text)?;
+        stream.read_exact(&mut payload).await?;
         match (kind, id) {
             // Only a successful response has a message. Otherwise there is a reset, a GOAWAY frame, or a
             // status in the headers.
@@ -353,28 +330,26 @@ async fn raw_call(server: &Server, path: &str) -> Result<bool, String> {
 }
 
 /// Sends metadata with invalid values, which must not appear as labels of metrics.
-fn invalid_metadata(tools: &Tools) -> Result<(), String> {
-    trial::runtime()?.block_on(async {
-        let server = Server::start(&tools.ours, &[]).await?;
-        let mut kv = KvClient::new(channel(&server).await?);
-        for number in 0..500_u32 {
-            let mut call = tonic::Request::new(range());
-            for name in ["client-api-version", "token", "authorization", "hasleader", "grpcgateway-accept"] {
-                let bytes = [&[0xff, 0xfe, 0xc0][..], number.to_string().as_bytes()].concat();
-                // These header values are not UTF-8. The client does not check them.
-                let value = MetadataValue::try_from(&bytes[..]).map_err(text)?;
-                call.metadata_mut().insert(name, value);
-            }
-            kv.range(call).await.map_err(text)?;
+async fn invalid_metadata(tools: &Tools) -> TrialResult {
+    let server = Server::start(&tools.ours, &[]).await?;
+    let mut kv = KvClient::new(channel(&server).await?);
+    for number in 0..500_u32 {
+        let mut call = tonic::Request::new(range());
+        for name in ["client-api-version", "token", "authorization", "hasleader", "grpcgateway-accept"] {
+            let bytes = [&[0xff, 0xfe, 0xc0][..], number.to_string().as_bytes()].concat();
+            // These header values are not UTF-8. The client does not check them.
+            let value = MetadataValue::try_from(&bytes[..])?;
+            call.metadata_mut().insert(name, value);
         }
-        let response = http::request(server.address(), "GET", "/metrics", "").await.map_err(text)?;
-        let response = String::from_utf8(response.body).map_err(text)?;
-        let series = response.lines().filter(|line| line.starts_with("etcd_server_client_requests_total"));
-        match series.count() {
-            ..=102 => Ok(()),
-            count => Err(format!("{count} series")),
-        }
-    })
+        kv.range(call).await?;
+    }
+    let response = http::request(server.address(), "GET", "/metrics", "").await?;
+    let response = String::from_utf8(response.body)?;
+    let series = response.lines().filter(|line| line.starts_with("etcd_server_client_requests_total"));
+    match series.count() {
+        ..=102 => Ok(()),
+        count => panic!("{count} series"),
+    }
 }
 
 fn range() -> RangeRequest {
@@ -404,8 +379,4 @@ fn etcdctl(tools: &Tools, server: &Server, words: &[&str]) -> Result<String, Str
     } else {
         Err(format!("{words:?}: {}", String::from_utf8_lossy(&output.stderr)))
     }
-}
-
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
 }

@@ -1,7 +1,7 @@
 //! A proxy carries the calls of many clients on one connection, and so comes nearest to the limits on
 //! requests, watchers and backups. It is served.
 
-use conformance::trial::{self, Trial};
+use conformance::trial::{Trial, TrialResult};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use grpc::etcdserverpb::kv_client::KvClient;
@@ -16,25 +16,25 @@ use tonic::transport::{Channel, Endpoint};
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("honest_proxy_writes_and_reads_many_of_the_largest_values", |tools| {
-            with_channel(tools, largest_values)
+        Trial::new("honest_proxy_writes_and_reads_many_of_the_largest_values", async |tools| {
+            with_channel(tools, largest_values).await
         }),
-        Trial::old("honest_proxy_has_all_watchers_on_one_stream", |tools| with_channel(tools, watchers)),
-        Trial::old("honest_proxy_requests_more_backups_than_there_are_threads", |tools| {
-            with_channel(tools, backups)
+        Trial::new("honest_proxy_has_all_watchers_on_one_stream", async |tools| {
+            with_channel(tools, watchers).await
+        }),
+        Trial::new("honest_proxy_requests_more_backups_than_there_are_threads", async |tools| {
+            with_channel(tools, backups).await
         }),
     ]
 }
 
-fn with_channel(tools: &Tools, work: impl AsyncFn(Channel) -> Result<(), Status>) -> Result<(), String> {
-    trial::runtime()?.block_on(async {
-        let server = Server::start(&tools.ours, &[]).await?;
-        let endpoint = Endpoint::from_shared(format!("http://{}", server.address()));
-        // With a smaller window, this client's own library would close the connection because of many small
-        // frames.
-        let endpoint = endpoint.expect("an address makes a URL").initial_connection_window_size(1 << 30);
-        work(endpoint.connect_lazy()).await.map_err(|error| error.to_string())
-    })
+async fn with_channel(tools: &Tools, work: impl AsyncFn(Channel) -> TrialResult) -> TrialResult {
+    let server = Server::start(&tools.ours, &[]).await?;
+    let endpoint = Endpoint::from_shared(format!("http://{}", server.address()));
+    // With a smaller window, this client's own library would close the connection because of many small
+    // frames.
+    let endpoint = endpoint.expect("an address makes a URL").initial_connection_window_size(1 << 30);
+    work(endpoint.connect_lazy()).await
 }
 
 /// Nearly `--max-request-bytes`.
@@ -47,7 +47,7 @@ async fn put(channel: &Channel, value_bytes: usize) -> Result<(), Status> {
 
 /// The writes are more than the window of the connection, and the reads more than a caller's memory for
 /// responses.
-async fn largest_values(channel: Channel) -> Result<(), Status> {
+async fn largest_values(channel: Channel) -> TrialResult {
     try_join_all((0..16).map(|_| put(&channel, VALUE_BYTES))).await?;
     let get = async |_| {
         let range = RangeRequest { key: "k".into(), ..RangeRequest::default() };
@@ -59,7 +59,7 @@ async fn largest_values(channel: Channel) -> Result<(), Status> {
 }
 
 /// One event for all of them is far more than the responses that may be pending on a stream.
-async fn watchers(channel: Channel) -> Result<(), Status> {
+async fn watchers(channel: Channel) -> TrialResult {
     const WATCHERS: usize = 100_000;
     let create = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
@@ -80,7 +80,7 @@ async fn watchers(channel: Channel) -> Result<(), Status> {
     Ok(())
 }
 
-async fn backups(channel: Channel) -> Result<(), Status> {
+async fn backups(channel: Channel) -> TrialResult {
     put(&channel, VALUE_BYTES).await?;
     let backup = async |_| {
         let pieces = MaintenanceClient::new(channel.clone()).snapshot(SnapshotRequest {}).await?;

@@ -3,17 +3,18 @@
 mod compaction;
 mod prefix_quota;
 
-use std::error::Error;
 use std::net::SocketAddr;
 
+use compaction::*;
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::command::etcdctl;
 use conformance::grpc_client::channel;
 use conformance::login::User;
-use conformance::trial::{self, Trial};
+use conformance::trial::{Trial, TrialResult};
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
+use prefix_quota::*;
 use proto::etcdserverpb::{PutRequest, StatusRequest};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -23,18 +24,10 @@ use testkit::server::Server;
 use testkit::tools::Tools;
 use tonic::{Code, Status};
 
-use compaction::*;
-use prefix_quota::*;
-
-type Outcome<T = ()> = Result<T, Box<dyn Error>>;
-
 pub(crate) fn trials() -> Vec<Trial> {
     macro_rules! trial {
         ($work:ident) => {
-            Trial::old(stringify!($work), |tools: &Tools| {
-                let outcome = trial::runtime()?.block_on($work(&tools.with_our_tools()));
-                outcome.map_err(|error| error.to_string())
-            })
+            Trial::new(stringify!($work), async |tools| $work(&tools.with_our_tools()).await)
         };
     }
     vec![
@@ -54,12 +47,12 @@ pub(crate) fn trials() -> Vec<Trial> {
     ]
 }
 
-async fn start(tools: &Tools, flags: &[&str]) -> Result<Server, String> {
-    Server::start(&tools.ours, &Vec::from_iter(flags.iter().map(ToString::to_string))).await
+async fn start(tools: &Tools, flags: &[&str]) -> TrialResult<Server> {
+    Ok(Server::start(&tools.ours, &Vec::from_iter(flags.iter().map(ToString::to_string))).await?)
 }
 
 /// Starts three members, the first `ours` of which run Keelson. Some get a flag. Member 0 leads.
-async fn start_cluster(tools: &Tools, ours: usize, flags: &[(usize, &str)]) -> Outcome<Cluster> {
+async fn start_cluster(tools: &Tools, ours: usize, flags: &[(usize, &str)]) -> TrialResult<Cluster> {
     let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(ours), &[]).await?;
     for &(number, flag) in flags {
         cluster.stop(number).await?;
@@ -81,12 +74,13 @@ async fn put(at: SocketAddr, key: &str, value_bytes: usize) -> Result<(), Status
     KvClient::new(channel(at)).put(put_request(key, value_bytes)).await.map(drop)
 }
 
-async fn put_eventually(at: SocketAddr, key: &str, value_bytes: usize) -> Result<(), String> {
-    eventually("a put passes", async || put(at, key, value_bytes).await.map_err(|it| it.to_string())).await
+async fn put_eventually(at: SocketAddr, key: &str, value_bytes: usize) -> TrialResult {
+    eventually("a put passes", async || put(at, key, value_bytes).await.map_err(|it| it.to_string())).await?;
+    Ok(())
 }
 
 /// Waits for a line of the log that has all `texts`, and returns its fields.
-async fn logged(server: &Server, texts: &[&str]) -> Outcome<Value> {
+async fn logged(server: &Server, texts: &[&str]) -> TrialResult<Value> {
     let find = async || {
         let mut lines = server.log_lines().into_iter();
         lines.find(|line| texts.iter().all(|text| line.contains(text))).ok_or_else(|| server.log_end())
@@ -99,14 +93,14 @@ async fn run(tools: &Tools, at: SocketAddr, command: &str) -> Result<String, Str
 }
 
 /// Turns authentication on, with root and a user `guest` who may do nothing.
-async fn enable_auth(tools: &Tools, at: SocketAddr) -> Outcome {
+async fn enable_auth(tools: &Tools, at: SocketAddr) -> TrialResult {
     for command in ["user add root:pw", "user add guest:pw", "user grant-role root root", "auth enable"] {
         run(tools, at, command).await?;
     }
     Ok(())
 }
 
-async fn slow_requests_are_logged_with_address_and_user(tools: &Tools) -> Outcome {
+async fn slow_requests_are_logged_with_address_and_user(tools: &Tools) -> TrialResult {
     let server = start(tools, &["--warning-unary-request-duration=1ns", "--bcrypt-cost=4"]).await?;
     enable_auth(tools, server.address()).await?;
     for command in ["put k v", "get k", "lease grant 60"] {
@@ -122,7 +116,7 @@ async fn slow_requests_are_logged_with_address_and_user(tools: &Tools) -> Outcom
     Ok(())
 }
 
-async fn large_forbidden_put_is_refused_before_the_log(tools: &Tools) -> Outcome {
+async fn large_forbidden_put_is_refused_before_the_log(tools: &Tools) -> TrialResult {
     let server = start(tools, &["--bcrypt-cost=4"]).await?;
     let at = server.address();
     enable_auth(tools, at).await?;

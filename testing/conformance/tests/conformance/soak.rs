@@ -10,11 +10,12 @@ mod load;
 use std::path::Path;
 use std::time::Duration;
 
-use conformance::command::{etcdctl, run_on_thread};
+use conformance::command::{etcdctl, member_flags, run_on_thread};
 use conformance::grpc_client::channel;
 use conformance::login::User;
-use conformance::trial::{self, Trial};
+use conformance::trial::{self, Trial, TrialResult, text};
 use grpc::etcdserverpb::kv_client::KvClient;
+use load::Load;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use testkit::certificates::{self, Authority, Template};
 use testkit::eventually;
@@ -22,29 +23,22 @@ use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 
-use crate::archive::member_flags;
-use load::Load;
-
 /// Leases, tokens and history last for this part of the run, so that the first quarter suffices to fill up.
 const LIFETIMES_PER_RUN: u64 = 60;
 const LIFETIME_SECS_MIN: u64 = 10;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let mut trials = vec![Trial::old("growth_is_told_from_warming_up", |_: &Tools| growth::check_examples())];
+    let mut trials = vec![Trial::new("growth_is_told_from_warming_up", async |_| growth::check_examples())];
     if let secs @ 1.. = trial::number("KEELSON_SOAK_SECONDS", 0) {
-        trials.push(Trial::old("nothing_grows_and_the_archive_restores", move |tools: &Tools| {
-            trial::runtime()?.block_on(soak(&tools.with_our_tools(), secs as u64))
+        trials.push(Trial::new("nothing_grows_and_the_archive_restores", async move |tools| {
+            soak(&tools.with_our_tools(), secs as u64).await
         }));
     }
     trials
 }
 
-fn text(error: impl ToString) -> String {
-    error.to_string()
-}
-
-async fn soak(tools: &Tools, secs: u64) -> Result<(), String> {
-    let directory = tempfile::tempdir().map_err(text)?;
+async fn soak(tools: &Tools, secs: u64) -> TrialResult {
+    let directory = tempfile::tempdir()?;
     let archive = format!("file://{}/archive", directory.path().display());
     let lifetime_secs = LIFETIME_SECS_MIN.max(secs / LIFETIMES_PER_RUN);
     let mut flags = make_certificates(directory.path())?;
@@ -58,7 +52,7 @@ async fn soak(tools: &Tools, secs: u64) -> Result<(), String> {
 
     let load = Load::new(&members, directory.path().join("ca.pem"), lifetime_secs)?;
     let samples = tokio::select! {
-        error = load.run() => return Err(error),
+        error = load.run() => return Err(error.into()),
         samples = growth::sample(&members, Duration::from_secs(secs)) => samples?,
     };
 
@@ -68,7 +62,7 @@ async fn soak(tools: &Tools, secs: u64) -> Result<(), String> {
 }
 
 /// Returns the flags with which a member uses the new certificates.
-fn make_certificates(directory: &Path) -> Result<Vec<String>, String> {
+fn make_certificates(directory: &Path) -> TrialResult<Vec<String>> {
     let authority = Authority::new("ca")?;
     certificates::write(&directory.join("ca.pem"), authority.pem())?;
     authority.sign(&Template::new("member", 1))?.write(directory, "member")?;
@@ -83,7 +77,7 @@ fn make_certificates(directory: &Path) -> Result<Vec<String>, String> {
     Ok(files.map(|(flag, name)| format!("--{flag}={}", directory.join(name).display())).to_vec())
 }
 
-async fn start_members(tools: &Tools, flags: &[String]) -> Result<Vec<Server>, String> {
+async fn start_members(tools: &Tools, flags: &[String]) -> TrialResult<Vec<Server>> {
     let all = ["m1", "m2", "m3"].map(|name| (name, Ports::free()));
     let peer_url = |ports: Ports| format!("https://{}", ports.at(ports.peer));
     let cluster = all.map(|(name, ports)| format!("{name}={}", peer_url(ports))).join(",");
@@ -107,7 +101,7 @@ async fn start_members(tools: &Tools, flags: &[String]) -> Result<Vec<Server>, S
     Ok(members)
 }
 
-async fn compare_with_restore(tools: &Tools, member: &Server, archive: &str) -> Result<(), String> {
+async fn compare_with_restore(tools: &Tools, member: &Server, archive: &str) -> TrialResult {
     let expected = eventually("the keys are read", async || all_keys(member, 0).await).await?;
     let revision = expected.header.ok_or("the response has no header")?.revision;
     let check = ["--user=root:pw", "archive", "check"];
@@ -126,12 +120,17 @@ async fn compare_with_restore(tools: &Tools, member: &Server, archive: &str) -> 
 
     // Leases expire in the restored member too, so read at the same revision.
     let found = all_keys(&restored, revision).await?;
-    if found.kvs.is_empty() || found.kvs != expected.kvs {
-        return Err(format!(
-            "the {} restored keys differ from the {} of the cluster",
-            found.count, expected.count
-        ));
-    }
+    assert!(
+        !found.kvs.is_empty(),
+        "the {} restored keys differ from the {} of the cluster",
+        found.count,
+        expected.count
+    );
+    assert_eq!(
+        found.kvs, expected.kvs,
+        "the {} restored keys differ from the {} of the cluster",
+        found.count, expected.count
+    );
     println!("the archive restores all {} keys of revision {revision}", found.count);
     Ok(())
 }

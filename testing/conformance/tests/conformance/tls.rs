@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use conformance::trial::{self, Trial};
+use conformance::trial::{Trial, TrialResult, text};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use testkit::certificates::{self, Authority, Template};
 use testkit::eventually;
@@ -31,32 +31,28 @@ pub(crate) fn trials() -> Vec<Trial> {
         ("listeners_respect_the_maximum_tls_version", Variant::MaxVersion),
         ("listeners_respect_the_cipher_suites", Variant::CipherSuite),
     ] {
-        trials.extend(Trial::on_both(name, move |tools, binary| listeners::check(tools, binary, variant)));
+        trials.extend(Trial::on_each(name, async move |tools, binary| {
+            listeners::check(tools, binary, variant).await
+        }));
     }
-    trials.extend(Trial::on_both("mutual_tls_works_between_members_and_clients", check_mutual_tls));
-    trials.extend(Trial::on_both("auto_tls_works_between_members", check_auto_tls));
-    trials.extend(Trial::on_both("clients_connect_through_unix_sockets", check_unix_sockets));
+    trials.extend(Trial::on_each("mutual_tls_works_between_members_and_clients", check_mutual_tls));
+    trials.extend(Trial::on_each("auto_tls_works_between_members", check_auto_tls));
+    trials.extend(Trial::on_each("clients_connect_through_unix_sockets", check_unix_sockets));
     trials.extend([
-        Trial::old("certificate_rotation_accepts_exactly_the_valid_clients", |tools| {
-            trial::runtime()?.block_on(rotation::check_server_rotation(tools))
+        Trial::new("certificate_rotation_accepts_exactly_the_valid_clients", rotation::check_server_rotation),
+        Trial::new("cluster_keeps_working_during_certificate_rotation", async |tools| {
+            rotation::check_cluster_rotation(tools, 7).await
         }),
-        Trial::old("cluster_keeps_working_during_certificate_rotation", |tools| {
-            trial::runtime()?.block_on(rotation::check_cluster_rotation(tools, 7))
-        }),
-        Trial::old("failed_handshakes_are_logged_up_to_a_rate_limit", |tools| {
-            trial::runtime()?.block_on(rotation::check_handshake_log(tools))
-        }),
-        Trial::old("certificate_expiry_is_announced", |tools| {
-            trial::runtime()?.block_on(expiry::check(tools))
-        }),
-        Trial::old("server_works_with_access_to_its_own_files_only", own_files::check),
+        Trial::new("failed_handshakes_are_logged_up_to_a_rate_limit", rotation::check_handshake_log),
+        Trial::new("certificate_expiry_is_announced", expiry::check),
+        Trial::new("server_works_with_access_to_its_own_files_only", own_files::check),
     ]);
     trials
 }
 
 /// Starts two of our members and a third one, with separate certificates for members and clients.
-fn check_mutual_tls(tools: &Tools, third: &Path) -> Result<(), String> {
-    let directory = tempfile::tempdir().map_err(text)?;
+async fn check_mutual_tls(tools: &Tools, third: &Path) -> TrialResult {
+    let directory = tempfile::tempdir()?;
     let authority = Authority::new("ours")?;
     certificates::write(&directory.path().join("ca.pem"), authority.pem())?;
     for (serial, file, name, purposes) in [
@@ -86,30 +82,28 @@ fn check_mutual_tls(tools: &Tools, third: &Path) -> Result<(), String> {
     let without_certificate = [file_flag("cacert", "ca.pem")];
     let with_certificate =
         [file_flag("cacert", "ca.pem"), file_flag("cert", "root.pem"), file_flag("key", "root.key")];
-    trial::runtime()?.block_on(async {
-        let members = start([&tools.ours, &tools.ours, third], &flags).await?;
-        write_through_each(tools, &members, &with_certificate)?;
-        for member in &members {
-            if etcdctl(tools, member, &without_certificate, &["get", "k"]).is_ok() {
-                return Err(format!("{} has let in a client without a certificate", member.name()));
-            }
-        }
-        Ok(())
-    })
+    let members = start([&tools.ours, &tools.ours, third], &flags).await?;
+    write_through_each(tools, &members, &with_certificate)?;
+    for member in &members {
+        assert!(
+            etcdctl(tools, member, &without_certificate, &["get", "k"]).is_err(),
+            "{} has let in a client without a certificate",
+            member.name()
+        );
+    }
+    Ok(())
 }
 
-fn check_auto_tls(tools: &Tools, third: &Path) -> Result<(), String> {
+async fn check_auto_tls(tools: &Tools, third: &Path) -> TrialResult {
     let flags = ["--auto-tls".to_owned(), "--peer-auto-tls".to_owned()];
     let insecure = ["--insecure-skip-tls-verify".into(), "--insecure-transport=false".into()];
-    trial::runtime()?.block_on(async {
-        let members = start([&tools.ours, &tools.ours, third], &flags).await?;
-        write_through_each(tools, &members, &insecure)
-    })
+    let members = start([&tools.ours, &tools.ours, third], &flags).await?;
+    write_through_each(tools, &members, &insecure)
 }
 
 /// Connects through Unix sockets, with and without TLS.
-fn check_unix_sockets(tools: &Tools, binary: &Path) -> Result<(), String> {
-    let directory = tempfile::tempdir().map_err(text)?;
+async fn check_unix_sockets(tools: &Tools, binary: &Path) -> TrialResult {
+    let directory = tempfile::tempdir()?;
     let authority = Authority::new("ours")?;
     certificates::write(&directory.path().join("ca.pem"), authority.pem())?;
     authority.sign(&Template::new("both", 2))?.write(directory.path(), "both")?;
@@ -130,25 +124,20 @@ fn check_unix_sockets(tools: &Tools, binary: &Path) -> Result<(), String> {
         "--client-cert-auth".into(),
     ];
     let mut server = Server::new(binary, &flags, ports, MemberConfig::alone(ports))?;
-    let stopped = trial::runtime()?.block_on(async {
-        server.launch().await?;
-        etcdctl_at(tools, &unix, &[], &["put", "k", "v"])?;
-        let read = etcdctl_at(tools, &unixs, &with_certificate, &["get", "k", "--print-value-only"])?;
-        let refused = etcdctl_at(tools, &unixs, &without_certificate, &["get", "k", "--command-timeout=2s"]);
-        if read.trim() != "v" || refused.is_ok() {
-            return Err(format!("{read:?}, and {refused:?} without a certificate"));
-        }
-        server.stop().await
-    });
-    stopped?;
-    if plain.exists() || with_tls.exists() {
-        return Err("it has left a socket behind".into());
-    }
+    server.launch().await?;
+    etcdctl_at(tools, &unix, &[], &["put", "k", "v"])?;
+    let read = etcdctl_at(tools, &unixs, &with_certificate, &["get", "k", "--print-value-only"])?;
+    assert_eq!(read.trim(), "v");
+    let refused = etcdctl_at(tools, &unixs, &without_certificate, &["get", "k", "--command-timeout=2s"]);
+    assert!(refused.is_err(), "{refused:?} without a certificate");
+    server.stop().await?;
+    assert!(!plain.exists(), "it has left a socket behind");
+    assert!(!with_tls.exists(), "it has left a socket behind");
     Ok(())
 }
 
 /// Starts three members. Clients may connect with or without TLS, members use TLS.
-async fn start(binaries: [&Path; 3], flags: &[String]) -> Result<Vec<Server>, String> {
+async fn start(binaries: [&Path; 3], flags: &[String]) -> TrialResult<Vec<Server>> {
     let ports = [Ports::free(), Ports::free(), Ports::free()];
     let url = |port: u16| format!("https://127.0.0.1:{port}");
     let entry = |(number, ports): (usize, &Ports)| format!("m{number}={}", url(ports.peer));
@@ -178,15 +167,13 @@ async fn start(binaries: [&Path; 3], flags: &[String]) -> Result<Vec<Server>, St
 }
 
 /// Writes through each member, and reads through the next one.
-fn write_through_each(tools: &Tools, members: &[Server], tls: &[String]) -> Result<(), String> {
+fn write_through_each(tools: &Tools, members: &[Server], tls: &[String]) -> TrialResult {
     for (number, member) in members.iter().enumerate() {
         let value = format!("v{number}");
         etcdctl(tools, member, tls, &["put", "k", &value])?;
         let next = &members[(number + 1) % members.len()];
         let read = etcdctl(tools, next, tls, &["get", "k", "--print-value-only"])?;
-        if read.trim() != value {
-            return Err(format!("{} reads {read:?}, not {value:?}", next.name()));
-        }
+        assert_eq!(read.trim(), value, "{} reads {read:?}, not {value:?}", next.name());
     }
     Ok(())
 }
@@ -211,25 +198,22 @@ fn etcdctl_at(tools: &Tools, endpoint: &str, tls: &[String], words: &[&str]) -> 
 }
 
 /// Waits for a line in the log that has all `parts`, and returns it.
-async fn wait_for_line(member: &Server, parts: &[&str]) -> Result<String, String> {
-    eventually(&format!("the log has {parts:?}"), async || {
+async fn wait_for_line(member: &Server, parts: &[&str]) -> TrialResult<String> {
+    Ok(eventually(&format!("the log has {parts:?}"), async || {
         let mut lines = member.log_lines().into_iter();
         lines.find(|line| parts.iter().all(|part| line.contains(part))).ok_or_else(|| member.log_end())
     })
-    .await
+    .await?)
 }
 
 /// Waits until `etcdctl doctor` prints `part`.
-async fn shows_finding(tools: &Tools, member: &Server, part: &str) -> Result<(), String> {
+async fn shows_finding(tools: &Tools, member: &Server, part: &str) -> TrialResult {
     eventually(&format!("doctor prints {part:?}"), async || {
         let mut doctor = Command::new(tools.with_our_tools().etcdctl);
         doctor.args(["doctor", "--write-out=json", "--endpoints", &member.endpoint()]);
         let printed = String::from_utf8_lossy(&doctor.output().map_err(text)?.stdout).into_owned();
         if printed.contains(part) { Ok(()) } else { Err(printed) }
     })
-    .await
-}
-
-fn text(error: impl ToString) -> String {
-    error.to_string()
+    .await?;
+    Ok(())
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use conformance::grpc_client::channel;
-use conformance::trial::{self, Trial};
+use conformance::trial::{Trial, TrialResult};
 use futures_util::StreamExt;
 use grpc::etcdserverpb::kv_client::KvClient;
 use http::{HeaderMap, HeaderValue, Request, Response};
@@ -36,20 +36,16 @@ const CALLER: &str = "b7ad6b7169203331";
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("put_and_range_spans_reach_the_collector", check_spans),
-        Trial::old("burst_of_spans_within_the_limit_is_complete", check_burst),
-        Trial::old("unresponsive_collector_does_not_fail_requests", check_unresponsive_collector),
+        Trial::new("put_and_range_spans_reach_the_collector", check_spans),
+        Trial::new("burst_of_spans_within_the_limit_is_complete", check_burst),
+        Trial::new("unresponsive_collector_does_not_fail_requests", check_unresponsive_collector),
     ]
 }
 
-fn text(error: impl ToString) -> String {
-    error.to_string()
-}
-
 /// Starts a collector. The receiver returns the exports that it gets.
-async fn start_collector() -> Result<(SocketAddr, mpsc::Receiver<ExportTraceServiceRequest>), String> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(text)?;
-    let address = listener.local_addr().map_err(text)?;
+async fn start_collector() -> TrialResult<(SocketAddr, mpsc::Receiver<ExportTraceServiceRequest>)> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let address = listener.local_addr()?;
     let (sender, exports) = mpsc::channel(EXPORTS_MAX);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -116,114 +112,108 @@ fn attribute<'a>(span: &'a Span, name: &str) -> Option<&'a Value> {
     found.value.as_ref()?.value.as_ref()
 }
 
-fn check_spans(tools: &Tools) -> Result<(), String> {
-    trial::runtime()?.block_on(async {
-        let (collector, mut exports) = start_collector().await?;
-        let mut server = Server::start(&tools.ours, &flags(collector, 0)).await?;
-        let mut kv = client(&server);
-        kv.put(put()).await.map_err(text)?;
-        kv.put(traced(put(), false)).await.map_err(text)?;
-        kv.put(traced(put(), true)).await.map_err(text)?;
-        let range = RangeRequest { key: "a key".into(), ..Default::default() };
-        kv.range(traced(range, true)).await.map_err(text)?;
-        // The server sends waiting spans when it stops.
-        server.stop().await?;
-        let mut spans = Vec::new();
-        while spans.len() < 4 {
-            let export = tokio::time::timeout(TIMEOUT, exports.recv()).await;
-            let export = export.map_err(text)?.ok_or("the collector is gone")?;
-            assert!(!hex(&export.encode_to_vec()).contains(&hex(b"a secret")));
-            for part in export.resource_spans {
-                let attributes = part.resource.unwrap_or_default().attributes;
-                let names: Vec<_> = attributes.iter().map(|attribute| attribute.key.as_str()).collect();
-                assert_eq!(names, ["service.name", "service.instance.id"]);
-                spans.extend(part.scope_spans.into_iter().flat_map(|scope| scope.spans));
-            }
+async fn check_spans(tools: &Tools) -> TrialResult {
+    let (collector, mut exports) = start_collector().await?;
+    let mut server = Server::start(&tools.ours, &flags(collector, 0)).await?;
+    let mut kv = client(&server);
+    kv.put(put()).await?;
+    kv.put(traced(put(), false)).await?;
+    kv.put(traced(put(), true)).await?;
+    let range = RangeRequest { key: "a key".into(), ..Default::default() };
+    kv.range(traced(range, true)).await?;
+    // The server sends waiting spans when it stops.
+    server.stop().await?;
+    let mut spans = Vec::new();
+    while spans.len() < 4 {
+        let export = tokio::time::timeout(TIMEOUT, exports.recv()).await;
+        let export = export?.ok_or("the collector is gone")?;
+        assert!(!hex(&export.encode_to_vec()).contains(&hex(b"a secret")));
+        for part in export.resource_spans {
+            let attributes = part.resource.unwrap_or_default().attributes;
+            let names: Vec<_> = attributes.iter().map(|attribute| attribute.key.as_str()).collect();
+            assert_eq!(names, ["service.name", "service.instance.id"]);
+            spans.extend(part.scope_spans.into_iter().flat_map(|scope| scope.spans));
         }
-        assert_eq!(spans.len(), 4, "two calls are kept, with what each did");
-        for (call, inner) in [("etcdserverpb.KV/Put", "put"), ("etcdserverpb.KV/Range", "range")] {
-            let find = |name: &str| {
-                let mut named = spans.iter().filter(|span| span.name == name);
-                named.next().ok_or(format!("no span {name}"))
-            };
-            let (call, inner) = (find(call)?, find(inner)?);
-            assert_eq!(hex(&call.trace_id), TRACE);
-            assert_eq!(hex(&call.parent_span_id), CALLER);
-            let attributes: Vec<_> = call
-                .attributes
-                .iter()
-                .map(|attribute| (attribute.key.as_str(), attribute.value.clone().unwrap_or_default().value))
-                .collect();
-            let text = |text: &str| Some(Value::StringValue(text.to_owned()));
-            let port = i64::from(server.ports.client);
-            assert_eq!(
-                attributes,
-                [
-                    ("rpc.method", text(&call.name)),
-                    ("rpc.system.name", text("grpc")),
-                    ("server.address", text("127.0.0.1")),
-                    ("server.port", Some(Value::IntValue(port))),
-                    ("rpc.response.status_code", text("OK")),
-                ]
-            );
-            assert_eq!(inner.trace_id, call.trace_id);
-            assert_eq!(inner.parent_span_id, call.span_id);
-            assert!(call.start_time_unix_nano <= inner.start_time_unix_nano);
-            assert!(inner.end_time_unix_nano <= call.end_time_unix_nano);
-        }
-        let put = spans.iter().find(|span| span.name == "put").ok_or("no put")?;
-        assert_eq!(attribute(put, "key"), Some(&Value::StringValue("a key".to_owned())));
-        let events: Vec<_> = put.events.iter().map(|event| event.name.as_str()).collect();
-        assert_eq!(events, ["Send raft proposal", "Receive raft result"]);
-        Ok(())
-    })
+    }
+    assert_eq!(spans.len(), 4, "two calls are kept, with what each did");
+    for (call, inner) in [("etcdserverpb.KV/Put", "put"), ("etcdserverpb.KV/Range", "range")] {
+        let find = |name: &str| {
+            let mut named = spans.iter().filter(|span| span.name == name);
+            named.next().ok_or(format!("no span {name}"))
+        };
+        let (call, inner) = (find(call)?, find(inner)?);
+        assert_eq!(hex(&call.trace_id), TRACE);
+        assert_eq!(hex(&call.parent_span_id), CALLER);
+        let attributes: Vec<_> = call
+            .attributes
+            .iter()
+            .map(|attribute| (attribute.key.as_str(), attribute.value.clone().unwrap_or_default().value))
+            .collect();
+        let text = |text: &str| Some(Value::StringValue(text.to_owned()));
+        let port = i64::from(server.ports.client);
+        assert_eq!(
+            attributes,
+            [
+                ("rpc.method", text(&call.name)),
+                ("rpc.system.name", text("grpc")),
+                ("server.address", text("127.0.0.1")),
+                ("server.port", Some(Value::IntValue(port))),
+                ("rpc.response.status_code", text("OK")),
+            ]
+        );
+        assert_eq!(inner.trace_id, call.trace_id);
+        assert_eq!(inner.parent_span_id, call.span_id);
+        assert!(call.start_time_unix_nano <= inner.start_time_unix_nano);
+        assert!(inner.end_time_unix_nano <= call.end_time_unix_nano);
+    }
+    let put = spans.iter().find(|span| span.name == "put").ok_or("no put")?;
+    assert_eq!(attribute(put, "key"), Some(&Value::StringValue("a key".to_owned())));
+    let events: Vec<_> = put.events.iter().map(|event| event.name.as_str()).collect();
+    assert_eq!(events, ["Send raft proposal", "Receive raft result"]);
+    Ok(())
 }
 
 /// Each put has two spans, so the queue holds them all even if the collector takes none meanwhile.
-fn check_burst(tools: &Tools) -> Result<(), String> {
+async fn check_burst(tools: &Tools) -> TrialResult {
     const PUTS: usize = 1000;
-    trial::runtime()?.block_on(async {
-        let (collector, mut exports) = start_collector().await?;
-        let server = Server::start(&tools.ours, &flags(collector, 0)).await?;
-        let (kv, key) = (client(&server), "k".repeat(1024));
-        let puts = futures_util::stream::iter(0..PUTS).map(|_| {
-            let (mut kv, key) = (kv.clone(), key.clone().into());
-            async move { kv.put(traced(PutRequest { key, ..put() }, true)).await }
-        });
-        for response in puts.buffer_unordered(PUTS).collect::<Vec<_>>().await {
-            response.map_err(text)?;
-        }
-        let mut spans = Vec::new();
-        while spans.len() < 2 * PUTS {
-            let export = tokio::time::timeout(TIMEOUT, exports.recv()).await;
-            let export = export.map_err(text)?.ok_or("the collector is gone")?;
-            let scopes = export.resource_spans.into_iter().flat_map(|part| part.scope_spans);
-            spans.extend(scopes.flat_map(|scope| scope.spans));
-        }
-        let whole_key = Value::StringValue(key);
-        let with_key = spans.iter().filter(|span| attribute(span, "key") == Some(&whole_key));
-        assert_eq!(with_key.count(), PUTS);
-        Ok(())
-    })
+    let (collector, mut exports) = start_collector().await?;
+    let server = Server::start(&tools.ours, &flags(collector, 0)).await?;
+    let (kv, key) = (client(&server), "k".repeat(1024));
+    let puts = futures_util::stream::iter(0..PUTS).map(|_| {
+        let (mut kv, key) = (kv.clone(), key.clone().into());
+        async move { kv.put(traced(PutRequest { key, ..put() }, true)).await }
+    });
+    for response in puts.buffer_unordered(PUTS).collect::<Vec<_>>().await {
+        response?;
+    }
+    let mut spans = Vec::new();
+    while spans.len() < 2 * PUTS {
+        let export = tokio::time::timeout(TIMEOUT, exports.recv()).await;
+        let export = export?.ok_or("the collector is gone")?;
+        let scopes = export.resource_spans.into_iter().flat_map(|part| part.scope_spans);
+        spans.extend(scopes.flat_map(|scope| scope.spans));
+    }
+    let whole_key = Value::StringValue(key);
+    let with_key = spans.iter().filter(|span| attribute(span, "key") == Some(&whole_key));
+    assert_eq!(with_key.count(), PUTS);
+    Ok(())
 }
 
-fn check_unresponsive_collector(tools: &Tools) -> Result<(), String> {
-    trial::runtime()?.block_on(async {
-        // This collector accepts connections, but never responds.
-        let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(text)?;
-        let address = silent.local_addr().map_err(text)?;
-        let mut server = Server::start(&tools.ours, &flags(address, 1_000_000)).await?;
-        let kv = client(&server);
-        // More spans than the server's queue holds.
-        let puts = futures_util::stream::iter(0..2000).map(|_| {
-            let mut kv = kv.clone();
-            async move { kv.put(put()).await }
-        });
-        let responses: Vec<_> = puts.buffer_unordered(64).collect().await;
-        for response in responses {
-            response.map_err(text)?;
-        }
-        server.stop().await?;
-        Ok(())
-    })
+async fn check_unresponsive_collector(tools: &Tools) -> TrialResult {
+    // This collector accepts connections, but never responds.
+    let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let address = silent.local_addr()?;
+    let mut server = Server::start(&tools.ours, &flags(address, 1_000_000)).await?;
+    let kv = client(&server);
+    // More spans than the server's queue holds.
+    let puts = futures_util::stream::iter(0..2000).map(|_| {
+        let mut kv = kv.clone();
+        async move { kv.put(put()).await }
+    });
+    let responses: Vec<_> = puts.buffer_unordered(64).collect().await;
+    for response in responses {
+        response?;
+    }
+    server.stop().await?;
+    Ok(())
 }

@@ -9,7 +9,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use conformance::command::{etcdctl, run};
-use conformance::trial::{self, Trial};
+use conformance::trial::{Trial, TrialResult, text};
 use flate2::read::GzDecoder;
 use serde_json::Value;
 use testkit::eventually;
@@ -25,25 +25,23 @@ const WITH_ARCHIVE: [&str; 4] = ["e0dc78a6", "bf17849c", "046bd7d2", "1b4b43ac"]
 
 pub(crate) fn trials() -> Vec<Trial> {
     let data_is_complete = |commit: &'static str| {
-        Trial::old(format!("data_of_release_{commit}_is_complete"), move |tools| {
-            trial::runtime()?.block_on(format_2::check_data(&tools.with_our_tools(), commit))
+        Trial::new(format!("data_of_release_{commit}_is_complete"), async move |tools| {
+            format_2::check_data(&tools.with_our_tools(), commit).await
         })
     };
     let archive_restores = |commit: &'static str| {
         let name = format!("archive_of_release_{commit}_restores_its_end_and_an_earlier_time");
-        Trial::old(name, move |tools| {
-            trial::runtime()?.block_on(format_2::restore_archive(&tools.with_our_tools(), commit))
-        })
+        Trial::new(name, async move |tools| format_2::restore_archive(&tools.with_our_tools(), commit).await)
     };
     let archive_is_continued = |commit: &'static str| {
-        Trial::old(format!("archive_of_release_{commit}_is_continued_without_a_gap"), move |tools| {
-            trial::runtime()?.block_on(format_2::continue_archive(&tools.with_our_tools(), commit))
+        Trial::new(format!("archive_of_release_{commit}_is_continued_without_a_gap"), async move |tools| {
+            format_2::continue_archive(&tools.with_our_tools(), commit).await
         })
     };
 
     let mut trials = vec![
-        Trial::old("data_of_release_1201a22_is_complete_after_migration_and_back", |tools| {
-            trial::runtime()?.block_on(check_data(&tools.with_our_tools(), &release_dir("1201a22")))
+        Trial::new("data_of_release_1201a22_is_complete_after_migration_and_back", async |tools| {
+            check_data(&tools.with_our_tools(), &release_dir("1201a22")).await
         }),
         data_is_complete("5a6b4db"),
     ];
@@ -57,13 +55,14 @@ fn release_dir(commit: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(commit)
 }
 
-async fn check_data(tools: &Tools, release: &Path) -> Result<(), String> {
+async fn check_data(tools: &Tools, release: &Path) -> TrialResult {
     let ports = Ports::free();
     let mut server = Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))?;
     unpack(release, &server)?;
-    if segment_versions(&server)?.iter().any(|version| *version != 1) {
-        return Err("the release had only version 1".to_owned());
-    }
+    assert!(
+        !segment_versions(&server)?.iter().any(|version| *version != 1),
+        "the release had only version 1"
+    );
     server.launch().await?;
     compare(tools, &server, release).await?;
 
@@ -83,19 +82,17 @@ async fn check_data(tools: &Tools, release: &Path) -> Result<(), String> {
     let data_dir = format!("--data-dir={}", server.data_dir().display());
     run(&tools.etcdutl, &["convert", &data_dir, "--to=native-1"])?;
     let versions = segment_versions(&server)?;
-    if versions.iter().any(|version| *version != 1) {
-        return Err(format!("converted back, but has versions {versions:?}"));
-    }
+    assert!(!versions.iter().any(|version| *version != 1), "converted back, but has versions {versions:?}");
     server.launch().await?;
     compare(tools, &server, release).await
 }
 
 /// Compares all keys, a part of the history, users, roles and leases with those of the release.
-async fn compare(tools: &Tools, server: &Server, release: &Path) -> Result<(), String> {
+async fn compare(tools: &Tools, server: &Server, release: &Path) -> TrialResult {
     let etcdctl_as_root = async |words: &[&str]| as_root(tools, server, words).await;
     let mut all = String::new();
-    let packed = fs::File::open(release.join("want.json.gz")).map_err(text)?;
-    GzDecoder::new(packed).read_to_string(&mut all).map_err(text)?;
+    let packed = fs::File::open(release.join("want.json.gz"))?;
+    GzDecoder::new(packed).read_to_string(&mut all)?;
     compare_keys(&etcdctl_as_root(&["get", "", "--prefix", "-w", "json"]).await?, &all)?;
 
     let expected = |name: &str| fs::read_to_string(release.join(name)).map_err(text);
@@ -107,9 +104,7 @@ async fn compare(tools: &Tools, server: &Server, release: &Path) -> Result<(), S
         (&["lease", "list"], "want.leases"),
     ] {
         let (found, expected) = (etcdctl_as_root(words).await?, expected(name)?);
-        if sorted(&found) != sorted(&expected) {
-            return Err(format!("{words:?}\n- {expected}\n+ {found}"));
-        }
+        assert_eq!(sorted(&found), sorted(&expected), "{words:?}\n- {expected}\n+ {found}");
     }
     Ok(())
 }
@@ -135,31 +130,26 @@ fn segment_versions(server: &Server) -> Result<Vec<u8>, String> {
 }
 
 /// Unpacks a sample into the directory of a server. Its `d` becomes the data directory.
-fn unpack(release: &Path, server: &Server) -> Result<(), String> {
+fn unpack(release: &Path, server: &Server) -> TrialResult {
     let [packed, to] = [&release.join("data.tgz"), server.directory()].map(|path| path.display().to_string());
     run(Path::new("tar"), &["-xzf", &packed, "-C", &to])?;
-    fs::rename(server.directory().join("d"), server.data_dir()).map_err(text)
+    fs::rename(server.directory().join("d"), server.data_dir())?;
+    Ok(())
 }
 
-fn compare_keys(found: &str, expected: &str) -> Result<(), String> {
+fn compare_keys(found: &str, expected: &str) -> TrialResult {
     let pairs = |response: &str| {
         let response: Value = serde_json::from_str(response).map_err(text)?;
         response["kvs"].as_array().cloned().ok_or("no keys".to_owned())
     };
     let (found, expected) = (pairs(found)?, pairs(expected)?);
-    if found == expected && !expected.is_empty() {
-        Ok(())
-    } else {
-        Err(format!("{} keys, of {}, or others", found.len(), expected.len()))
-    }
+    assert_eq!(found, expected, "{} keys, of {}, or others", found.len(), expected.len());
+    assert!(!expected.is_empty(), "{} keys, of {}, or others", found.len(), expected.len());
+    Ok(())
 }
 
 fn sorted(lines: &str) -> Vec<&str> {
     let mut lines: Vec<_> = lines.lines().collect();
     lines.sort_unstable();
     lines
-}
-
-fn text(error: impl ToString) -> String {
-    error.to_string()
 }

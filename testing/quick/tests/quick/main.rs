@@ -8,7 +8,7 @@ use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::load::Load;
 use conformance::script;
-use conformance::trial::{self, Trial};
+use conformance::trial::{self, Trial, TrialResult};
 use testkit::tools::Tools;
 
 /// The writes that clients have to complete before, during and after a fault.
@@ -16,15 +16,13 @@ const WRITES_PER_STEP: usize = 50;
 
 fn main() -> ExitCode {
     let mut trials = vec![
-        Trial::old("ports_guide_works_on_three_members", |tools| {
-            trial::runtime()?.block_on(ports_guide::follow(&tools.with_our_tools()))
+        Trial::new("ports_guide_works_on_three_members", async |tools| {
+            ports_guide::follow(&tools.with_our_tools()).await
         }),
-        Trial::old("ports_guide_works_with_tls", |tools| {
-            trial::runtime()?.block_on(ports_guide::follow_with_tls(&tools.with_our_tools()))
+        Trial::new("ports_guide_works_with_tls", async |tools| {
+            ports_guide::follow_with_tls(&tools.with_our_tools()).await
         }),
-        Trial::old("killed_leader_loses_no_write", |tools| {
-            trial::runtime()?.block_on(kill_the_leader(tools))
-        }),
+        Trial::new("killed_leader_loses_no_write", kill_the_leader),
     ];
 
     // The scripts about clusters wait longest, so they start first.
@@ -37,7 +35,7 @@ fn main() -> ExitCode {
     trial::run(trials)
 }
 
-async fn kill_the_leader(tools: &Tools) -> Result<(), String> {
+async fn kill_the_leader(tools: &Tools) -> TrialResult {
     let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
     let load = Load::start(&cluster.addresses(), 1);
     load.wait_for_writes(WRITES_PER_STEP).await?;
@@ -51,5 +49,6 @@ async fn kill_the_leader(tools: &Tools) -> Result<(), String> {
 
     // This checks every write, read and event that the clients have seen.
     load.finish().await?;
-    cluster.wait_for_equal_hashes().await.map(drop)
+    cluster.wait_for_equal_hashes().await?;
+    Ok(())
 }

@@ -6,60 +6,63 @@
 use std::net::SocketAddr;
 
 use conformance::command::{etcdctl, run_on_thread};
+use conformance::trial::{TrialResult, assert_contains, assert_fails_with};
 use testkit::certificates::{self, Authority, Template};
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 use testkit::{eventually, http};
 
-pub(crate) async fn follow(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn follow(tools: &Tools) -> TrialResult {
     let mut members = three_members(tools, "http")?;
 
     // The metrics port responds before there is a quorum.
     members[0].spawn()?;
     let metrics = metrics_address(&members[0]);
     eventually("the first member lives", async || get(metrics, "/livez").await).await?;
-    expect_error(get(metrics, "/readyz").await, "503")?;
+    assert_fails_with(get(metrics, "/readyz").await, "503");
 
     members[1..].iter_mut().try_for_each(Server::spawn)?;
     wait_until_healthy(&members).await?;
-    expect(etcdctl(tools, members[0].address(), &["put", "mykey", "myvalue"]).await, "OK")?;
+    assert_contains(&etcdctl(tools, members[0].address(), &["put", "mykey", "myvalue"]).await?, "OK");
     for member in &members {
-        expect(etcdctl(tools, member.address(), &["get", "mykey"]).await, "mykey\nmyvalue")?;
+        assert_contains(&etcdctl(tools, member.address(), &["get", "mykey"]).await?, "mykey\nmyvalue");
         check_http(member).await?;
     }
 
     check_login(tools, members[1].address()).await
 }
 
-async fn check_http(member: &Server) -> Result<(), String> {
+async fn check_http(member: &Server) -> TrialResult {
     let metrics = metrics_address(member);
     let peer = member.ports.at(member.ports.peer);
 
-    expect(get(member.address(), "/version").await, r#""etcdserver":"3.7."#)?;
-    expect(get(metrics, "/health").await, r#""health":"true""#)?;
-    expect(get(metrics, "/metrics").await, "\netcd_server_has_leader 1\n")?;
+    assert_contains(&get(member.address(), "/version").await?, r#""etcdserver":"3.7."#);
+    assert_contains(&get(metrics, "/health").await?, r#""health":"true""#);
+    assert_contains(&get(metrics, "/metrics").await?, "\netcd_server_has_leader 1\n");
     for check in ["data_corruption", "serializable_read", "linearizable_read"] {
-        expect(get(metrics, "/readyz?verbose").await, &format!("[+]{check} ok"))?;
+        assert_contains(&get(metrics, "/readyz?verbose").await?, &format!("[+]{check} ok"));
     }
 
     // Only the client port gives keys. These are `mykey` and `myvalue` in base64.
     let read_key = async |address| request(address, "POST", "/v3/kv/range", r#"{"key":"bXlrZXk="}"#).await;
-    expect(read_key(member.address()).await, r#""value":"bXl2YWx1ZQ==""#)?;
-    expect_error(read_key(peer).await, "404")?;
-    expect_error(read_key(metrics).await, "404")
+    assert_contains(&read_key(member.address()).await?, r#""value":"bXl2YWx1ZQ==""#);
+    assert_fails_with(read_key(peer).await, "404");
+    assert_fails_with(read_key(metrics).await, "404");
+    Ok(())
 }
 
-async fn check_login(tools: &Tools, address: SocketAddr) -> Result<(), String> {
+async fn check_login(tools: &Tools, address: SocketAddr) -> TrialResult {
     let run = async |line: &str| etcdctl(tools, address, &Vec::from_iter(line.split(' '))).await;
     run("user add root:password").await?;
     run("auth enable").await?;
 
-    expect(run("--user=root:password put key value").await, "OK")?;
-    expect_error(run("put key value").await, "user name is empty")
+    assert_contains(&run("--user=root:password put key value").await?, "OK");
+    assert_fails_with(run("put key value").await, "user name is empty");
+    Ok(())
 }
 
-pub(crate) async fn follow_with_tls(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn follow_with_tls(tools: &Tools) -> TrialResult {
     let mut members = three_members(tools, "https")?;
     let directory = members[0].directory().to_owned();
     let [ca, cert, key] = ["ca.crt", "etcd.crt", "etcd.key"].map(|name| directory.join(name));
@@ -88,13 +91,14 @@ pub(crate) async fn follow_with_tls(tools: &Tools) -> Result<(), String> {
     };
     let cert = format!("--cert={}", cert.display());
     let key = format!("--key={}", key.display());
-    expect(run(&members[0], &[&cert, &key, "put", "mykey", "myvalue"]).await, "OK")?;
-    expect(run(&members[2], &[&cert, &key, "get", "mykey"]).await, "myvalue")?;
-    expect_error(run(&members[2], &["get", "mykey"]).await, "certificate")
+    assert_contains(&run(&members[0], &[&cert, &key, "put", "mykey", "myvalue"]).await?, "OK");
+    assert_contains(&run(&members[2], &[&cert, &key, "get", "mykey"]).await?, "myvalue");
+    assert_fails_with(run(&members[2], &["get", "mykey"]).await, "certificate");
+    Ok(())
 }
 
 /// Members that are not started yet, with this scheme on their client and peer ports.
-fn three_members(tools: &Tools, scheme: &str) -> Result<Vec<Server>, String> {
+fn three_members(tools: &Tools, scheme: &str) -> TrialResult<Vec<Server>> {
     let members = ["etcd1", "etcd2", "etcd3"].map(|name| (name, Ports::free()));
     let peers = members.map(|(name, ports)| format!("{name}={scheme}://{}", ports.at(ports.peer)));
 
@@ -113,10 +117,10 @@ fn three_members(tools: &Tools, scheme: &str) -> Result<Vec<Server>, String> {
             MemberConfig { initial_cluster: peers.join(","), ..MemberConfig::discovered(name, ports) };
         Server::new(&tools.ours, &flags, ports, member)
     };
-    members.into_iter().map(server).collect()
+    Ok(members.into_iter().map(server).collect::<Result<_, _>>()?)
 }
 
-async fn wait_until_healthy(members: &[Server]) -> Result<(), String> {
+async fn wait_until_healthy(members: &[Server]) -> TrialResult {
     for member in members {
         let healthy = eventually("a member is ready", async || get(metrics_address(member), "/readyz").await);
         healthy.await.map_err(|error| format!("{error}; its log ends with\n{}", member.log_end()))?;
@@ -137,16 +141,4 @@ async fn request(address: SocketAddr, method: &str, path: &str, body: &str) -> R
     let response = http::request(address, method, path, body).await.map_err(|error| error.to_string())?;
     let body = String::from_utf8_lossy(&response.body).into_owned();
     if response.status == "200 OK" { Ok(body) } else { Err(format!("{path}: {}: {body}", response.status)) }
-}
-
-fn expect(result: Result<String, String>, part: &str) -> Result<(), String> {
-    let output = result?;
-    if output.contains(part) { Ok(()) } else { Err(format!("expected {part:?} in {output:?}")) }
-}
-
-fn expect_error(result: Result<String, String>, part: &str) -> Result<(), String> {
-    match result {
-        Err(error) if error.contains(part) => Ok(()),
-        other => Err(format!("expected an error with {part:?}, got {other:?}")),
-    }
 }

@@ -6,9 +6,10 @@ use std::path::Path;
 
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
-use conformance::command::run_on_thread;
+use conformance::command::{member_flags, run_on_thread};
 use conformance::grpc_client::channel;
 use conformance::trial;
+use conformance::trial::{TrialResult, text};
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 use proto::mvccpb::KeyValue;
@@ -19,13 +20,13 @@ use testkit::relay::{Mode, Relay};
 use testkit::tools::Tools;
 use tonic::transport::Channel;
 
-use super::{Place, expect, member_flags, new_server, text};
+use super::{Place, new_server};
 
 const MODES: [Mode; 4] = [Mode::LosesResponses, Mode::Open, Mode::Refuses, Mode::Hangs];
 
 /// `KEELSON_ARCHIVE_ROUNDS` rounds, each with one sample, which Keelson restores, and etcd too if it is
 /// there.
-pub(crate) async fn check(tools: &Tools, place: &Place, relay: Option<&Relay>) -> Result<(), String> {
+pub(crate) async fn check(tools: &Tools, place: &Place, relay: Option<&Relay>) -> TrialResult {
     let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 3], &[]).await?;
     for number in 0..3 {
         cluster.stop(number).await?;
@@ -50,7 +51,8 @@ pub(crate) async fn check(tools: &Tools, place: &Place, relay: Option<&Relay>) -
     if tools.reference_minor().is_ok() {
         writer.check_restores(&Tools::find()?, place, &tools.reference).await?;
     }
-    place.etcdutl("verify", &[]).await.map(drop)
+    place.etcdutl("verify", &[]).await?;
+    Ok(())
 }
 
 pub(crate) struct Writer {
@@ -80,7 +82,7 @@ impl Writer {
         KvClient::new(self.members[self.calls.replace(self.calls.get() + 1) % self.members.len()].clone())
     }
 
-    pub(crate) async fn write(&mut self, count: usize) -> Result<(), String> {
+    pub(crate) async fn write(&mut self, count: usize) -> TrialResult {
         for _ in 0..count {
             let key = format!("key/{}", self.rng.random_range(0..12));
             // Large enough for segments to be sealed and rewritten.
@@ -106,7 +108,7 @@ impl Writer {
         Ok(())
     }
 
-    pub(crate) async fn sample_and_compact(&mut self, samples: usize) -> Result<(), String> {
+    pub(crate) async fn sample_and_compact(&mut self, samples: usize) -> TrialResult {
         for _ in 0..samples {
             let revision = self.rng.random_range(self.compacted + 1..=self.revision);
             let keys =
@@ -119,19 +121,15 @@ impl Writer {
             Err(status) if !status.message().contains("has been compacted") => Err(text(status)),
             _ => Ok(()),
         })
-        .await
+        .await?;
+        Ok(())
     }
 
     /// Restores each sample to a backup, and that with the `etcdutl` of `tools` for a server with this
     /// binary.
-    pub(crate) async fn check_restores(
-        &self,
-        tools: &Tools,
-        place: &Place,
-        binary: &Path,
-    ) -> Result<(), String> {
+    pub(crate) async fn check_restores(&self, tools: &Tools, place: &Place, binary: &Path) -> TrialResult {
         let spans = place.wait_for(self.revision).await?;
-        expect(spans.len() == 1, &format!("the archive has gaps: {spans:?}"))?;
+        assert_eq!(spans.len(), 1, "the archive has gaps: {spans:?}");
         for (revision, expected) in &self.samples {
             let mut server = new_server(binary)?;
             let backup = server.directory().join("backup.db").display().to_string();
@@ -142,10 +140,7 @@ impl Writer {
             run_on_thread(&tools.etcdutl, &words).await?;
             server.launch().await?;
             let found = all_keys(KvClient::new(channel(server.address())), 0).await?;
-            expect(
-                found == *expected,
-                &format!("{} has other keys at revision {revision}", binary.display()),
-            )?;
+            assert_eq!(found, *expected, "{} has other keys at revision {revision}", binary.display());
         }
         Ok(())
     }

@@ -7,16 +7,17 @@ use std::time::Duration;
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::command::etcdctl;
-use testkit::eventually;
+use conformance::trial::TrialResult;
 use testkit::tools::Tools;
+use testkit::{ensure, eventually};
 
-use super::{Place, expect, text};
+use super::Place;
 
 /// Longer than a member waits for one response with a peer's record.
 const SLOW_LINK: Duration = Duration::from_millis(1100);
 
 /// The directory is missing at a start, as if its volume were not mounted, and a member is added meanwhile.
-pub(crate) async fn lose_the_volume(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn lose_the_volume(tools: &Tools) -> TrialResult {
     let place = Place::directory(tools)?;
     let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path()], &[]).await?;
     cluster.stop(0).await?;
@@ -28,17 +29,17 @@ pub(crate) async fn lose_the_volume(tools: &Tools) -> Result<(), String> {
 
     cluster.stop(0).await?;
     let (directory, volume) = (place.path("archive"), place.path("volume"));
-    fs::rename(&directory, &volume).map_err(text)?;
+    fs::rename(&directory, &volume)?;
     cluster.server_mut(0).add_flag("--archive-retention=90d".to_owned());
     cluster.spawn(0).await?;
     cluster.ready(0).await?;
     ctl(&["put", "key", "value"]).await?;
     let has_logged = |cluster: &Cluster, number, words| {
         let server = cluster.server(number);
-        expect(server.has_logged(words), &server.log_end())
+        ensure(server.has_logged(words), &server.log_end())
     };
     eventually("the cause is logged", async || has_logged(&cluster, 0, "mount its volume")).await?;
-    expect(!Path::new(&directory).exists(), "the directory was created")?;
+    assert!(!Path::new(&directory).exists(), "the directory was created");
 
     // The new member gets the archive's flags only behind a slow link, so that its first query times out.
     let new = cluster.add(&tools.ours, true).await?;
@@ -51,19 +52,20 @@ pub(crate) async fn lose_the_volume(tools: &Tools) -> Result<(), String> {
 
     cluster.heal()?;
     eventually("the new member writes nothing", async || has_logged(&cluster, new, "has vanished")).await?;
-    expect(ctl(&["archive", "status"]).await.is_err(), "the status passes")?;
+    assert!(ctl(&["archive", "status"]).await.is_err(), "the status passes");
 
     // A confined member sees only a directory that was there at its start.
     cluster.stop(new).await?;
     cluster.stop(0).await?;
-    fs::rename(&volume, &directory).map_err(text)?;
+    fs::rename(&volume, &directory)?;
     cluster.spawn(0).await?;
     cluster.spawn(new).await?;
     let spans = place.wait_for(2).await?;
-    expect(spans.len() == 1, "the archive has a gap")?;
+    assert_eq!(spans.len(), 1, "the archive has a gap");
     eventually("the new member shows the longest retention", async || {
         let status = etcdctl(tools, cluster.address(new), &["archive", "status"]).await?;
-        expect(status.contains("the retention is 2160h") && status.contains("001-"), &status)
+        ensure(status.contains("the retention is 2160h") && status.contains("001-"), &status)
     })
-    .await
+    .await?;
+    Ok(())
 }

@@ -2,15 +2,16 @@
 
 use std::fs;
 
-use conformance::command::etcdctl;
-use testkit::eventually;
+use conformance::command::{etcdctl, member_flags};
+use conformance::trial::{TrialResult, assert_fails_with};
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
+use testkit::{ensure, eventually};
 
-use super::{Place, expect, expect_error, member_flags, new_server, text};
+use super::{Place, new_server};
 
-async fn start_archived(tools: &Tools, place: &Place) -> Result<Server, String> {
+async fn start_archived(tools: &Tools, place: &Place) -> TrialResult<Server> {
     let mut server = new_server(&tools.ours)?;
     place.add_to(&mut server);
     server.launch().await?;
@@ -22,7 +23,7 @@ async fn start_archived(tools: &Tools, place: &Place) -> Result<Server, String> 
 }
 
 /// The first member is restored before a role is deleted, at the same revision as the others.
-pub(crate) async fn three_members(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn three_members(tools: &Tools) -> TrialResult {
     let place = Place::directory(tools)?;
     let mut old = start_archived(tools, &place).await?;
     let ports = [(); 3].map(|()| Ports::free());
@@ -60,7 +61,7 @@ pub(crate) async fn three_members(tools: &Tools) -> Result<(), String> {
     }
     eventually("the member with the role is refused", async || {
         let is_refused = members[0].has_logged("restored backup that has not served yet");
-        expect(is_refused, &members[0].log_end())
+        ensure(is_refused, &members[0].log_end())
     })
     .await?;
     members[0].kill();
@@ -69,45 +70,45 @@ pub(crate) async fn three_members(tools: &Tools) -> Result<(), String> {
     place.wait_for(1_000_000_003).await?;
     let late = ["--history=1", "--bump-revision=1000000000", "--data-dir=late"];
     let printed = place.etcdutl("restore", &late).await?;
-    expect(!printed.contains("Warning: another history"), &printed)?;
+    assert!(!printed.contains("Warning: another history"), "{printed}");
     let [data_dir, name, _, peer_url] = member_flags(&members[0]);
     let all = format!("--initial-cluster={cluster}");
     let typed = place.etcdutl("restore", &[&data_dir, &name, &peer_url, &all, "--revision=2"]).await;
-    expect_error(typed.clone(), "restored from this place is running")?;
-    expect_error(typed, "--bump-revision=1000000000 ")?;
+    assert_fails_with(typed.clone(), "restored from this place is running");
+    assert_fails_with(typed, "--bump-revision=1000000000 ");
     let skipped = restore(&members[0]).await?;
-    expect(skipped.contains("a quorum of the other members runs"), &skipped)?;
+    assert!(skipped.contains("a quorum of the other members runs"), "{skipped}");
     members[0].launch().await?;
     for member in &members {
         let roles = etcdctl(tools, member.address(), &["role", "list"]).await?;
         let key = etcdctl(tools, member.address(), &["get", "key"]).await?;
-        expect(!roles.contains("app") && key.contains("precious"), &(roles + &key))?;
+        assert!(!roles.contains("app") && key.contains("precious"), "{}", roles + &key);
     }
     Ok(())
 }
 
-pub(crate) async fn after_a_rehearsal(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn after_a_rehearsal(tools: &Tools) -> TrialResult {
     let place = Place::directory(tools)?;
     let start_from = async |backup: &str| {
         let mut server = new_server(&tools.ours)?;
         place.add_to(&mut server);
         let mut restore = tokio::process::Command::new(&place.etcdutl);
         restore.args(["snapshot", "restore", &place.path(backup)]).args(member_flags(&server));
-        let output = restore.output().await.map_err(text)?;
-        expect(output.status.success(), &format!("{output:?}"))?;
+        let output = restore.output().await?;
+        assert!(output.status.success(), "{output:?}");
         server.launch().await?;
-        Ok::<_, String>(server)
+        TrialResult::Ok(server)
     };
     start_archived(tools, &place).await?.stop().await?;
     let printed = place.etcdutl("restore", &["--output=first.db"]).await?;
-    expect(!printed.contains("this is the data of"), &printed)?;
+    assert!(!printed.contains("this is the data of"), "{printed}");
 
     let mut spare = start_from("first.db").await?;
     let address = spare.address();
     etcdctl(tools, address, &["put", "key", "junk"]).await?;
     eventually("the status passes, and names the kept history", async || {
         let status = etcdctl(tools, address, &["archive", "status"]).await?;
-        expect(status.contains("is kept") && status.contains("--history=002-"), &status)
+        ensure(status.contains("is kept") && status.contains("--history=002-"), &status)
     })
     .await?;
     etcdctl(tools, address, &["snapshot", "save", &place.path("backup.db")]).await?;
@@ -115,45 +116,48 @@ pub(crate) async fn after_a_rehearsal(tools: &Tools) -> Result<(), String> {
 
     let writer = format!("last written by member {} at {}", spare.name(), spare.peer_url());
     let printed = place.etcdutl("restore", &["--output=second.db"]).await?;
-    expect(printed.contains(&writer) && printed.contains("--output=second.db --history=001-"), &printed)?;
+    assert!(printed.contains(&writer) && printed.contains("--output=second.db --history=001-"), "{printed}");
     let listed = place.etcdutl("list", &[]).await?;
-    expect(listed.contains(&writer), &listed)?;
+    assert!(listed.contains(&writer), "{listed}");
 
     let from_backup = start_from("backup.db").await?;
     eventually("the cluster from the backup is refused", async || {
-        expect(from_backup.has_logged("was not restored from it"), &from_backup.log_end())
+        ensure(from_backup.has_logged("was not restored from it"), &from_backup.log_end())
     })
-    .await
+    .await?;
+    Ok(())
 }
 
-pub(crate) async fn after_a_kill(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn after_a_kill(tools: &Tools) -> TrialResult {
     let place = Place::directory(tools)?;
     start_archived(tools, &place).await?.stop().await?;
     let mut server = new_server(&tools.ours)?;
     let workspace = server.data_dir().join("unfinished-restore");
-    fs::create_dir_all(workspace.join("scratch/store")).map_err(text)?;
-    fs::write(workspace.join("scratch/store/segment"), "half").map_err(text)?;
+    fs::create_dir_all(workspace.join("scratch/store"))?;
+    fs::write(workspace.join("scratch/store/segment"), "half")?;
     server.spawn()?;
     server.wait_for_exit().await?;
-    expect(server.has_logged("has not ended"), &server.log_end())?;
+    assert!(server.has_logged("has not ended"), "{}", server.log_end());
 
     let [data_dir, name, cluster, peer_url] = member_flags(&server);
     let flags = [&data_dir, &name, &cluster, &peer_url, "--if-empty"];
     place.etcdutl("restore", &flags).await?;
-    expect(!workspace.exists(), "the files of the killed restore are left")?;
+    assert!(!workspace.exists(), "the files of the killed restore are left");
     server.launch().await?;
     let key = etcdctl(tools, server.address(), &["get", "key"]).await?;
-    expect(key.contains("precious"), &key)
+    assert!(key.contains("precious"), "{key}");
+    Ok(())
 }
 
 /// The defaults of the tool and of the server agree, unless the server has a variable.
-pub(crate) async fn with_variables(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn with_variables(tools: &Tools) -> TrialResult {
     let mut place = Place::directory(tools)?;
-    expect_error(place.etcdutl("restore", &["--if-empty"]).await, "mount its volume")?;
+    assert_fails_with(place.etcdutl("restore", &["--if-empty"]).await, "mount its volume");
     start_archived(tools, &place).await?.stop().await?;
     place.variables = vec![("ETCD_DATA_DIR", place.path("data"))];
-    expect_error(place.etcdutl("restore", &["--if-empty"]).await, "needs --data-dir")?;
+    assert_fails_with(place.etcdutl("restore", &["--if-empty"]).await, "needs --data-dir");
     place.variables = vec![("ETCD_NAME", "only".to_owned())];
     let printed = place.etcdutl("restore", &["--if-empty"]).await?;
-    expect(printed.contains("Created default.etcd"), &printed)
+    assert!(printed.contains("Created default.etcd"), "{printed}");
+    Ok(())
 }

@@ -6,13 +6,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 
-use conformance::cluster::namespaces::Namespaces;
-use conformance::trial::{self, TrialError};
+use conformance::trial::{self, TrialError, TrialResult, text};
 use testkit::relay::Relay;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{ensure, eventually, http};
 
-use super::{Place, expect, text};
+use super::Place;
 
 #[derive(Clone, Copy)]
 enum Service {
@@ -38,21 +37,20 @@ const USERS: &str = r#"{"identities":[
 
 pub(crate) fn with_bucket(
     tools: &Tools,
-    work: impl AsyncFnOnce(&Place, &Relay) -> Result<(), String> + Send,
-) -> Result<(), TrialError> {
+    work: impl AsyncFnOnce(&Place, &Relay) -> TrialResult + Send,
+) -> TrialResult {
     let has_weed = Command::new("weed").arg("version").output().is_ok();
-    expect(has_weed, "SeaweedFS (weed) is not installed").map_err(TrialError::Unsupported)?;
-    Namespaces::check_support().map_err(TrialError::Unsupported)?;
+    if !has_weed {
+        return Err(TrialError::Unsupported("SeaweedFS (weed) is not installed".into()));
+    }
+
     // The trials of one process have the same ports.
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock();
-    Ok(Namespaces::run(|_| trial::runtime()?.block_on(serve(tools, work)))?)
+    trial::in_namespaces(async |_| serve(tools, work).await)
 }
 
-async fn serve(
-    tools: &Tools,
-    work: impl AsyncFnOnce(&Place, &Relay) -> Result<(), String>,
-) -> Result<(), String> {
+async fn serve(tools: &Tools, work: impl AsyncFnOnce(&Place, &Relay) -> TrialResult) -> TrialResult {
     let relay = Relay::to(&Service::S3.address().to_string()).await;
     let variables = vec![
         ("AWS_ENDPOINT_URL", format!("http://{}", relay.endpoint)),
@@ -61,7 +59,7 @@ async fn serve(
         ("NO_PROXY", "*".to_owned()),
     ];
     let place = Place::new(tools, Some("s3://bucket/a/prefix"), variables)?;
-    fs::write(place.path("users.json"), USERS).map_err(text)?;
+    fs::write(place.path("users.json"), USERS)?;
     let mut weed = tokio::process::Command::new("weed");
     weed.args(
         "server -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.volumeSizeLimitMB=64 -volume.max=100 -s3".split(' '),
@@ -75,17 +73,17 @@ async fn serve(
     ] {
         weed.arg(format!("-{name}.port={}", service.address().port()));
     }
-    let _weed = weed.stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn().map_err(text)?;
+    let _weed = weed.stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn()?;
     eventually("the bucket exists", async || {
         http::request(Service::Filer.address(), "POST", "/buckets/bucket/", "").await.map_err(text)?;
         let listed = place.etcdutl("list", &[]).await.err().unwrap_or_default();
-        expect(listed.contains("there is no archive at this URL"), &listed)
+        ensure(listed.contains("there is no archive at this URL"), &listed)
     })
     .await?;
     work(&place, &relay).await
 }
 
-pub(crate) fn check_errors(tools: &Tools, place: &Place) -> Result<(), String> {
+pub(crate) fn check_errors(tools: &Tools, place: &Place) -> TrialResult {
     let [url, key, _] = &place.flags();
     for (flags, variable, expected) in [
         (vec![url.as_str(), key], None, None),
@@ -110,12 +108,12 @@ pub(crate) fn check_errors(tools: &Tools, place: &Place) -> Result<(), String> {
         command.arg("check-config").args(&flags).envs(place.variables.iter().cloned());
         // The relay needs this thread.
         command.env("AWS_ENDPOINT_URL", format!("http://{}", Service::S3.address())).envs(variable);
-        let output = command.current_dir(place.dir.path()).output().map_err(text)?;
+        let output = command.current_dir(place.dir.path()).output()?;
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         let is_right = expected
             .map_or(output.status.success(), |part| !output.status.success() && printed.contains(part));
         let shows_secret = ["secret-of", "secret-in", "secret-that"].iter().any(|it| printed.contains(it));
-        expect(is_right && !shows_secret, &format!("{flags:?}, {variable:?}: {printed}"))?;
+        assert!(is_right && !shows_secret, "{flags:?}, {variable:?}: {printed}");
     }
     Ok(())
 }

@@ -5,23 +5,23 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use conformance::cluster::namespaces::Namespaces;
-use conformance::trial::{self, TrialError};
+use conformance::trial::{self, TrialResult, assert_fails_with};
 use testkit::tools::Tools;
 
-use super::{Place, expect, expect_error, text};
+use super::Place;
 
 /// A page of a web server reads as a list without objects.
-pub(crate) fn web_page(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) async fn web_page(tools: &Tools) -> TrialResult {
     let page = |_: &str, _| (200, "<html><body>It works</body></html>".into());
-    with_endpoint(tools, page, |place| {
-        let restored = trial::runtime()?.block_on(place.etcdutl("restore", &["--if-empty"]));
-        expect_error(restored, "cannot write to")
+    with_endpoint(tools, page, async |place| {
+        let restored = place.etcdutl("restore", &["--if-empty"]).await;
+        assert_fails_with(restored, "cannot write to");
+        Ok(())
     })
 }
 
 /// Google's storage and R2 may refuse a second write to a name within a second. The probe uses a single name.
-pub(crate) fn one_write_a_second(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) async fn one_write_a_second(tools: &Tools) -> TrialResult {
     let (mut object, mut written_at) = (None, None::<Instant>);
     let respond = move |request: &str, body| {
         if request.contains("list-type") {
@@ -42,12 +42,13 @@ pub(crate) fn one_write_a_second(tools: &Tools) -> Result<(), TrialError> {
         object = None;
         (200, "<DeleteResult><Deleted><Key>probe</Key></Deleted></DeleteResult>".into())
     };
-    with_endpoint(tools, respond, |place| {
+    with_endpoint(tools, respond, async |place| {
         let mut command = Command::new(&tools.ours);
         command.arg("check-config").args(place.flags()).envs(place.variables.iter().cloned());
-        let output = command.current_dir(place.dir.path()).output().map_err(text)?;
+        let output = command.current_dir(place.dir.path()).output()?;
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        expect(output.status.success() && !printed.contains("cannot remove"), &printed)
+        assert!(output.status.success() && !printed.contains("cannot remove"), "{printed}");
+        Ok(())
     })
 }
 
@@ -55,13 +56,12 @@ pub(crate) fn one_write_a_second(tools: &Tools) -> Result<(), TrialError> {
 fn with_endpoint(
     tools: &Tools,
     mut respond: impl FnMut(&str, Vec<u8>) -> (u16, Vec<u8>) + Send + 'static,
-    work: impl FnOnce(&Place) -> Result<(), String> + Send,
-) -> Result<(), TrialError> {
-    Namespaces::check_support().map_err(TrialError::Unsupported)?;
-    Ok(Namespaces::run(|_| {
-        let listener = TcpListener::bind("127.0.0.1:0").map_err(text)?;
+    work: impl AsyncFnOnce(&Place) -> TrialResult + Send,
+) -> TrialResult {
+    trial::in_namespaces(async |_| {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
         let variables = vec![
-            ("AWS_ENDPOINT_URL", format!("http://{}", listener.local_addr().map_err(text)?)),
+            ("AWS_ENDPOINT_URL", format!("http://{}", listener.local_addr()?)),
             ("AWS_ACCESS_KEY_ID", "writer".to_owned()),
             ("AWS_SECRET_ACCESS_KEY", "secret".to_owned()),
             ("NO_PROXY", "*".to_owned()),
@@ -71,8 +71,8 @@ fn with_endpoint(
                 let _ = serve(&stream, &mut respond);
             }
         });
-        work(&Place::new(tools, Some("s3://bucket/prefix"), variables)?)
-    })?)
+        work(&Place::new(tools, Some("s3://bucket/prefix"), variables)?).await
+    })
 }
 
 fn serve(

@@ -6,87 +6,91 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use conformance::grpc_client::channel;
+use conformance::trial::{TrialResult, text};
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::request_op::Request as Operation;
 use serde_json::Value;
-use testkit::eventually;
 use testkit::server::Server;
 use testkit::tools::Tools;
+use testkit::{ensure, eventually};
 
-use super::{check, lines_of, metric, put, server, text, txn};
+use super::{lines_of, metric, put, server, txn};
 
 /// Makes calls whose lines have about 30 KiB. They are refused, and so don't wait for the disk.
-async fn write_long_lines(server: &Server, count: usize) -> Result<(), String> {
+async fn write_long_lines(server: &Server, count: usize) -> TrialResult {
     let mut kv = KvClient::new(channel(server.address()));
     let twice = vec![Operation::RequestPut(put("k".repeat(1000))); 30];
     for _ in 0..count {
         let response = kv.txn(txn(true, twice.clone(), vec![])).await;
         let is_refused = response.as_ref().is_err_and(|error| error.message().contains("duplicate key"));
-        check(is_refused, "a refusal", response)?;
+        assert!(is_refused, "expected a refusal: {response:?}");
     }
     Ok(())
 }
 
-pub(crate) async fn rotated(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn rotated(tools: &Tools) -> TrialResult {
     let rotation = r#"--log-rotation-config-json={"maxsize": 1}"#;
     let mut server = server(tools, &["--confine-files", "--enable-log-rotation", rotation])?;
-    let directory = tempfile::tempdir().map_err(text)?;
+    let directory = tempfile::tempdir()?;
     server.add_flag(format!("--audit-log={}/new/audit.log", directory.path().display()));
     server.launch().await?;
     write_long_lines(&server, 80).await?;
     server.stop().await?;
     let mut counts = Vec::new();
-    for entry in fs::read_dir(directory.path().join("new")).map_err(text)? {
-        let path = entry.map_err(text)?.path();
-        let file = path.metadata().map_err(text)?;
+    for entry in fs::read_dir(directory.path().join("new"))? {
+        let path = entry?.path();
+        let file = path.metadata()?;
         let is_private = file.permissions().mode() & 0o777 == 0o600;
-        check(file.len() <= 1 << 20 && is_private, "a private file of at most 1 MiB", file)?;
+        assert!(file.len() <= 1 << 20 && is_private, "expected a private file of at most 1 MiB: {file:?}");
         counts.push(lines_of(&path)?.len());
     }
-    check(counts.len() == 3 && counts.iter().sum::<usize>() == 80, "all lines in three files", counts)
+    assert_eq!(counts.len(), 3, "expected all lines in three files: {counts:?}");
+    assert_eq!(counts.iter().sum::<usize>(), 80, "expected all lines in three files: {counts:?}");
+    Ok(())
 }
 
 /// The member creates a removed file again. If its directory is gone too, `doctor` reports the lost lines.
-pub(crate) async fn removed(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn removed(tools: &Tools) -> TrialResult {
     let mut server = server(tools, &["--confine-files"])?;
-    let directory = tempfile::tempdir().map_err(text)?;
+    let directory = tempfile::tempdir()?;
     let path = directory.path().join("audit.log");
     server.add_flag(format!("--audit-log={}", path.display()));
     server.launch().await?;
-    fs::remove_file(&path).map_err(text)?;
+    fs::remove_file(&path)?;
     write_long_lines(&server, 1).await?;
     eventually("the file has the line", async || {
         let lines = lines_of(&path)?.len();
-        check(lines == 1, "one line", lines)
+        ensure(lines == 1, &format!("it has {lines} lines"))
     })
     .await?;
-    directory.close().map_err(text)?;
+    directory.close()?;
     write_long_lines(&server, 1).await?;
     eventually("doctor reports the lost line", async || {
         let mut doctor = Command::new(&tools.with_our_tools().etcdctl);
         doctor.args(["doctor", &format!("--endpoints={}", server.address())]);
         let report = String::from_utf8(doctor.output().map_err(text)?.stdout).map_err(text)?;
-        check(report.contains("dropped lines of its audit log"), "a finding", report)
+        ensure(report.contains("dropped lines of its audit log"), &report)
     })
-    .await
+    .await?;
+    Ok(())
 }
 
-pub(crate) async fn stalled(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn stalled(tools: &Tools) -> TrialResult {
     /// More than the queue and the pipe can hold.
     const CALLS: usize = 600;
     let mut server = server(tools, &[])?;
     let path = server.directory().join("pipe");
-    Command::new("mkfifo").arg(&path).status().map_err(text)?;
+    Command::new("mkfifo").arg(&path).status()?;
     // Opening a pipe only for reading would wait for its writer.
-    let pipe = fs::File::options().read(true).write(true).open(&path).map_err(text)?;
+    let pipe = fs::File::options().read(true).write(true).open(&path)?;
     server.add_flag(format!("--audit-log={}", path.display()));
     server.launch().await?;
     write_long_lines(&server, CALLS).await?;
     let dropped = metric(&server, "keelson_audit_dropped_total").await?;
-    check(dropped > 0.0, "dropped lines", dropped)?;
+    assert!(dropped > 0.0, "expected dropped lines: {dropped:?}");
     let (mut written, mut reported) = (0, 0);
     for line in BufReader::new(pipe).lines() {
-        let line: Value = serde_json::from_str(&line.map_err(text)?).map_err(text)?;
+        let line: Value = serde_json::from_str(&line?)?;
         match line["dropped"].as_u64() {
             Some(lines) => reported += lines,
             None => written += 1,
@@ -96,11 +100,12 @@ pub(crate) async fn stalled(tools: &Tools) -> Result<(), String> {
         }
     }
     let dropped = metric(&server, "keelson_audit_dropped_total").await?;
-    check(reported as f64 == dropped, "the gap in the file", (reported, dropped))
+    assert_eq!(reported as f64, dropped, "expected the gap in the file: {:?}", (reported, dropped));
+    Ok(())
 }
 
-pub(crate) async fn checked(tools: &Tools) -> Result<(), String> {
-    let directory = tempfile::tempdir().map_err(text)?;
+pub(crate) async fn checked(tools: &Tools) -> TrialResult {
+    let directory = tempfile::tempdir()?;
     for (flags, problem) in [
         (&["--audit-log=audit.log"][..], None),
         (&["--audit-log=new/audit.log", "--enable-log-rotation"], None),
@@ -111,23 +116,24 @@ pub(crate) async fn checked(tools: &Tools) -> Result<(), String> {
     ] {
         let mut command = Command::new(&tools.ours);
         command.arg("check-config").args(flags).current_dir(directory.path());
-        let output = command.output().map_err(text)?;
+        let output = command.output()?;
         let is_expected = match problem {
             None => output.status.success(),
             Some(problem) => {
                 !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(problem)
             }
         };
-        check(is_expected, problem.unwrap_or("success"), (flags, output))?;
+        assert!(is_expected, "expected {}: {:?}", problem.unwrap_or("success"), (flags, output));
     }
-    let created = fs::read_dir(directory.path()).map_err(text)?.count();
-    check(created == 0, "no new files", created)?;
+    let created = fs::read_dir(directory.path())?.count();
+    assert_eq!(created, 0, "expected no new files: {created:?}");
     let mut server = server(tools, &[&format!("--audit-log={}", directory.path().display())])?;
     server.spawn()?;
     let has_failed = !server.wait_for_exit().await?.success();
-    check(
+    assert!(
         has_failed && server.has_logged("cannot write the file of --audit-log"),
-        "no start",
-        server.log_end(),
-    )
+        "expected no start: {:?}",
+        server.log_end()
+    );
+    Ok(())
 }

@@ -1,15 +1,16 @@
 //! Calls that arrive as plain HTTP.
 
+use conformance::trial::{TrialResult, text};
 use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};
 use testkit::server::Server;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{ensure, eventually, http};
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
-use super::{SECRET, SECRET_BASE64, check, enable_auth, puts, run, start, text};
+use super::{SECRET, SECRET_BASE64, enable_auth, puts, run, start};
 
 /// `/app/1` in Base64.
 const KEY: &str = "L2FwcC8x";
@@ -29,19 +30,20 @@ async fn call(server: &Server, path: &str, headers: &str, body: Value) -> Result
 async fn is_listed_as_caller(
     server: &Server,
     request: impl AsyncFn() -> Result<Value, String>,
-) -> Result<(), String> {
+) -> TrialResult {
     let root = call(server, "auth/authenticate", "", json!({"name": "root", "password": SECRET})).await?;
     let root = format!("Authorization: {}\r\n", root["token"].as_str().unwrap_or_default());
     eventually("ann is a caller", async || {
         request().await?;
         let insight = send(server, server.ports.metrics, "GET /keelson/insight", &root, "").await?;
         let mut callers = insight["callers"].as_array().into_iter().flatten();
-        check(callers.any(|caller| caller["user"] == "ann"), "ann", &insight["callers"])
+        ensure(callers.any(|caller| caller["user"] == "ann"), &insight["callers"].to_string())
     })
-    .await
+    .await?;
+    Ok(())
 }
 
-pub(crate) async fn gateway(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn gateway(tools: &Tools) -> TrialResult {
     let (server, log) = start(tools, &["--cors=http://good.example"]).await?;
     let token = enable_auth(tools, &server).await?;
     let ann = format!("Authorization: {token}\r\n");
@@ -49,7 +51,8 @@ pub(crate) async fn gateway(tools: &Tools) -> Result<(), String> {
     call(&server, "kv/put", &ann, put.clone()).await?;
     let line =
         log.has(json!({"via": "json", "user": "ann", "keys": puts(&["/app/1"]), "revision": 2})).await?;
-    check(line["address"] == "127.0.0.1" && line["result"] == "OK", "a success", line)?;
+    assert_eq!(line["address"], "127.0.0.1", "expected a success: {line:?}");
+    assert_eq!(line["result"], "OK", "expected a success: {line:?}");
     // The error for the client quotes the value.
     call(&server, "kv/put", &ann, json!({"key": KEY, "value": "s3cr3t!"})).await?;
     log.has(json!({"via": "json", "user": "ann", "method": "Put", "result": "InvalidArgument"})).await?;
@@ -62,23 +65,27 @@ pub(crate) async fn gateway(tools: &Tools) -> Result<(), String> {
         (put.to_string(), json!({"via": "websocket", "user": "ann", "result": "OK", "revision": 3})),
         ("[s3cr3t]".to_owned(), json!({"via": "websocket", "user": "ann", "result": "InvalidArgument"})),
     ] {
-        let mut request =
-            format!("ws://{}/v3/kv/put", server.address()).into_client_request().map_err(text)?;
-        request.headers_mut().insert("cookie", format!("token={token}").parse().map_err(text)?);
-        let socket = TcpStream::connect(server.address()).await.map_err(text)?;
-        let (mut socket, _) = tokio_tungstenite::client_async(request, socket).await.map_err(text)?;
-        socket.send(Message::text(message)).await.map_err(text)?;
+        let mut request = format!("ws://{}/v3/kv/put", server.address()).into_client_request()?;
+        request.headers_mut().insert("cookie", format!("token={token}").parse()?);
+        let socket = TcpStream::connect(server.address()).await?;
+        let (mut socket, _) = tokio_tungstenite::client_async(request, socket).await?;
+        socket.send(Message::text(message)).await?;
         while let Some(Ok(_)) = socket.next().await {}
         log.has(fields).await?;
     }
 
     send(&server, server.ports.peer, "POST /members/promote/255", &ann, "").await?;
     let promotion = json!({"via": "peer", "method": "MemberPromote", "member": "ff", "user": "ann"});
-    check(log.has(promotion).await?["result"] == "PermissionDenied", "a refusal", log.lines())?;
+    assert_eq!(
+        log.has(promotion).await?["result"],
+        "PermissionDenied",
+        "expected a refusal: {:?}",
+        log.lines()
+    );
     is_listed_as_caller(&server, async || call(&server, "kv/put", &ann, put.clone()).await).await
 }
 
-pub(crate) async fn locks(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn locks(tools: &Tools) -> TrialResult {
     let (mut server, log) = start(tools, &[]).await?;
     for id in [1, 2] {
         call(&server, "lease/grant", "", json!({"ID": id, "TTL": 600})).await?;
@@ -89,11 +96,11 @@ pub(crate) async fn locks(tools: &Tools) -> Result<(), String> {
         .await?;
     let is_queued = eventually("the second call waits", async || {
         let keys = run(tools, &server, "get l/ --prefix --keys-only").await?;
-        check(keys.contains("l/2"), "its key", keys)
+        ensure(keys.contains("l/2"), &keys)
     });
     tokio::select! {
         locked = call(&server, "lock/lock", "", json!({"name": "bA==", "lease": 2})) =>
-            return Err(format!("{locked:?}")),
+            panic!("the second call does not wait: {locked:?}"),
         queued = is_queued => queued?,
     }
     log.has(json!({"method": "Lock", "keys": puts(&["l/2"]), "result": "Canceled", "abandoned": true}))
@@ -110,10 +117,11 @@ pub(crate) async fn locks(tools: &Tools) -> Result<(), String> {
         log.has(json!({"method": method, "name": "e", "keys": keys, "revision": revision})).await?;
     }
     server.stop().await?;
-    check(log.lines()?.len() == 8, "no lines for single steps", log.lines())
+    assert_eq!(log.lines()?.len(), 8, "expected no lines for single steps: {:?}", log.lines());
+    Ok(())
 }
 
-pub(crate) async fn console(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn console(tools: &Tools) -> TrialResult {
     let (server, log) = start(tools, &["--console-writes"]).await?;
     enable_auth(tools, &server).await?;
     let console = async |request: &str, login: &str, body: &str| {
@@ -142,7 +150,8 @@ pub(crate) async fn console(tools: &Tools) -> Result<(), String> {
         let body = if method == "PUT" { SECRET } else { "" };
         console(&format!("{method} /console/key?key={KEY}&revision={revision}"), token, body).await?;
         let line = log.has(fields).await?;
-        check(line["via"] == "console" && line["address"] == "127.0.0.1", "the console", line)?;
+        assert_eq!(line["via"], "console", "expected the console: {line:?}");
+        assert_eq!(line["address"], "127.0.0.1", "expected the console: {line:?}");
     }
     is_listed_as_caller(&server, async || console("GET /console/keys", token, "").await).await
 }

@@ -2,19 +2,18 @@
 
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
-use conformance::trial::{self, Trial};
-use testkit::eventually;
+use conformance::trial::{Trial, TrialResult};
 use testkit::tools::Tools;
-
-use crate::damage::expect;
+use testkit::{ensure, eventually};
 
 pub(crate) fn trials() -> [Trial; 1] {
-    [Trial::old("member_with_a_longer_election_timeout_does_not_succeed_the_leader", |tools| {
-        trial::runtime()?.block_on(kill_leader_beside_distant_member(tools))
-    })]
+    [Trial::new(
+        "member_with_a_longer_election_timeout_does_not_succeed_the_leader",
+        kill_leader_beside_distant_member,
+    )]
 }
 
-async fn kill_leader_beside_distant_member(tools: &Tools) -> Result<(), String> {
+async fn kill_leader_beside_distant_member(tools: &Tools) -> TrialResult {
     let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
 
     // Among equal members, the one with the lowest ID campaigns first.
@@ -28,12 +27,13 @@ async fn kill_leader_beside_distant_member(tools: &Tools) -> Result<(), String> 
 
     let both = format!(r#""voters":"{:x},{:x}""#, cluster.id(near), cluster.id(leader));
     eventually("the timeouts are known, and the near member could win", async || {
-        expect(cluster.server(distant).has_logged(&both), &cluster.server(distant).log_end())?;
+        ensure(cluster.server(distant).has_logged(&both), &cluster.server(distant).log_end())?;
         let status = async |number| cluster.status(number).await.map_err(|status| status.to_string());
-        expect(status(near).await?.raft_applied_index == status(leader).await?.raft_index, "it lags")
+        ensure(status(near).await?.raft_applied_index == status(leader).await?.raft_index, "it lags")
     })
     .await?;
 
     cluster.kill(leader);
-    expect(cluster.leader().await? == near, "the distant member leads")
+    assert_eq!(cluster.leader().await?, near, "the distant member leads");
+    Ok(())
 }

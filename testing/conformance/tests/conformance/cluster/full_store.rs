@@ -7,16 +7,14 @@ use std::path::Path;
 
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
-use conformance::command::{etcdctl, run};
+use conformance::command::{doctor_on_thread, etcdctl, run};
+use conformance::trial::TrialResult;
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::*;
-use testkit::eventually;
 use testkit::tools::Tools;
+use testkit::{ensure, eventually};
 use tonic::Code;
-
-use crate::damage::expect;
-use crate::replacement::doctor_on_thread;
 
 const FLAGS: [&str; 3] =
     ["--quota-backend-bytes=4000000", "--auto-compaction-mode=periodic", "--auto-compaction-retention=5s"];
@@ -27,7 +25,7 @@ const VALUE_BYTES: usize = 100_000;
 const BLOCKED: &str = "alarm NOSPACE stays until this member is a tenth below its quota";
 
 /// Fills the store of three members, `binaries`, and empties it.
-pub(crate) async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
     let flags: Vec<_> = FLAGS.iter().map(|flag| (*flag).to_owned()).collect();
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;
     for (number, binary) in binaries.iter().enumerate() {
@@ -40,9 +38,7 @@ pub(crate) async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> Resul
     // Only our members clear the alarm, and number 0 is always ours.
     cluster.move_leader(0).await?;
     let keys = fill(&cluster).await?;
-    if keys * VALUE_BYTES < 2_000_000 {
-        return Err(format!("the store is full after {keys} keys"));
-    }
+    assert!(keys * VALUE_BYTES >= 2_000_000, "the store is full after {keys} keys");
     delete_all(&cluster).await?;
     let etcd_members: Vec<_> = (0..binaries.len()).filter(|number| binaries[*number] != tools.ours).collect();
     if !etcd_members.is_empty() {
@@ -50,21 +46,24 @@ pub(crate) async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> Resul
             if cluster.server(0).has_logged(BLOCKED) { Ok(()) } else { Err("not yet".to_owned()) }
         })
         .await?;
-        if put(&cluster, "k").await != Err(Code::ResourceExhausted) {
-            return Err("the alarm is cleared although a member is full".into());
-        }
+        assert_eq!(
+            put(&cluster, "k").await,
+            Err(Code::ResourceExhausted),
+            "the alarm is cleared although a member is full"
+        );
         for number in etcd_members {
             defragment(&cluster, number).await?;
         }
     }
     eventually("writes succeed again", async || put(&cluster, "k").await.map_err(|code| format!("{code:?}")))
         .await?;
-    cluster.wait_for_equal_hashes().await.map(drop)
+    cluster.wait_for_equal_hashes().await?;
+    Ok(())
 }
 
 /// The data fits the quota only when it is compressed. Two members get all of it as a backlog: one at its
 /// start, and one after a partition.
-pub(crate) async fn fill_with_compressible_data(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn fill_with_compressible_data(tools: &Tools) -> TrialResult {
     // Each raft snapshot makes a member look for segments to compress.
     let flags = [FLAGS[0], "--snapshot-count=2"].map(str::to_owned);
     let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 5], &flags).await?;
@@ -98,24 +97,25 @@ pub(crate) async fn fill_with_compressible_data(tools: &Tools) -> Result<(), Str
         })
         .await?;
         let server = cluster.server(lagging);
-        expect(!server.has_logged("raising alarm NOSPACE"), &server.log_end())?;
+        assert!(!server.has_logged("raising alarm NOSPACE"), "{}", server.log_end());
     }
     eventually("the leader warns of the quota of etcd", async || {
-        expect(cluster.server(0).has_logged("etcd does not compress"), "it does not")
+        ensure(cluster.server(0).has_logged("etcd does not compress"), "it does not")
     })
     .await?;
     let report = doctor_on_thread(tools, cluster.server(0)).await?;
-    expect(report.contains("quota-for-etcd"), &report)?;
+    assert!(report.contains("quota-for-etcd"), "{report}");
     cluster.stop(1).await?;
     let data_dir = format!("--data-dir={}", cluster.server(1).data_dir().display());
     let output = run(&tools.with_our_tools().etcdutl, &["convert", &data_dir, "--to=bolt"])?;
     let named = output.split_once(" is below ");
     let named = named.and_then(|(_, rest)| rest.split(',').next()?.parse::<usize>().ok());
-    expect(named > Some(70 * VALUE_BYTES), &output)
+    assert!(named > Some(70 * VALUE_BYTES), "{output}");
+    Ok(())
 }
 
 /// Fills and empties the stores of two of our members, while the third is down.
-pub(crate) async fn fill_and_empty_while_a_member_is_down(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn fill_and_empty_while_a_member_is_down(tools: &Tools) -> TrialResult {
     let flags: Vec<_> = FLAGS.into_iter().chain([CLEAR_DELAY]).map(str::to_owned).collect();
     let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
     cluster.move_leader(0).await?;
@@ -123,19 +123,20 @@ pub(crate) async fn fill_and_empty_while_a_member_is_down(tools: &Tools) -> Resu
     fill(&cluster).await?;
     delete_all(&cluster).await?;
     eventually("writes succeed again", async || put(&cluster, "k").await.map_err(|code| format!("{code:?}")))
-        .await
+        .await?;
+    Ok(())
 }
 
 /// Writes until the store is full. Returns the number of keys.
-async fn fill(cluster: &Cluster) -> Result<usize, String> {
+async fn fill(cluster: &Cluster) -> TrialResult<usize> {
     for number in 0..100 {
         match put(cluster, &format!("/data/{number}")).await {
             Ok(()) => {}
             Err(Code::ResourceExhausted) => return Ok(number),
-            Err(code) => return Err(format!("a put fails with {code:?}")),
+            Err(code) => panic!("a put fails with {code:?}"),
         }
     }
-    Err("the store has no quota".into())
+    panic!("the store has no quota")
 }
 
 async fn put(cluster: &Cluster, key: &str) -> Result<(), Code> {
@@ -148,14 +149,15 @@ async fn put(cluster: &Cluster, key: &str) -> Result<(), Code> {
     put.await.map(drop).map_err(|status| status.code())
 }
 
-async fn delete_all(cluster: &Cluster) -> Result<(), String> {
+async fn delete_all(cluster: &Cluster) -> TrialResult {
     let request =
         DeleteRangeRequest { key: "/data/".into(), range_end: "/data0".into(), ..Default::default() };
     let deleted = cluster.call(0, request, async |at, request| KvClient::new(at).delete_range(request).await);
-    deleted.await.map(drop).map_err(|status| status.to_string())
+    deleted.await?;
+    Ok(())
 }
 
-async fn defragment(cluster: &Cluster, number: usize) -> Result<(), String> {
+async fn defragment(cluster: &Cluster, number: usize) -> TrialResult {
     eventually("the file of the etcd member shrinks", async || {
         let defragmented = cluster.call(number, DefragmentRequest {}, async |at, request| {
             MaintenanceClient::new(at).defragment(request).await
@@ -165,5 +167,6 @@ async fn defragment(cluster: &Cluster, number: usize) -> Result<(), String> {
         // It still contains the deleted keys until they are compacted.
         if status.db_size < 1_000_000 { Ok(()) } else { Err(format!("{} bytes", status.db_size)) }
     })
-    .await
+    .await?;
+    Ok(())
 }

@@ -5,29 +5,26 @@ use std::time::Duration;
 
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
-use conformance::trial::{self, Trial};
+use conformance::cluster::slow_disk::AdjustableDisk;
+use conformance::trial::{Trial, TrialResult};
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 use testkit::tools::Tools;
 use testkit::{eventually, http};
 
-use super::slow_disk::AdjustableDisk;
-
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("restarted_member_serves_clients_only_when_it_has_caught_up", |tools| {
-            trial::runtime()?.block_on(restart_lagging_member(tools))
+        Trial::new("restarted_member_serves_clients_only_when_it_has_caught_up", restart_lagging_member),
+        Trial::new("health_fails_while_the_log_of_a_single_member_hangs", async |tools| {
+            hang_disks(tools, 0, 1).await
         }),
-        Trial::old("health_fails_while_the_log_of_a_single_member_hangs", |tools| {
-            trial::runtime()?.block_on(hang_disks(tools, 0, 1))
-        }),
-        Trial::old("health_fails_while_the_logs_of_two_followers_hang", |tools| {
-            trial::runtime()?.block_on(hang_disks(tools, 1, 2))
+        Trial::new("health_fails_while_the_logs_of_two_followers_hang", async |tools| {
+            hang_disks(tools, 1, 2).await
         }),
     ]
 }
 
-async fn restart_lagging_member(tools: &Tools) -> Result<(), String> {
+async fn restart_lagging_member(tools: &Tools) -> TrialResult {
     let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
     cluster.move_leader(0).await?;
     cluster.stop(2).await?;
@@ -44,14 +41,13 @@ async fn restart_lagging_member(tools: &Tools) -> Result<(), String> {
         let found = found.await.map_err(|status| status.to_string())?;
         Ok(found.header.unwrap_or_default().revision)
     });
-    match served.await? {
-        revision if revision >= written => Ok(()),
-        revision => Err(format!("it serves revision {revision} of {written}")),
-    }
+    let revision = served.await?;
+    assert!(revision >= written, "it serves revision {revision} of {written}");
+    Ok(())
 }
 
 /// Starts members with working disks, of which the first one leads, and members whose disks then hang.
-async fn hang_disks(tools: &Tools, working: usize, hanging: usize) -> Result<(), String> {
+async fn hang_disks(tools: &Tools, working: usize, hanging: usize) -> TrialResult {
     let disks: Result<Vec<_>, _> = (0..hanging).map(|_| AdjustableDisk::new(tools)).collect();
     let disks = disks?;
     let mut binaries: Vec<&Path> = vec![&tools.ours; working];
@@ -77,12 +73,10 @@ async fn hang_disks(tools: &Tools, working: usize, hanging: usize) -> Result<(),
     for (path, status, text) in
         [("/health", "503", reason), ("/readyz", "503", reason), ("/livez", "200", "ok")]
     {
-        let response = http::request(cluster.address(0), "GET", path, "").await;
-        let response = response.map_err(|error| error.to_string())?;
+        let response = http::request(cluster.address(0), "GET", path, "").await?;
         let body = String::from_utf8_lossy(&response.body);
-        if !response.status.starts_with(status) || !body.contains(text) {
-            return Err(format!("{path}: {} {body}", response.status));
-        }
+        assert!(response.status.starts_with(status), "{path}: {} {body}", response.status);
+        assert!(body.contains(text), "{path}: {} {body}", response.status);
     }
     Ok(())
 }

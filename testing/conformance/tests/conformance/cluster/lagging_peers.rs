@@ -4,6 +4,7 @@ use std::path::Path;
 
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
+use conformance::trial::TrialResult;
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::*;
@@ -12,7 +13,7 @@ use testkit::{eventually, http};
 
 /// A member is replaced at the same address, and starts with an empty directory. The first member that it
 /// asks lags, and only knows the member that was removed.
-pub(crate) async fn join_beside_lagging_member(binaries: [&Path; 5]) -> Result<(), String> {
+pub(crate) async fn join_beside_lagging_member(binaries: [&Path; 5]) -> TrialResult {
     const LAGGING: usize = 0;
     const REPLACED: usize = 4;
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &[]).await?;
@@ -29,18 +30,18 @@ pub(crate) async fn join_beside_lagging_member(binaries: [&Path; 5]) -> Result<(
     let added = cluster.id(REPLACED);
     let ports = cluster.server(LAGGING).ports;
     let list = http::request(ports.at(ports.peer), "GET", "/members", "").await;
-    let list = String::from_utf8_lossy(&list.map_err(|error| error.to_string())?.body).into_owned();
-    if !list.contains(&removed.to_string()) || list.contains(&added.to_string()) {
-        return Err(format!("the first member does not lag: {list}"));
-    }
+    let list = String::from_utf8_lossy(&list?.body).into_owned();
+    assert!(list.contains(&removed.to_string()), "the first member does not lag: {list}");
+    assert!(!list.contains(&added.to_string()), "the first member does not lag: {list}");
     cluster.heal()?;
     cluster.thaw(LAGGING)?;
-    cluster.wait_for_equal_hashes().await.map(drop)
+    cluster.wait_for_equal_hashes().await?;
+    Ok(())
 }
 
 /// A leader of etcd's that was killed no longer knows that its last entry is committed, but its database
 /// contains it. Our member needs a snapshot, and the leader needs our member to commit anything.
-pub(crate) async fn receive_snapshot_from_replaying_leader(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn receive_snapshot_from_replaying_leader(tools: &Tools) -> TrialResult {
     const OURS: usize = 2;
     let binaries = [tools.reference.as_path(), &tools.reference, &tools.ours];
     let flags = ["--snapshot-count=5", "--experimental-snapshot-catchup-entries=5"].map(str::to_owned);
@@ -53,24 +54,27 @@ pub(crate) async fn receive_snapshot_from_replaying_leader(tools: &Tools) -> Res
     // For this request, etcd writes everything applied so far to its database.
     let stored =
         cluster.call(0, HashRequest {}, async |at, request| MaintenanceClient::new(at).hash(request).await);
-    stored.await.map_err(|status| status.to_string())?;
+    stored.await?;
     cluster.kill(0);
     cluster.kill(1);
 
     cluster.spawn(0).await?;
     cluster.launch(OURS).await?;
     cluster.ready(0).await?;
-    if !cluster.server(OURS).has_logged("the received database is newer than its snapshot") {
-        return Err(cluster.server(OURS).log_end());
-    }
+    assert!(
+        cluster.server(OURS).has_logged("the received database is newer than its snapshot"),
+        "{}",
+        cluster.server(OURS).log_end()
+    );
     put(&cluster, "after").await?;
     cluster.launch(1).await?;
-    cluster.wait_for_equal_hashes().await.map(drop)
+    cluster.wait_for_equal_hashes().await?;
+    Ok(())
 }
 
 /// After a start, a member has only the data of the last entries. A follower that needs earlier ones gets a
 /// snapshot.
-pub(crate) async fn catch_up_from_restarted_leader(binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn catch_up_from_restarted_leader(binaries: [&Path; 3]) -> TrialResult {
     const LAGGING: usize = 2;
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &[]).await?;
     cluster.stop(LAGGING).await?;
@@ -85,21 +89,20 @@ pub(crate) async fn catch_up_from_restarted_leader(binaries: [&Path; 3]) -> Resu
     cluster.launch(LAGGING).await?;
     put(&cluster, "after").await?;
     cluster.wait_for_equal_hashes().await?;
-    if cluster.snapshots_received(LAGGING).await? == 0 {
-        return Err("the follower got no snapshot".into());
-    }
+    assert_ne!(cluster.snapshots_received(LAGGING).await?, 0, "the follower got no snapshot");
     Ok(())
 }
 
-async fn put(cluster: &Cluster, key: &str) -> Result<(), String> {
+async fn put(cluster: &Cluster, key: &str) -> TrialResult {
     put_value(cluster, key, Vec::new()).await
 }
 
-async fn put_value(cluster: &Cluster, key: &str, value: Vec<u8>) -> Result<(), String> {
+async fn put_value(cluster: &Cluster, key: &str, value: Vec<u8>) -> TrialResult {
     let request = PutRequest { key: key.to_owned().into(), value: value.into(), ..Default::default() };
     eventually("a key is written", async || {
         let put = cluster.call(0, request.clone(), async |at, request| KvClient::new(at).put(request).await);
         put.await.map(drop).map_err(|status| status.to_string())
     })
-    .await
+    .await?;
+    Ok(())
 }

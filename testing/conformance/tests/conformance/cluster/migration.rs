@@ -8,10 +8,13 @@
 //! Keelson opens the data directory of etcd. For the way back, the cluster is downgraded to the version of
 //! the real etcd, and each data directory is converted.
 
-use conformance::cluster::Cluster;
+use conformance::cluster::kept_data::KeptData;
+use conformance::cluster::lease_holder::LeaseHolder;
 use conformance::cluster::network::Network;
+use conformance::cluster::{Cluster, faults};
 use conformance::command::convert_to_etcd;
 use conformance::load::{Load, Report};
+use conformance::trial::TrialResult;
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -19,15 +22,11 @@ use proto::etcdserverpb::*;
 use testkit::tools::{MINOR_VERSIONS, Tools};
 use testkit::{eventually, http};
 
-use crate::cluster::faults;
-use crate::cluster::kept_data::KeptData;
-use crate::cluster::lease_holder::LeaseHolder;
-
 /// Writes between two steps.
 const WRITES_PER_STEP: usize = 100;
 
 /// Migrates a cluster with this number of members.
-pub(crate) async fn migrate_and_back(tools: &Tools, members: usize, seed: u64) -> Result<Report, String> {
+pub(crate) async fn migrate_and_back(tools: &Tools, members: usize, seed: u64) -> TrialResult<Report> {
     let etcd_version = tools.reference_minor()?;
     let binaries = vec![&*tools.reference; members];
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &faults::flags()).await?;
@@ -57,7 +56,7 @@ pub(crate) async fn migrate_and_back(tools: &Tools, members: usize, seed: u64) -
         step.map_err(|error| format!("m{} becomes {}: {error}", number + 1, binary.display()))?;
     }
     if let Some(odd) = versions(&cluster).await?.into_iter().find(|v| v != etcd_version) {
-        return Err(format!("the cluster is at version {odd} in the end"));
+        panic!("the cluster is at version {odd} in the end");
     }
     lease_holder.finish().await?;
     let report = load.finish().await?;
@@ -66,7 +65,7 @@ pub(crate) async fn migrate_and_back(tools: &Tools, members: usize, seed: u64) -
 }
 
 /// Downgrades the cluster from our version, one minor version at a time.
-async fn downgrade(cluster: &Cluster, target: &str) -> Result<(), String> {
+async fn downgrade(cluster: &Cluster, target: &str) -> TrialResult {
     for version in MINOR_VERSIONS.into_iter().rev().skip(1).filter(|it| *it >= target) {
         eventually("a downgrade begins", async || {
             let request =

@@ -8,6 +8,7 @@ use std::time::Duration;
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::grpc_client::channel;
+use conformance::trial::TrialResult;
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::*;
@@ -31,7 +32,7 @@ const DELAY: Duration = Duration::from_millis(300);
 const SENDING_CHANGES: &str = "sending changes instead of a database";
 const SENDING_DATABASE: &str = "sending database snapshot";
 
-pub(crate) async fn send_to_ours(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn send_to_ours(tools: &Tools) -> TrialResult {
     let (mut cluster, stopped) = stop_until_compacted(tools.member_binaries(3), 1).await?;
     let sent_before = sent_bytes(&cluster, stopped).await?;
     cluster.delay(0, stopped, DELAY)?;
@@ -51,23 +52,24 @@ pub(crate) async fn send_to_ours(tools: &Tools) -> Result<(), String> {
     cluster.wait_for_equal_hashes().await?;
 
     let others = cluster.running().into_iter().filter(|number| *number != stopped);
-    if progress >= 100 || others.into_iter().any(|number| cluster.server(number).has_logged(SENDING_DATABASE))
-    {
-        return Err(format!("interrupted at {progress} %, or a database was sent"));
-    }
+    assert!(progress < 100, "interrupted at {progress} %, or a database was sent");
+    assert!(
+        !others.into_iter().any(|number| cluster.server(number).has_logged(SENDING_DATABASE)),
+        "interrupted at {progress} %, or a database was sent"
+    );
     // At least one part, a sixth, had arrived before the interruption. It must not be sent again.
     let sent = sent_bytes(&cluster, stopped).await? - sent_before;
     let missing = (MISSING * VALUE_BYTES) as f64;
-    if (0.9 * missing..1.1 * missing).contains(&sent) {
-        Ok(())
-    } else {
-        Err(format!("{sent} bytes were sent, and {missing} were missing"))
-    }
+    assert!(
+        (0.9 * missing..1.1 * missing).contains(&sent),
+        "{sent} bytes were sent, and {missing} were missing"
+    );
+    Ok(())
 }
 
 /// Adds a member that needs more than the log has. It serves no clients until it has everything, so the
 /// leader reports the progress.
-pub(crate) async fn send_to_new(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn send_to_new(tools: &Tools) -> TrialResult {
     let flags = FLAGS.map(str::to_owned);
     let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
     cluster.move_leader(0).await?;
@@ -96,9 +98,8 @@ pub(crate) async fn send_to_new(tools: &Tools) -> Result<(), String> {
     });
     let (added, (member, percent)) = tokio::try_join!(cluster.add(&tools.ours, true), progress)?;
     let id = format!("member {:x}", cluster.id(added));
-    if member != id || percent > 100 {
-        return Err(format!("{member} received {percent} %, and {id} was added"));
-    }
+    assert_eq!(member, id, "{member} received {percent} %, and {id} was added");
+    assert!(percent <= 100, "{member} received {percent} %, and {id} was added");
     cluster.heal()?;
     cluster.promote(added).await?;
     cluster.wait_for_equal_hashes().await?;
@@ -106,11 +107,12 @@ pub(crate) async fn send_to_new(tools: &Tools) -> Result<(), String> {
         let notices = notices().await?;
         notices.is_empty().then_some(()).ok_or_else(|| format!("{notices:?}"))
     })
-    .await
+    .await?;
+    Ok(())
 }
 
 /// A new member must not need more disk space or quota than the others have with compression.
-pub(crate) async fn send_compressed(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn send_compressed(tools: &Tools) -> TrialResult {
     const VALUES: usize = 200;
     const PODS: u64 = 30;
     let flags = FLAGS.map(str::to_owned);
@@ -123,17 +125,17 @@ pub(crate) async fn send_compressed(tools: &Tools) -> Result<(), String> {
     }
     let added = cluster.add(&tools.ours, true).await?;
     cluster.promote(added).await?;
-    let status = cluster.status(added).await.map_err(|status| status.to_string())?;
+    let status = cluster.status(added).await?;
     cluster.wait_for_equal_hashes().await?;
     let (sent, stored) = (sent_bytes(&cluster, added).await? as usize, status.db_size as usize);
-    if sent < bytes / 3 && stored < bytes / 3 {
-        Ok(())
-    } else {
-        Err(format!("of {bytes} bytes, {sent} were sent and {stored} are stored"))
-    }
+    assert!(
+        sent < bytes / 3 && stored < bytes / 3,
+        "of {bytes} bytes, {sent} were sent and {stored} are stored"
+    );
+    Ok(())
 }
 
-pub(crate) async fn send_to_etcd(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn send_to_etcd(tools: &Tools) -> TrialResult {
     let binaries = tools.member_binaries(2);
     let etcd = binaries.iter().position(|binary| *binary != tools.ours);
     let etcd = etcd.ok_or("all members are ours")?;
@@ -141,15 +143,16 @@ pub(crate) async fn send_to_etcd(tools: &Tools) -> Result<(), String> {
     cluster.launch(stopped).await?;
     cluster.wait_for_equal_hashes().await?;
     let leader = cluster.server(0);
-    if leader.has_logged(SENDING_DATABASE) && !leader.has_logged(SENDING_CHANGES) {
-        Ok(())
-    } else {
-        Err(format!("no database was sent; the log ends with\n{}", leader.log_end()))
-    }
+    assert!(
+        leader.has_logged(SENDING_DATABASE) && !leader.has_logged(SENDING_CHANGES),
+        "no database was sent; the log ends with\n{}",
+        leader.log_end()
+    );
+    Ok(())
 }
 
 /// Starts a cluster that number 0 leads, and stops member `stopped` while the others write and compact.
-async fn stop_until_compacted(binaries: [&Path; 3], stopped: usize) -> Result<(Cluster, usize), String> {
+async fn stop_until_compacted(binaries: [&Path; 3], stopped: usize) -> TrialResult<(Cluster, usize)> {
     let flags = FLAGS.map(str::to_owned);
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;
     cluster.move_leader(0).await?;
@@ -165,27 +168,27 @@ async fn stop_until_compacted(binaries: [&Path; 3], stopped: usize) -> Result<(C
     }
     let compaction = CompactionRequest { revision: revision - 5, physical: true };
     let compacted = cluster.call(0, compaction, async |at, request| KvClient::new(at).compact(request).await);
-    compacted.await.map_err(|status| status.to_string())?;
+    compacted.await?;
     Ok((cluster, stopped))
 }
 
 /// Puts a value that does not compress. Returns the revision.
-async fn put(cluster: &Cluster, number: usize) -> Result<i64, String> {
+async fn put(cluster: &Cluster, number: usize) -> TrialResult<i64> {
     let words = (number * VALUE_BYTES..).map(|n| mix(n as u64));
     let value = words.flat_map(u64::to_le_bytes).take(VALUE_BYTES).collect();
     put_value(cluster, number, value).await
 }
 
-async fn put_value(cluster: &Cluster, number: usize, value: Vec<u8>) -> Result<i64, String> {
+async fn put_value(cluster: &Cluster, number: usize, value: Vec<u8>) -> TrialResult<i64> {
     let request =
         PutRequest { key: format!("key/{number:03}").into(), value: value.into(), ..Default::default() };
     let put = cluster.call(0, request, async |at, request| KvClient::new(at).put(request).await);
-    let response = put.await.map_err(|status| status.to_string())?;
+    let response = put.await?;
     Ok(response.header.unwrap_or_default().revision)
 }
 
 /// Bytes that the others have sent to a member.
-async fn sent_bytes(cluster: &Cluster, to: usize) -> Result<f64, String> {
+async fn sent_bytes(cluster: &Cluster, to: usize) -> TrialResult<f64> {
     let id = format!("{:x}", cluster.id(to));
     let mut sent = 0.0;
     for number in (0..cluster.len()).filter(|number| *number != to) {

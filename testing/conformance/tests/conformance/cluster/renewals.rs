@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
+use conformance::cluster::slow_disk::AdjustableDisk;
 use conformance::grpc_client::channel;
-use conformance::trial::{self, Trial};
+use conformance::trial::{Trial, TrialResult};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use grpc::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest};
@@ -14,8 +15,6 @@ use testkit::tools::Tools;
 use testkit::{eventually, http};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-
-use super::slow_disk::AdjustableDisk;
 
 const FIRST_LEADER: usize = 0;
 /// The member that the client uses.
@@ -30,19 +29,19 @@ const RENEWALS: i64 = 600;
 
 pub(crate) fn trials() -> [Trial; 4] {
     let across_leaders = |name, is_etcd| {
-        let work =
-            move |tools: &Tools| trial::runtime()?.block_on(renew_across_leaders(binaries(tools, is_etcd)));
-        Trial::old(name, work).with_etcd_if(is_etcd)
+        let work = async move |tools: &Tools| renew_across_leaders(binaries(tools, is_etcd)).await;
+        Trial::new(name, work).with_etcd_if(is_etcd)
     };
     [
         across_leaders("pipelined_lease_renewals_keep_their_order_across_leaders", false),
         across_leaders("pipelined_lease_renewals_keep_their_order_with_an_etcd_leader", true),
-        Trial::old("deposed_leader_confirms_no_batch_of_lease_renewals", |tools| {
-            trial::runtime()?.block_on(renew_at_deposed_leader(&tools.ours))
+        Trial::new("deposed_leader_confirms_no_batch_of_lease_renewals", async |tools| {
+            renew_at_deposed_leader(&tools.ours).await
         }),
-        Trial::old("lease_renewal_fails_after_a_follower_has_acknowledged_the_revocation", |tools| {
-            trial::runtime()?.block_on(renew_after_revocation(tools))
-        }),
+        Trial::new(
+            "lease_renewal_fails_after_a_follower_has_acknowledged_the_revocation",
+            renew_after_revocation,
+        ),
     ]
 }
 
@@ -53,8 +52,8 @@ pub(crate) fn trials_with_distant_members() -> [Trial; 2] {
         ("many_short_leases_stay_alive_with_a_distant_etcd_leader", true),
     ]
     .map(|(name, is_etcd)| {
-        let work = move |tools: &Tools| trial::runtime()?.block_on(keep_many_alive(binaries(tools, is_etcd)));
-        Trial::old(name, work).with_etcd_if(is_etcd)
+        let work = async move |tools: &Tools| keep_many_alive(binaries(tools, is_etcd)).await;
+        Trial::new(name, work).with_etcd_if(is_etcd)
     })
 }
 
@@ -63,7 +62,7 @@ fn binaries(tools: &Tools, is_leader_etcd: bool) -> [&Path; 3] {
     [leader, &tools.ours, &tools.ours]
 }
 
-async fn start(binaries: [&Path; 3]) -> Result<Cluster, String> {
+async fn start(binaries: [&Path; 3]) -> TrialResult<Cluster> {
     let cluster = Cluster::start(Network::relayed()?, &binaries, &[]).await?;
     cluster.move_leader(FIRST_LEADER).await?;
     for id in 1..=LEASES {
@@ -75,17 +74,18 @@ async fn start(binaries: [&Path; 3]) -> Result<Cluster, String> {
     Ok(cluster)
 }
 
-async fn renew_across_leaders(binaries: [&Path; 3]) -> Result<(), String> {
+async fn renew_across_leaders(binaries: [&Path; 3]) -> TrialResult {
     let mut cluster = start(binaries).await?;
     renew_all(&cluster).await?;
     for leader in [THIRD, FOLLOWER, FIRST_LEADER] {
         tokio::try_join!(renew_all(&cluster), cluster.move_leader(leader))?;
     }
     cluster.freeze(FIRST_LEADER)?;
-    renew_all(&cluster).await
+    renew_all(&cluster).await?;
+    Ok(())
 }
 
-async fn renew_at_deposed_leader(binary: &Path) -> Result<(), String> {
+async fn renew_at_deposed_leader(binary: &Path) -> TrialResult {
     let mut cluster = start([binary; 3]).await?;
     let ports = cluster.server(FIRST_LEADER).ports;
     let batch = async || {
@@ -113,7 +113,7 @@ async fn renew_at_deposed_leader(binary: &Path) -> Result<(), String> {
 }
 
 /// The leader has the slowest disk, so it is the last member to apply each revocation.
-async fn renew_after_revocation(tools: &Tools) -> Result<(), String> {
+async fn renew_after_revocation(tools: &Tools) -> TrialResult {
     let disk = AdjustableDisk::new(tools)?;
     let cluster = start([&disk.binary, &tools.ours, &tools.ours]).await?;
     disk.set_delay(200)?;
@@ -137,7 +137,7 @@ async fn renew_after_revocation(tools: &Tools) -> Result<(), String> {
 }
 
 /// Renews 10,000 leases of 10 s for three times as long, with 10 ms between the members in each direction.
-async fn keep_many_alive(binaries: [&Path; 3]) -> Result<(), String> {
+async fn keep_many_alive(binaries: [&Path; 3]) -> TrialResult {
     const TTL: Duration = Duration::from_secs(10);
     let mut cluster = start(binaries).await?;
     for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)] {
@@ -154,7 +154,7 @@ async fn keep_many_alive(binaries: [&Path; 3]) -> Result<(), String> {
             ids.extend(new);
             all_granted = Instant::now();
         }
-        let responses = renew(at.clone(), ids.clone()).await.map_err(|status| status.to_string())?;
+        let responses = renew(at.clone(), ids.clone()).await?;
         let alive = responses.iter().filter(|(_, ttl)| *ttl > 0).count();
         assert_eq!(alive, ids.len(), "leases have expired");
     }

@@ -1,17 +1,14 @@
 //! A leader with a slow disk hands its leadership over, also to a member of etcd.
 
 use std::cell::Cell;
-use std::fs::File;
-use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
+use conformance::cluster::slow_disk::AdjustableDisk;
+use conformance::trial::TrialResult;
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::*;
-use rustix::fs::{CWD, FileType, Mode, mknodat};
-use tempfile::TempDir;
-use testkit::binaries::write_script;
 use testkit::eventually;
 use testkit::tools::Tools;
 
@@ -23,7 +20,7 @@ const WRITES_PER_DELAY: i64 = 200;
 const HANDED_OVER: &str = "the disk of this member is slow; transferring the leadership";
 
 /// Slows down the disk of the leader among three members, `binaries`. The first one is ours.
-pub(crate) async fn hand_over(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn hand_over(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
     let slow = AdjustableDisk::new(tools)?;
     let binaries = [&*slow.binary, binaries[1], binaries[2]];
     let cluster = Cluster::start(Network::relayed()?, &binaries, &[]).await?;
@@ -52,12 +49,9 @@ pub(crate) async fn hand_over(tools: &Tools, binaries: [&Path; 3]) -> Result<(),
         ..RangeRequest::default()
     };
     let found = cluster.call(1, all, async |at, range| KvClient::new(at).range(range).await);
-    let (found, written) = (found.await.map_err(|status| status.to_string())?.count, written.get());
-    if found == written {
-        Ok(())
-    } else {
-        Err(format!("{written} keys were written, and the cluster has {found}"))
-    }
+    let (found, written) = (found.await?.count, written.get());
+    assert_eq!(found, written);
+    Ok(())
 }
 
 /// Writes a key. While the leader changes, this may have to be repeated.
@@ -68,32 +62,4 @@ async fn put(cluster: &Cluster, number: i64) -> Result<(), String> {
         written.await.map(drop).map_err(|status| status.to_string())
     })
     .await
-}
-
-/// A command that starts our server as `etcd demo` does: it reads the delay of syncs from a pipe.
-pub(crate) struct AdjustableDisk {
-    pub binary: PathBuf,
-    delays: File,
-    _directory: TempDir,
-}
-
-impl AdjustableDisk {
-    pub(crate) fn new(tools: &Tools) -> Result<Self, String> {
-        let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
-        let (binary, pipe) = (directory.path().join("etcd"), directory.path().join("delays"));
-        mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).map_err(|error| error.to_string())?;
-        let command = format!("exec '{}' demo-member \"$@\" <'{}'", tools.ours.display(), pipe.display());
-        write_script(&binary, &command)?;
-        // For writing and reading, so that neither this nor the member waits for the other.
-        let delays = File::options().read(true).write(true).open(&pipe);
-        Ok(AdjustableDisk {
-            binary,
-            delays: delays.map_err(|error| error.to_string())?,
-            _directory: directory,
-        })
-    }
-
-    pub(crate) fn set_delay(&self, delay_ms: u32) -> Result<(), String> {
-        writeln!(&self.delays, "{delay_ms}").map_err(|error| error.to_string())
-    }
 }

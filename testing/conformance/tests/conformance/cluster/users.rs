@@ -6,23 +6,22 @@
 use std::cell::Cell;
 use std::path::Path;
 
-use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
+use conformance::cluster::{Cluster, faults};
 use conformance::command::etcdctl;
 use conformance::grpc_client::channel;
 use conformance::login::User;
+use conformance::trial::TrialResult;
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::PutRequest;
 use testkit::eventually;
 use testkit::tools::Tools;
 use tonic::Code;
 
-use crate::cluster::faults;
-
 const ROOT: &str = "--user=root:pw";
 
 /// Starts a cluster with these binaries, and changes users at all members.
-pub(crate) async fn change_at_all_members(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn change_at_all_members(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &faults::flags()).await?;
     cluster.leader().await?;
     for number in 0..3 {
@@ -66,16 +65,15 @@ pub(crate) async fn change_at_all_members(tools: &Tools, binaries: [&Path; 3]) -
         cluster.stop(number).await?;
         cluster.launch(number).await?;
         let users = etcdctl_at(tools, &cluster, number, &format!("{ROOT} user list")).await?;
-        if users != "root\nu1\nu2\n" {
-            return Err(format!("m{} knows {users:?}", number + 1));
-        }
+        assert_eq!(users, "root\nu1\nu2\n", "m{} knows {users:?}", number + 1);
         let user = log_in_at(&cluster, 2).await?;
         // Etcd members refuse a new token until they have applied it.
         eventually("the token is known", async || check_put_at_all(&cluster, "k2", &user, None).await)
             .await?;
     }
     etcdctl_at(tools, &cluster, 1, &format!("{ROOT} auth disable")).await?;
-    cluster.wait_for_equal_hashes().await.map(drop)
+    cluster.wait_for_equal_hashes().await?;
+    Ok(())
 }
 
 /// Changes roles and restarts members while they take snapshots after a few entries. Then another member
@@ -85,7 +83,7 @@ pub(crate) async fn change_during_snapshots(
     tools: &Tools,
     binary: &Path,
     snapshot_count: usize,
-) -> Result<(), String> {
+) -> TrialResult {
     let flags = [
         format!("--snapshot-count={snapshot_count}"),
         "--experimental-snapshot-catchup-entries=1".to_owned(),
@@ -119,15 +117,13 @@ pub(crate) async fn change_during_snapshots(
         cluster.launch(other).await?;
     }
     let joined = cluster.add(binary, false).await?;
-    if cluster.snapshots_received(joined).await? == 0 {
-        return Err("the member has joined without a snapshot".into());
-    }
+    assert_ne!(cluster.snapshots_received(joined).await?, 0, "the member has joined without a snapshot");
     settle_at(tools, &cluster, joined, "--user=u0:pw0 put k0 joined").await?;
     let mut revisions = Vec::new();
     for number in 0..cluster.len() {
         match settle_at(tools, &cluster, number, "--user=u0:pw0 put x0 1").await {
             Err(error) if error.contains("permission denied") => {}
-            other => return Err(format!("m{} does not deny what was taken back: {other:?}", number + 1)),
+            other => panic!("m{} does not deny what was taken back: {other:?}", number + 1),
         }
         settle_at(tools, &cluster, number, "--user=u0:pw0 put k0 x").await?;
         revisions.push(settle_at(tools, &cluster, number, &format!("{ROOT} auth status")).await?);
@@ -135,13 +131,16 @@ pub(crate) async fn change_during_snapshots(
     let all = revisions.clone();
     revisions.dedup();
     match revisions.len() {
-        1 => cluster.wait_for_equal_hashes().await.map(drop),
-        _ => Err(format!("members disagree about users: {all:?}")),
+        1 => {
+            cluster.wait_for_equal_hashes().await?;
+            Ok(())
+        }
+        _ => panic!("members disagree about users: {all:?}"),
     }
 }
 
 /// Creates a user with a role and a key, at this member.
-async fn add_user(tools: &Tools, cluster: &Cluster, number: usize) -> Result<(), String> {
+async fn add_user(tools: &Tools, cluster: &Cluster, number: usize) -> TrialResult {
     for words in [
         format!("user add u{number}:pw{number}"),
         format!("role add r{number}"),
@@ -154,17 +153,16 @@ async fn add_user(tools: &Tools, cluster: &Cluster, number: usize) -> Result<(),
 }
 
 /// Grants a lease with a short TTL. Returns its ID.
-async fn lease(tools: &Tools, cluster: &Cluster) -> Result<String, String> {
+async fn lease(tools: &Tools, cluster: &Cluster) -> TrialResult<String> {
     let granted = etcdctl_at(tools, cluster, 0, &format!("{ROOT} lease grant 2")).await?;
     let id = granted.split(' ').nth(1).map(str::to_owned);
-    id.ok_or_else(|| format!("no id in {granted}"))
+    Ok(id.ok_or_else(|| format!("no id in {granted}"))?)
 }
 
 /// The user that this member has created, with a token of this member.
-async fn log_in_at(cluster: &Cluster, number: usize) -> Result<User, String> {
+async fn log_in_at(cluster: &Cluster, number: usize) -> TrialResult<User> {
     let user = User::new(&format!("u{number}"), &format!("pw{number}"));
-    let logged_in = user.log_in(channel(cluster.address(number))).await;
-    logged_in.map_err(|status| status.to_string())?;
+    user.log_in(channel(cluster.address(number))).await?;
     Ok(user)
 }
 

@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use conformance::browser::{Browser, DOWN, ENTER, LEFT};
 use conformance::command::etcdctl;
-use conformance::trial::{self, TrialError};
+use conformance::trial::TrialResult;
 use serde_json::json;
 use testkit::http;
 use testkit::server::Server;
@@ -14,34 +14,29 @@ use testkit::tools::Tools;
 use super::local::LocalConsole;
 use super::{HTML, console, enable_auth, log_in, shows, url};
 
-pub(crate) fn on_a_member(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let (browser, server) = (Browser::start().await?, start(tools).await?);
-        browser.open(&format!("{}#keys", url(console(&server)))).await?;
-        log_in(&browser, "root", "rootpw").await?;
-        Ok(browse(tools, &browser, &server).await?)
-    })
+pub(crate) async fn on_a_member(tools: &Tools) -> TrialResult {
+    let (browser, server) = (Browser::start().await?, start(tools).await?);
+    browser.open(&format!("{}#keys", url(console(&server)))).await?;
+    log_in(&browser, "root", "rootpw").await?;
+    browse(tools, &browser, &server).await
 }
 
-pub(crate) fn through_etcdctl(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let (browser, server) = (Browser::start().await?, start(tools).await?);
-        let local = LocalConsole::start(tools, server.address(), &["--user=root:rootpw"]).await?;
-        browser.open(&format!("{}#keys", local.url)).await?;
-        Ok(browse(tools, &browser, &server).await?)
-    })
+pub(crate) async fn through_etcdctl(tools: &Tools) -> TrialResult {
+    let (browser, server) = (Browser::start().await?, start(tools).await?);
+    let local = LocalConsole::start(tools, server.address(), &["--user=root:rootpw"]).await?;
+    browser.open(&format!("{}#keys", local.url)).await?;
+    browse(tools, &browser, &server).await
 }
 
 /// A server with 500 keys below `many/`, and some unusual ones below `odd/`.
-async fn start(tools: &Tools) -> Result<Server, String> {
+async fn start(tools: &Tools) -> TrialResult<Server> {
     let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
     let mut keys = Vec::from_iter((0..500).map(|number| format!("many/{number:03}").into_bytes()));
     keys.extend([&b"odd/"[..], b"odd/\xff &#%\n", format!("odd/{HTML}").as_bytes()].map(<[u8]>::to_vec));
     for keys in keys.chunks(128) {
         let put = |key| json!({"request_put": {"key": STANDARD.encode(key), "value": STANDARD.encode(HTML)}});
         let txn = json!({"success": Vec::from_iter(keys.iter().map(put))}).to_string();
-        let response = http::request(server.address(), "POST", "/v3/kv/txn", &txn).await;
-        response.map_err(|error| error.to_string())?;
+        http::request(server.address(), "POST", "/v3/kv/txn", &txn).await?;
     }
     enable_auth(tools, &server).await?;
     Ok(server)
@@ -60,7 +55,7 @@ fn lists(names: &[&str]) -> String {
     format!("{listed}.join('|') === {:?}", names.join("|"))
 }
 
-async fn browse(tools: &Tools, browser: &Browser, server: &Server) -> Result<(), String> {
+async fn browse(tools: &Tools, browser: &Browser, server: &Server) -> TrialResult {
     browser.wait_for(&shows("505 keys")).await?;
     // A search finds a key of the third page.
     browser.press("/NY/499").await?;
@@ -92,5 +87,6 @@ async fn browse(tools: &Tools, browser: &Browser, server: &Server) -> Result<(),
     browser.run(&format!("location.hash = {link}")).await?;
     browser.wait_for(&has_opened(&format!("odd/{binary}"))).await?;
     browser.run("history.back()").await?;
-    browser.wait_for(&has_opened("many/321")).await
+    browser.wait_for(&has_opened("many/321")).await?;
+    Ok(())
 }

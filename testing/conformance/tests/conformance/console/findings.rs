@@ -7,7 +7,7 @@ use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::command::etcdctl;
 use conformance::small_disk::SmallDisks;
-use conformance::trial::{self, TrialError};
+use conformance::trial::TrialResult;
 use testkit::certificates::{Template, self_signed};
 use testkit::server::Server;
 use testkit::tools::Tools;
@@ -15,57 +15,53 @@ use testkit::tools::Tools;
 use super::{console, shows, url};
 
 /// A certificate that has ended, and a small disk in memory.
-pub(crate) fn certificate_and_disk(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let browser = Browser::start().await?;
-        let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
-        let (directory, text) = (directory.path(), |path: PathBuf| path.display().to_string());
-        let expired = Template { years: (2020, 2021), ..Template::new("etcd", 1) };
-        self_signed(&expired)?.write(directory, "peer")?;
-        let mut disks = SmallDisks::new()?;
-        let binary = disks.command(&tools.ours, "")?;
-        let flags = [
-            format!("--peer-cert-file={}", text(directory.join("peer.pem"))),
-            format!("--peer-key-file={}", text(directory.join("peer.key"))),
-            format!("--wal-dir={}", text(disks.mount_point().join("wal"))),
-        ];
-        let ports = testkit::ports::Ports::free();
-        let peer_url = ports.peer_url().replace("http:", "https:");
-        let urls =
-            [format!("--listen-peer-urls={peer_url}"), format!("--initial-advertise-peer-urls={peer_url}")];
-        let member = testkit::server::MemberConfig {
-            initial_cluster: ports.initial_cluster().replace("http:", "https:"),
-            ..testkit::server::MemberConfig::alone(ports)
-        };
-        let mut server = Server::new(&binary, &[&flags[..], &urls].concat(), ports, member)?;
-        server.launch().await?;
-        browser.open(&url(console(&server))).await?;
-        for finding in [
-            "The certificate of m1 on its peer port has ended",
-            "wal of m1 is in memory, not on a disk",
-            "wal has only",
-        ] {
-            browser.wait_for(&shows(finding)).await?;
-        }
-        Ok(())
-    })
+pub(crate) async fn certificate_and_disk(tools: &Tools) -> TrialResult {
+    let browser = Browser::start().await?;
+    let directory = tempfile::tempdir()?;
+    let (directory, text) = (directory.path(), |path: PathBuf| path.display().to_string());
+    let expired = Template { years: (2020, 2021), ..Template::new("etcd", 1) };
+    self_signed(&expired)?.write(directory, "peer")?;
+    let mut disks = SmallDisks::new()?;
+    let binary = disks.command(&tools.ours, "")?;
+    let flags = [
+        format!("--peer-cert-file={}", text(directory.join("peer.pem"))),
+        format!("--peer-key-file={}", text(directory.join("peer.key"))),
+        format!("--wal-dir={}", text(disks.mount_point().join("wal"))),
+    ];
+    let ports = testkit::ports::Ports::free();
+    let peer_url = ports.peer_url().replace("http:", "https:");
+    let urls =
+        [format!("--listen-peer-urls={peer_url}"), format!("--initial-advertise-peer-urls={peer_url}")];
+    let member = testkit::server::MemberConfig {
+        initial_cluster: ports.initial_cluster().replace("http:", "https:"),
+        ..testkit::server::MemberConfig::alone(ports)
+    };
+    let mut server = Server::new(&binary, &[&flags[..], &urls].concat(), ports, member)?;
+    server.launch().await?;
+    browser.open(&url(console(&server))).await?;
+    for finding in [
+        "The certificate of m1 on its peer port has ended",
+        "wal of m1 is in memory, not on a disk",
+        "wal has only",
+    ] {
+        browser.wait_for(&shows(finding)).await?;
+    }
+    Ok(())
 }
 
 /// A second peer URL to which nothing listens.
-pub(crate) fn unreachable_address(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let browser = Browser::start().await?;
-        let cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
-        // Nothing listens on port 1.
-        let unreachable = "http://127.0.0.1:1";
-        let (id, urls) = (
-            format!("{:x}", cluster.id(1)),
-            format!("--peer-urls={},{unreachable}", cluster.server(1).peer_url()),
-        );
-        etcdctl(tools, cluster.address(0), &["member", "update", &id, &urls]).await?;
-        browser.open(&url(console(cluster.server(0)))).await?;
-        let finding = format!("{unreachable}, which m2 announces, can't be reached from m1");
-        browser.wait_for(&shows(&finding)).await?;
-        Ok(())
-    })
+pub(crate) async fn unreachable_address(tools: &Tools) -> TrialResult {
+    let browser = Browser::start().await?;
+    let cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
+    // Nothing listens on port 1.
+    let unreachable = "http://127.0.0.1:1";
+    let (id, urls) = (
+        format!("{:x}", cluster.id(1)),
+        format!("--peer-urls={},{unreachable}", cluster.server(1).peer_url()),
+    );
+    etcdctl(tools, cluster.address(0), &["member", "update", &id, &urls]).await?;
+    browser.open(&url(console(cluster.server(0)))).await?;
+    let finding = format!("{unreachable}, which m2 announces, can't be reached from m1");
+    browser.wait_for(&shows(&finding)).await?;
+    Ok(())
 }

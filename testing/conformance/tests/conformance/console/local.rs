@@ -7,7 +7,7 @@ use conformance::browser::Browser;
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::command::etcdctl;
-use conformance::trial::{self, TrialError};
+use conformance::trial::{TrialResult, assert_contains};
 use testkit::certificates::{self, Authority, Template};
 use testkit::http;
 use testkit::ports::Ports;
@@ -55,12 +55,13 @@ impl LocalConsole {
     }
 
     /// Waits until the response for a path below the page contains a text.
-    pub(crate) async fn wait_for(&self, name: &str, text: &str) -> Result<(), String> {
+    pub(crate) async fn wait_for(&self, name: &str, text: &str) -> TrialResult {
         let has_text = async || {
             let response = self.request("GET", name).await?;
             response.contains(text).then_some(()).ok_or(response)
         };
-        testkit::eventually(text, has_text).await
+        testkit::eventually(text, has_text).await?;
+        Ok(())
     }
 }
 
@@ -71,147 +72,138 @@ async fn send(address: SocketAddr, method: &str, path: &str, headers: &str) -> R
     Ok(format!("{} {}", response.status, String::from_utf8_lossy(&response.body)))
 }
 
-pub(crate) fn expect(text: &str, part: &str) -> Result<(), TrialError> {
-    if text.contains(part) { Ok(()) } else { Err(format!("{text:?} lacks {part:?}").into()) }
-}
-
 /// As for Kubernetes: clients have certificates, and there are no users. Later the names in certificates
 /// become users.
-pub(crate) fn certificate(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let browser = Browser::start().await?;
-        let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
-        let file = |flag: &str, name: &str| format!("--{flag}={}", directory.path().join(name).display());
-        let authority = Authority::new("ours")?;
-        certificates::write(&directory.path().join("ca.pem"), authority.pem())?;
-        for (serial, name) in (2..).zip(["server", "root", "ann"]) {
-            authority.sign(&Template::new(name, serial))?.write(directory.path(), name)?;
-        }
-        // The port without TLS is for the preparations.
-        let ports = Ports::free();
-        let secure = ports.at(Ports::next());
-        let flags = [
-            format!("--listen-client-urls=http://{},https://{secure}", ports.at(ports.client)),
-            format!("--advertise-client-urls=https://{secure}"),
-            file("cert-file", "server.pem"),
-            file("key-file", "server.key"),
-            file("trusted-ca-file", "ca.pem"),
-            "--client-cert-auth".into(),
-            "--bcrypt-cost=4".into(),
-        ];
-        let mut server = Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))?;
-        server.launch().await?;
-        etcdctl(tools, server.address(), &["put", "/registry/pods/shop/web", "a pod"]).await?;
-        let start = async |name: &str| {
-            let (cert, key) = (file("cert", &format!("{name}.pem")), file("key", &format!("{name}.key")));
-            LocalConsole::start(tools, secure, &[&cert, &key, &file("cacert", "ca.pem")]).await
-        };
-        let (root, ann) = (start("root").await?, start("ann").await?);
-        browser.open(&ann.url).await?;
-        for text in ["Last hour on m1", "/registry/pods/", &format!("https://{secure}")] {
-            browser.wait_for(&shows(text)).await?;
-        }
-        click(&browser, ".views a", "Keys").await?;
-        for name in ["/registry/", "pods/", "shop/", "web"] {
-            click(&browser, ".entries button", name).await?;
-        }
-        browser.wait_for(&shows("a pod")).await?;
+pub(crate) async fn certificate(tools: &Tools) -> TrialResult {
+    let browser = Browser::start().await?;
+    let directory = tempfile::tempdir()?;
+    let file = |flag: &str, name: &str| format!("--{flag}={}", directory.path().join(name).display());
+    let authority = Authority::new("ours")?;
+    certificates::write(&directory.path().join("ca.pem"), authority.pem())?;
+    for (serial, name) in (2..).zip(["server", "root", "ann"]) {
+        authority.sign(&Template::new(name, serial))?.write(directory.path(), name)?;
+    }
+    // The port without TLS is for the preparations.
+    let ports = Ports::free();
+    let secure = ports.at(Ports::next());
+    let flags = [
+        format!("--listen-client-urls=http://{},https://{secure}", ports.at(ports.client)),
+        format!("--advertise-client-urls=https://{secure}"),
+        file("cert-file", "server.pem"),
+        file("key-file", "server.key"),
+        file("trusted-ca-file", "ca.pem"),
+        "--client-cert-auth".into(),
+        "--bcrypt-cost=4".into(),
+    ];
+    let mut server = Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))?;
+    server.launch().await?;
+    etcdctl(tools, server.address(), &["put", "/registry/pods/shop/web", "a pod"]).await?;
+    let start = async |name: &str| {
+        let (cert, key) = (file("cert", &format!("{name}.pem")), file("key", &format!("{name}.key")));
+        LocalConsole::start(tools, secure, &[&cert, &key, &file("cacert", "ca.pem")]).await
+    };
+    let (root, ann) = (start("root").await?, start("ann").await?);
+    browser.open(&ann.url).await?;
+    for text in ["Last hour on m1", "/registry/pods/", &format!("https://{secure}")] {
+        browser.wait_for(&shows(text)).await?;
+    }
+    click(&browser, ".views a", "Keys").await?;
+    for name in ["/registry/", "pods/", "shop/", "web"] {
+        click(&browser, ".entries button", name).await?;
+    }
+    browser.wait_for(&shows("a pod")).await?;
 
-        enable_auth(tools, &server).await?;
-        expect(&root.request("GET", "state").await?, r#""details":"shown""#)?;
-        expect(&root.request("GET", "keys").await?, r#""count":3"#)?;
-        expect(&ann.request("GET", "keys").await?, r#""count":1"#)?;
-        Ok(())
-    })
+    enable_auth(tools, &server).await?;
+    assert_contains(&root.request("GET", "state").await?, r#""details":"shown""#);
+    assert_contains(&root.request("GET", "keys").await?, r#""count":3"#);
+    assert_contains(&ann.request("GET", "keys").await?, r#""count":1"#);
+    Ok(())
 }
 
-pub(crate) fn permissions(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let browser = Browser::start().await?;
-        let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
-        enable_auth(tools, &server).await?;
-        let wrong = LocalConsole::start(tools, server.address(), &["--user=ann:wrong"]).await;
-        expect(&wrong.err().unwrap_or_default(), "authentication failed")?;
-        let ann = LocalConsole::start(tools, server.address(), &["--user=ann:annpw"]).await?;
-        browser.open(&ann.url).await?;
-        browser.wait_for(&shows("only to users with the role root")).await?;
-        browser.wait_for("document.querySelector('[data-member=m1][data-role=leader]')").await?;
-        click(&browser, ".views a", "Keys").await?;
-        browser.wait_for("document.querySelector('.entries').innerText === '/app/'").await?;
-        for key in ["/other/2", "/app/2"] {
-            etcdctl(tools, server.address(), &["--user=root:rootpw", "put", key, "new"]).await?;
-        }
-        browser.wait_for(&shows("written /app/2")).await?;
-        browser.wait_for(&format!("!{}", shows("/other/"))).await?;
-        // These are `/other/1`, and `/app/2`, which ann may only read.
-        expect(&ann.request("GET", "key?key=L290aGVyLzE%3D").await?, "permission denied")?;
-        expect(&ann.request("DELETE", "key?key=L2FwcC8y").await?, "permission denied")?;
-        Ok(())
-    })
+pub(crate) async fn permissions(tools: &Tools) -> TrialResult {
+    let browser = Browser::start().await?;
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+    enable_auth(tools, &server).await?;
+    let wrong = LocalConsole::start(tools, server.address(), &["--user=ann:wrong"]).await;
+    assert_contains(&wrong.err().unwrap_or_default(), "authentication failed");
+    let ann = LocalConsole::start(tools, server.address(), &["--user=ann:annpw"]).await?;
+    browser.open(&ann.url).await?;
+    browser.wait_for(&shows("only to users with the role root")).await?;
+    browser.wait_for("document.querySelector('[data-member=m1][data-role=leader]')").await?;
+    click(&browser, ".views a", "Keys").await?;
+    browser.wait_for("document.querySelector('.entries').innerText === '/app/'").await?;
+    for key in ["/other/2", "/app/2"] {
+        etcdctl(tools, server.address(), &["--user=root:rootpw", "put", key, "new"]).await?;
+    }
+    browser.wait_for(&shows("written /app/2")).await?;
+    browser.wait_for(&format!("!{}", shows("/other/"))).await?;
+    // These are `/other/1`, and `/app/2`, which ann may only read.
+    assert_contains(&ann.request("GET", "key?key=L290aGVyLzE%3D").await?, "permission denied");
+    assert_contains(&ann.request("DELETE", "key?key=L2FwcC8y").await?, "permission denied");
+    Ok(())
 }
 
-pub(crate) fn other_callers(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let server = Server::start(&tools.ours, &[]).await?;
-        let local = LocalConsole::start(tools, server.address(), &[]).await?;
-        let read_only = LocalConsole::start(tools, server.address(), &["--read-only"]).await?;
-        let ((address, path), (_, other_path)) = (local.parts()?, read_only.parts()?);
-        expect(&local.url, "http://127.0.0.1:")?;
-        let (create, own_origin) = ("key?key=YQ%3D%3D", format!("Origin: http://{address}\r\n"));
-        let shortened = format!("{}/", &path[..path.len() - 2]);
-        for (path, headers) in [
-            ("/", ""),
-            ("//", ""),
-            ("/console/", ""),
-            (other_path, ""),
-            (&shortened, ""),
-            (path, "Host: other.example\r\n"),
-            (path, "Host: localhost.other.example\r\n"),
-            (path, "Origin: http://other.example\r\n"),
-            (path, "Origin: http://127.0.0.1:1\r\n"),
-            (path, "Origin: null\r\n"),
-        ] {
-            for (method, name) in [("GET", ""), ("GET", "state"), ("PUT", create)] {
-                expect(&send(address, method, &format!("{path}{name}"), headers).await?, "403 Forbidden")?;
-            }
+pub(crate) async fn other_callers(tools: &Tools) -> TrialResult {
+    let server = Server::start(&tools.ours, &[]).await?;
+    let local = LocalConsole::start(tools, server.address(), &[]).await?;
+    let read_only = LocalConsole::start(tools, server.address(), &["--read-only"]).await?;
+    let ((address, path), (_, other_path)) = (local.parts()?, read_only.parts()?);
+    assert_contains(&local.url, "http://127.0.0.1:");
+    let (create, own_origin) = ("key?key=YQ%3D%3D", format!("Origin: http://{address}\r\n"));
+    let shortened = format!("{}/", &path[..path.len() - 2]);
+    for (path, headers) in [
+        ("/", ""),
+        ("//", ""),
+        ("/console/", ""),
+        (other_path, ""),
+        (&shortened, ""),
+        (path, "Host: other.example\r\n"),
+        (path, "Host: localhost.other.example\r\n"),
+        (path, "Origin: http://other.example\r\n"),
+        (path, "Origin: http://127.0.0.1:1\r\n"),
+        (path, "Origin: null\r\n"),
+    ] {
+        for (method, name) in [("GET", ""), ("GET", "state"), ("PUT", create)] {
+            assert_contains(
+                &send(address, method, &format!("{path}{name}"), headers).await?,
+                "403 Forbidden",
+            );
         }
-        expect(&read_only.request("PUT", create).await?, "started with --read-only")?;
-        expect(&read_only.request("GET", "keys").await?, r#""count":0"#)?;
-        expect(&send(address, "GET", path.trim_end_matches('/'), "").await?, "302 Found")?;
-        // A tunnel has another port.
-        expect(&send(address, "GET", path, "Host: localhost:8000\r\n").await?, "200 OK")?;
-        let created = send(address, "PUT", &format!("{path}{create}"), &own_origin).await?;
-        expect(&created, r#""is_written":true"#)?;
-        expect(&local.request("PUT", create).await?, r#""is_written":false"#)?;
-        let taken =
-            LocalConsole::start(tools, server.address(), &[&format!("--port={}", address.port())]).await;
-        expect(&taken.err().unwrap_or_default(), "Choose another --port")
-    })
+    }
+    assert_contains(&read_only.request("PUT", create).await?, "started with --read-only");
+    assert_contains(&read_only.request("GET", "keys").await?, r#""count":0"#);
+    assert_contains(&send(address, "GET", path.trim_end_matches('/'), "").await?, "302 Found");
+    // A tunnel has another port.
+    assert_contains(&send(address, "GET", path, "Host: localhost:8000\r\n").await?, "200 OK");
+    let created = send(address, "PUT", &format!("{path}{create}"), &own_origin).await?;
+    assert_contains(&created, r#""is_written":true"#);
+    assert_contains(&local.request("PUT", create).await?, r#""is_written":false"#);
+    let taken = LocalConsole::start(tools, server.address(), &[&format!("--port={}", address.port())]).await;
+    assert_contains(&taken.err().unwrap_or_default(), "Choose another --port");
+    Ok(())
 }
 
 /// A migration: first one member runs Keelson, then only those in Go are left.
-pub(crate) fn members_in_go(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let browser = Browser::start().await?;
-        let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(1), &[]).await?;
-        etcdctl(tools, cluster.address(1), &["put", "key", "first-value"]).await?;
-        browser.resize(1200, 900).await?;
-        browser.open(&url(console(cluster.server(0)))).await?;
-        let row = |name: &str, text: &str| {
-            format!("document.querySelector('[data-member={name}]')?.innerText.includes({text:?})")
-        };
-        browser.wait_for(&row("m1", "Keelson 0.")).await?;
-        browser.wait_for(&row("m2", "etcd member")).await?;
-        cluster.kill(0);
-        cluster.leader().await?;
-        let local = LocalConsole::start(tools, cluster.address(1), &[]).await?;
-        browser.open(&local.url).await?;
-        browser.wait_for(&shows("need a member that runs Keelson")).await?;
-        browser.wait_for(&row("m1", "Not reachable")).await?;
-        browser.run("location.hash = '#keys?key=key'").await?;
-        browser.wait_for(&shows("first-value")).await?;
-        etcdctl(tools, cluster.address(1), &["put", "key", "second-value"]).await?;
-        browser.wait_for(&shows("second-value")).await?;
-        Ok(())
-    })
+pub(crate) async fn members_in_go(tools: &Tools) -> TrialResult {
+    let browser = Browser::start().await?;
+    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(1), &[]).await?;
+    etcdctl(tools, cluster.address(1), &["put", "key", "first-value"]).await?;
+    browser.resize(1200, 900).await?;
+    browser.open(&url(console(cluster.server(0)))).await?;
+    let row = |name: &str, text: &str| {
+        format!("document.querySelector('[data-member={name}]')?.innerText.includes({text:?})")
+    };
+    browser.wait_for(&row("m1", "Keelson 0.")).await?;
+    browser.wait_for(&row("m2", "etcd member")).await?;
+    cluster.kill(0);
+    cluster.leader().await?;
+    let local = LocalConsole::start(tools, cluster.address(1), &[]).await?;
+    browser.open(&local.url).await?;
+    browser.wait_for(&shows("need a member that runs Keelson")).await?;
+    browser.wait_for(&row("m1", "Not reachable")).await?;
+    browser.run("location.hash = '#keys?key=key'").await?;
+    browser.wait_for(&shows("first-value")).await?;
+    etcdctl(tools, cluster.address(1), &["put", "key", "second-value"]).await?;
+    browser.wait_for(&shows("second-value")).await?;
+    Ok(())
 }

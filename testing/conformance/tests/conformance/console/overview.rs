@@ -4,51 +4,48 @@ use conformance::browser::Browser;
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::command::etcdctl;
-use conformance::trial::{self, TrialError};
+use conformance::trial::{TrialResult, assert_contains};
 use testkit::server::Server;
 use testkit::tools::Tools;
 use testkit::{eventually, http};
 
-use super::local::{LocalConsole, expect};
+use super::local::LocalConsole;
 use super::{click, console, has_role, shows, url};
 
-pub(crate) fn events(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let browser = Browser::start().await?;
-        let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
-        let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
-        let [lost, own] = [leader, follower].map(|number| cluster.server(number).name().to_owned());
-        browser.resize(1200, 900).await?;
-        browser.open(&url(console(cluster.server(leader)))).await?;
-        click(&browser, "#members a", &own).await?;
-        let (id, address) = (format!("{:x}", cluster.id(leader)), cluster.address(leader).to_string());
-        for text in
-            [&format!("Last hour on {own}"), &format!("{own} has started"), &id, &address, "% of 2.1 GB"]
-        {
-            browser.wait_for(&shows(text)).await?;
-        }
-        cluster.kill(leader);
-        for text in [&format!("{lost} is down"), "was elected leader"] {
-            browser.wait_for(&shows(text)).await?;
-        }
-        let row = has_role(&cluster, leader, "unreachable");
-        browser.wait_for(&format!(r"/since .*\d\d:\d\d:\d\d/.test({row}?.innerText)")).await?;
-        browser.wait_for("document.querySelector('#status.bad')?.textContent === 'Member down'").await?;
-        browser.wait_for("document.querySelector('.plot .mark.bad')").await?;
-        cluster.spawn(leader).await?;
-        browser.wait_for(&shows(&format!("{lost} is back after"))).await?;
-        for command in [&["put", "a", "1"][..], &["compact", "2"]] {
-            etcdctl(tools, cluster.address(follower), command).await?;
-        }
-        browser.wait_for(&shows("before revision 2 was compacted")).await?;
+pub(crate) async fn events(tools: &Tools) -> TrialResult {
+    let browser = Browser::start().await?;
+    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
+    let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
+    let [lost, own] = [leader, follower].map(|number| cluster.server(number).name().to_owned());
+    browser.resize(1200, 900).await?;
+    browser.open(&url(console(cluster.server(leader)))).await?;
+    click(&browser, "#members a", &own).await?;
+    let (id, address) = (format!("{:x}", cluster.id(leader)), cluster.address(leader).to_string());
+    for text in [&format!("Last hour on {own}"), &format!("{own} has started"), &id, &address, "% of 2.1 GB"]
+    {
+        browser.wait_for(&shows(text)).await?;
+    }
+    cluster.kill(leader);
+    for text in [&format!("{lost} is down"), "was elected leader"] {
+        browser.wait_for(&shows(text)).await?;
+    }
+    let row = has_role(&cluster, leader, "unreachable");
+    browser.wait_for(&format!(r"/since .*\d\d:\d\d:\d\d/.test({row}?.innerText)")).await?;
+    browser.wait_for("document.querySelector('#status.bad')?.textContent === 'Member down'").await?;
+    browser.wait_for("document.querySelector('.plot .mark.bad')").await?;
+    cluster.spawn(leader).await?;
+    browser.wait_for(&shows(&format!("{lost} is back after"))).await?;
+    for command in [&["put", "a", "1"][..], &["compact", "2"]] {
+        etcdctl(tools, cluster.address(follower), command).await?;
+    }
+    browser.wait_for(&shows("before revision 2 was compacted")).await?;
 
-        let local = LocalConsole::start(tools, cluster.address(follower), &[]).await?;
-        browser.open(&local.url).await?;
-        browser.wait_for(&shows(&format!("{lost} is back after"))).await?;
-        click(&browser, "#members a", &lost).await?;
-        browser.wait_for(&shows(&format!("Last hour on {lost}"))).await?;
-        Ok(())
-    })
+    let local = LocalConsole::start(tools, cluster.address(follower), &[]).await?;
+    browser.open(&local.url).await?;
+    browser.wait_for(&shows(&format!("{lost} is back after"))).await?;
+    click(&browser, "#members a", &lost).await?;
+    browser.wait_for(&shows(&format!("Last hour on {lost}"))).await?;
+    Ok(())
 }
 
 /// Adds an hour of points to each state, of which one has writes, and an archive.
@@ -69,37 +66,30 @@ const ALTER_STATE: &str = r#"
     };
     document.dispatchEvent(new Event("visibilitychange"));"#;
 
-pub(crate) fn peak_and_archive(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let browser = Browser::start().await?;
-        let server = Server::start(&tools.ours, &[]).await?;
-        browser.resize(1200, 900).await?;
-        browser.open(&url(console(&server))).await?;
-        browser.wait_for(&format!("{} && !{}", shows("Last hour"), shows("Archive"))).await?;
-        browser.run(ALTER_STATE).await?;
-        for text in
-            ["Peak 6.8 s at", "8 s\n4 s\n0", "time unknown\nrevision 7", "2 minutes", "2 kB", "Failed"]
-        {
-            browser.wait_for(&shows(text)).await?;
-        }
-        let latency = "document.querySelectorAll('figure')[1]";
-        browser.wait_for(&format!("{latency}.querySelector('.dots.second').getAttribute('d')")).await?;
-        browser.wait_for(&format!("{latency}.querySelectorAll('.axis span').length >= 3")).await?;
-        Ok(())
-    })
+pub(crate) async fn peak_and_archive(tools: &Tools) -> TrialResult {
+    let browser = Browser::start().await?;
+    let server = Server::start(&tools.ours, &[]).await?;
+    browser.resize(1200, 900).await?;
+    browser.open(&url(console(&server))).await?;
+    browser.wait_for(&format!("{} && !{}", shows("Last hour"), shows("Archive"))).await?;
+    browser.run(ALTER_STATE).await?;
+    for text in ["Peak 6.8 s at", "8 s\n4 s\n0", "time unknown\nrevision 7", "2 minutes", "2 kB", "Failed"] {
+        browser.wait_for(&shows(text)).await?;
+    }
+    let latency = "document.querySelectorAll('figure')[1]";
+    browser.wait_for(&format!("{latency}.querySelector('.dots.second').getAttribute('d')")).await?;
+    browser.wait_for(&format!("{latency}.querySelectorAll('.axis span').length >= 3")).await?;
+    Ok(())
 }
 
-pub(crate) fn found(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let server = Server::start(&tools.ours, &[]).await?;
-        let response = http::request(console(&server), "GET", "/", "").await;
-        let response = response.map_err(|error| error.to_string())?;
-        expect(response.header("location").unwrap_or_default(), "/console/")?;
-        let without = Server::start(&tools.ours, &["--console=false".to_owned()]).await?;
-        for (server, text) in [(&server, url(console(&server))), (&without, "etcdctl console".into())] {
-            let has_logged = async || server.has_logged(&text).then_some(()).ok_or_else(|| server.log_end());
-            eventually("the log leads to the console", has_logged).await?;
-        }
-        Ok(())
-    })
+pub(crate) async fn found(tools: &Tools) -> TrialResult {
+    let server = Server::start(&tools.ours, &[]).await?;
+    let response = http::request(console(&server), "GET", "/", "").await?;
+    assert_contains(response.header("location").unwrap_or_default(), "/console/");
+    let without = Server::start(&tools.ours, &["--console=false".to_owned()]).await?;
+    for (server, text) in [(&server, url(console(&server))), (&without, "etcdctl console".into())] {
+        let has_logged = async || server.has_logged(&text).then_some(()).ok_or_else(|| server.log_end());
+        eventually("the log leads to the console", has_logged).await?;
+    }
+    Ok(())
 }

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use conformance::browser::Browser;
 use conformance::command::etcdctl;
-use conformance::trial::{self, TrialError};
+use conformance::trial::TrialResult;
 use serde_json::json;
 use testkit::http;
 use testkit::server::Server;
@@ -13,14 +13,13 @@ use testkit::tools::Tools;
 use super::{click, console, enable_auth, log_in, shows, url};
 
 /// Starts a server with these keys and values, and shows its keys to root.
-async fn open(tools: &Tools, keys: &[(&str, &str)]) -> Result<(Browser, Server), TrialError> {
+async fn open(tools: &Tools, keys: &[(&str, &str)]) -> TrialResult<(Browser, Server)> {
     let browser = Browser::start().await?;
     let flags = ["--bcrypt-cost=4", "--console-writes", "--unsafe-no-fsync"].map(str::to_owned);
     let server = Server::start(&tools.ours, &flags).await?;
     for (key, value) in keys {
         let put = json!({"key": STANDARD.encode(key), "value": STANDARD.encode(value)}).to_string();
-        let response = http::request(server.address(), "POST", "/v3/kv/put", &put).await;
-        response.map_err(|error| error.to_string())?;
+        http::request(server.address(), "POST", "/v3/kv/put", &put).await?;
     }
     enable_auth(tools, &server).await?;
     browser.open(&format!("{}#keys", url(console(&server)))).await?;
@@ -28,48 +27,46 @@ async fn open(tools: &Tools, keys: &[(&str, &str)]) -> Result<(Browser, Server),
     Ok((browser, server))
 }
 
-async fn as_root(tools: &Tools, server: &Server, words: &[&str]) -> Result<String, String> {
-    etcdctl(tools, server.address(), &[&["--user=root:rootpw"], words].concat()).await
+async fn as_root(tools: &Tools, server: &Server, words: &[&str]) -> TrialResult<String> {
+    Ok(etcdctl(tools, server.address(), &[&["--user=root:rootpw"], words].concat()).await?)
 }
 
 /// Selects a key at the top, and waits for its value.
-async fn select(browser: &Browser, key: &str) -> Result<(), String> {
+async fn select(browser: &Browser, key: &str) -> TrialResult {
     click(browser, ".entries button", key).await?;
-    browser.wait_for(&format!("document.querySelector('.detail h3')?.textContent === {key:?}")).await
+    browser.wait_for(&format!("document.querySelector('.detail h3')?.textContent === {key:?}")).await?;
+    Ok(())
 }
 
-pub(crate) fn many_changes(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let names: Vec<_> = (0..250).map(|number| format!("k{number:03}")).collect();
-        let keys: Vec<_> = names.iter().map(|name| (name.as_str(), "doomed")).collect();
-        let (browser, server) = open(tools, &keys).await?;
-        select(&browser, "k000").await?;
-        as_root(tools, &server, &["del", "k", "--prefix"]).await?;
-        as_root(tools, &server, &["put", "afterwards", "1"]).await?;
-        for text in ["written afterwards", "deleted k249", "Not all changes are listed", "Select a key"] {
-            browser.wait_for(&shows(text)).await?;
-        }
-        // A request fails, and the history is compacted before the next one.
-        let disconnect =
-            "window.online = window.fetch; window.fetch = () => Promise.reject(new Error('offline'))";
-        browser.run(disconnect).await?;
-        browser.wait_for(&shows("offline")).await?;
-        as_root(tools, &server, &["put", "missed", "1"]).await?;
-        let put = as_root(tools, &server, &["put", "missed", "2", "-w=json"]).await?;
-        let put: serde_json::Value = serde_json::from_str(&put).map_err(|error| error.to_string())?;
-        as_root(tools, &server, &["compact", &put["header"]["revision"].to_string()]).await?;
-        browser.run("window.fetch = window.online").await?;
-        browser.wait_for(&format!("!{}", shows("offline"))).await?;
-        as_root(tools, &server, &["put", "again", "1"]).await?;
-        browser.wait_for(&shows("written again")).await?;
-        Ok(())
-    })
+pub(crate) async fn many_changes(tools: &Tools) -> TrialResult {
+    let names: Vec<_> = (0..250).map(|number| format!("k{number:03}")).collect();
+    let keys: Vec<_> = names.iter().map(|name| (name.as_str(), "doomed")).collect();
+    let (browser, server) = open(tools, &keys).await?;
+    select(&browser, "k000").await?;
+    as_root(tools, &server, &["del", "k", "--prefix"]).await?;
+    as_root(tools, &server, &["put", "afterwards", "1"]).await?;
+    for text in ["written afterwards", "deleted k249", "Not all changes are listed", "Select a key"] {
+        browser.wait_for(&shows(text)).await?;
+    }
+    // A request fails, and the history is compacted before the next one.
+    let disconnect =
+        "window.online = window.fetch; window.fetch = () => Promise.reject(new Error('offline'))";
+    browser.run(disconnect).await?;
+    browser.wait_for(&shows("offline")).await?;
+    as_root(tools, &server, &["put", "missed", "1"]).await?;
+    let put = as_root(tools, &server, &["put", "missed", "2", "-w=json"]).await?;
+    let put: serde_json::Value = serde_json::from_str(&put)?;
+    as_root(tools, &server, &["compact", &put["header"]["revision"].to_string()]).await?;
+    browser.run("window.fetch = window.online").await?;
+    browser.wait_for(&format!("!{}", shows("offline"))).await?;
+    as_root(tools, &server, &["put", "again", "1"]).await?;
+    browser.wait_for(&shows("written again")).await?;
+    Ok(())
 }
 
-pub(crate) fn exact_json(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let stored = r#" {"id":9007199254740993,"id" : [1.10,1e400,-0,{ }],"2":"\u00e9 \"{,\\","1":[]}"#;
-        let indented = r#"{
+pub(crate) async fn exact_json(tools: &Tools) -> TrialResult {
+    let stored = r#" {"id":9007199254740993,"id" : [1.10,1e400,-0,{ }],"2":"\u00e9 \"{,\\","1":[]}"#;
+    let indented = r#"{
   "id": 9007199254740993,
   "id": [
     1.10,
@@ -80,60 +77,53 @@ pub(crate) fn exact_json(tools: &Tools) -> Result<(), TrialError> {
   "2": "\u00e9 \"{,\\",
   "1": []
 }"#;
-        let (browser, _server) = open(tools, &[("json", stored)]).await?;
-        select(&browser, "json").await?;
-        let shown = browser.run("return document.querySelector('.detail pre').textContent").await?;
-        if shown == indented { Ok(()) } else { Err(format!("the page shows {shown}").into()) }
-    })
+    let (browser, _server) = open(tools, &[("json", stored)]).await?;
+    select(&browser, "json").await?;
+    let shown = browser.run("return document.querySelector('.detail pre').textContent").await?;
+    assert_eq!(shown, indented, "the page shows {shown}");
+    Ok(())
 }
 
-pub(crate) fn line_ends(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let edited = [
-            ("crlf", "a\r\nb\r\n", "a\r\nb\r\nc\r\n"),
-            ("cr", "a\r", "a\rc\r"),
-            ("lf", "\na\n", "\na\nc\n"),
-            ("bom", "\u{feff}a", "\u{feff}ac\n"),
-        ];
-        let mut keys = edited.map(|(key, stored, _)| (key, stored)).to_vec();
-        keys.push(("mixed", "a\r\nb\n"));
-        let (browser, server) = open(tools, &keys).await?;
-        for (key, _, expected) in edited {
-            select(&browser, key).await?;
-            click(&browser, ".detail button", "Edit").await?;
-            browser.run(r"document.querySelector('textarea').value += 'c\n'").await?;
-            click(&browser, ".detail button", "Save").await?;
-            click(&browser, "#confirm-dialog button", "Change it").await?;
-            browser.wait_for("document.querySelector('.detail pre')").await?;
-            let value = as_root(tools, &server, &["get", key, "--print-value-only"]).await?;
-            if value != format!("{expected}\n") {
-                return Err(format!("{key} is {value:?}").into());
-            }
-        }
-        select(&browser, "mixed").await?;
-        browser.wait_for(&shows("its lines have different ends")).await?;
-        browser.wait_for("document.querySelector('.detail .buttons button').hidden").await?;
-        Ok(())
-    })
+pub(crate) async fn line_ends(tools: &Tools) -> TrialResult {
+    let edited = [
+        ("crlf", "a\r\nb\r\n", "a\r\nb\r\nc\r\n"),
+        ("cr", "a\r", "a\rc\r"),
+        ("lf", "\na\n", "\na\nc\n"),
+        ("bom", "\u{feff}a", "\u{feff}ac\n"),
+    ];
+    let mut keys = edited.map(|(key, stored, _)| (key, stored)).to_vec();
+    keys.push(("mixed", "a\r\nb\n"));
+    let (browser, server) = open(tools, &keys).await?;
+    for (key, _, expected) in edited {
+        select(&browser, key).await?;
+        click(&browser, ".detail button", "Edit").await?;
+        browser.run(r"document.querySelector('textarea').value += 'c\n'").await?;
+        click(&browser, ".detail button", "Save").await?;
+        click(&browser, "#confirm-dialog button", "Change it").await?;
+        browser.wait_for("document.querySelector('.detail pre')").await?;
+        let value = as_root(tools, &server, &["get", key, "--print-value-only"]).await?;
+        assert_eq!(value, format!("{expected}\n"), "{key} is {value:?}");
+    }
+    select(&browser, "mixed").await?;
+    browser.wait_for(&shows("its lines have different ends")).await?;
+    browser.wait_for("document.querySelector('.detail .buttons button').hidden").await?;
+    Ok(())
 }
 
-pub(crate) fn logout(tools: &Tools) -> Result<(), TrialError> {
-    trial::runtime()?.block_on(async {
-        let (browser, server) =
-            open(tools, &[("classified", "classified-value"), ("/classified/1", "")]).await?;
-        select(&browser, "classified").await?;
-        as_root(tools, &server, &["put", "classified-change", "1"]).await?;
-        browser.wait_for(&shows("written classified-change")).await?;
-        browser.wait_for("document.getElementById('prefixes').textContent.includes('/classified/')").await?;
-        click(&browser, ".detail button", "Delete").await?;
-        // Hidden parts of the page count too.
-        let remains = "return document.body.textContent.match(/.{0,40}classified.{0,40}/)?.[0] ?? null";
-        let at_once = browser.run(&format!("document.getElementById('login').click(); {remains}")).await?;
-        log_in(&browser, "ann", "annpw").await?;
-        click(&browser, ".entries button", "/app/").await?;
-        match (at_once, browser.run(remains).await?) {
-            (serde_json::Value::Null, serde_json::Value::Null) => Ok(()),
-            found => Err(format!("the page still has {found:?}").into()),
-        }
-    })
+pub(crate) async fn logout(tools: &Tools) -> TrialResult {
+    let (browser, server) = open(tools, &[("classified", "classified-value"), ("/classified/1", "")]).await?;
+    select(&browser, "classified").await?;
+    as_root(tools, &server, &["put", "classified-change", "1"]).await?;
+    browser.wait_for(&shows("written classified-change")).await?;
+    browser.wait_for("document.getElementById('prefixes').textContent.includes('/classified/')").await?;
+    click(&browser, ".detail button", "Delete").await?;
+    // Hidden parts of the page count too.
+    let remains = "return document.body.textContent.match(/.{0,40}classified.{0,40}/)?.[0] ?? null";
+    let at_once = browser.run(&format!("document.getElementById('login').click(); {remains}")).await?;
+    log_in(&browser, "ann", "annpw").await?;
+    click(&browser, ".entries button", "/app/").await?;
+    match (at_once, browser.run(remains).await?) {
+        (serde_json::Value::Null, serde_json::Value::Null) => Ok(()),
+        found => panic!("the page still has {found:?}"),
+    }
 }

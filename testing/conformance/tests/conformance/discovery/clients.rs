@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use conformance::trial::TrialResult;
 use testkit::certificates::{self, Template};
 use testkit::dns::{DnsServer, Record, host, service};
 use testkit::ports::Ports;
@@ -82,7 +83,7 @@ struct TestCluster {
 }
 
 /// Tests all programs.
-pub(crate) async fn check_clients(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn check_clients(tools: &Tools) -> TrialResult {
     let cluster = TestCluster::new(tools).await?;
     let our_etcdctl = tools.with_our_tools().etcdctl;
     for (number, binary) in [&tools.etcdctl, &our_etcdctl].into_iter().enumerate() {
@@ -134,8 +135,8 @@ impl ProxyKind {
 }
 
 impl TestCluster {
-    async fn new(tools: &Tools) -> Result<Self, String> {
-        let directory = tempfile::tempdir().map_err(|error| error.to_string())?.keep();
+    async fn new(tools: &Tools) -> TrialResult<Self> {
+        let directory = tempfile::tempdir()?.keep();
         let authority = certificates::Authority::new("authority")?;
         certificates::write(&directory.join("ca.pem"), authority.pem())?;
         let template = Template {
@@ -166,7 +167,7 @@ impl TestCluster {
 
     /// Runs `etcdctl` with the flags of a trial. Nothing listens on `--endpoints`, unless it is expected to
     /// be used.
-    async fn run_etcdctl(&self, etcdctl: &Path, case: &Case) -> Result<(), String> {
+    async fn run_etcdctl(&self, etcdctl: &Path, case: &Case) -> TrialResult {
         let endpoint = match case.outcome {
             Outcome::Fallback => self.server.endpoint(),
             _ => format!("127.0.0.1:{}", self.unused_port),
@@ -180,7 +181,7 @@ impl TestCluster {
             .args(case.flags.iter().filter(|flag| **flag != INSECURE))
             .args(PUT);
         let output = timeout(TIMEOUT, command.kill_on_drop(true).output()).await;
-        let output = output.map_err(|_| "etcdctl does not end")?.map_err(|error| error.to_string())?;
+        let output = output.map_err(|_| "etcdctl does not end")??;
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         let expected = match case.outcome {
             Outcome::Nothing => "dns lookup errors: lookup _etcd-client-ssl-nobody._tcp.cluster.test",
@@ -195,12 +196,13 @@ impl TestCluster {
         let is_expected = printed.contains(expected)
             && printed.replace(".:", ":").contains(&ignored) == ignores
             && output.status.success() != (case.outcome == Outcome::Nothing);
-        if is_expected { Ok(()) } else { Err(format!("{} {:?}: {printed}", etcdctl.display(), case.flags)) }
+        assert!(is_expected, "{} {:?}: {printed}", etcdctl.display(), case.flags);
+        Ok(())
     }
 
     /// SRV records can be forged, so the certificate has to be for the domain. The real etcdctl intends this
     /// as well, but checks the host.
-    async fn check_refusal_of_other_domain(&self, etcdctl: &Path) -> Result<(), String> {
+    async fn check_refusal_of_other_domain(&self, etcdctl: &Path) -> TrialResult {
         let mut command = Command::new(etcdctl);
         command.arg(self.authorities("--cacert")).args([
             "--discovery-srv=other.test",
@@ -209,23 +211,13 @@ impl TestCluster {
             "get",
             "a",
         ]);
-        let output = command.kill_on_drop(true).output().await;
-        let output = output.map_err(|error| error.to_string())?;
-        if output.status.success() {
-            Err(format!("{} believes in other.test", etcdctl.display()))
-        } else {
-            Ok(())
-        }
+        let output = command.kill_on_drop(true).output().await?;
+        assert!(!output.status.success(), "{} believes in other.test", etcdctl.display());
+        Ok(())
     }
 
     /// Starts a proxy with the flags of a trial, and uses it with `etcdctl`.
-    async fn run_proxy(
-        &self,
-        etcd: &Path,
-        kind: ProxyKind,
-        case: &Case,
-        etcdctl: &Path,
-    ) -> Result<(), String> {
+    async fn run_proxy(&self, etcd: &Path, kind: ProxyKind, case: &Case, etcdctl: &Path) -> TrialResult {
         let listen = format!("127.0.0.1:{}", Ports::next());
         let flags =
             [format!("--listen-addr={listen}"), format!("--endpoints=http://{}", self.server.endpoint())];
@@ -254,9 +246,9 @@ impl TestCluster {
             (Started::Ended(1, text), Outcome::Nothing) if text.contains("dns lookup errors: ") => {
                 return Ok(());
             }
-            (Started::Serves(_), _) => return Err(failure("it serves".into())),
+            (Started::Serves(_), _) => panic!("{}", failure("it serves".into())),
             (Started::Ended(status, text), _) => {
-                return Err(failure(format!("it ends with {status}: {text}")));
+                panic!("{}", failure(format!("it ends with {status}: {text}")));
             }
         };
         let scheme = if case.outcome == Outcome::Secure && kind.forwards_tls() { "https" } else { "http" };
@@ -265,18 +257,14 @@ impl TestCluster {
             command.arg(self.authorities("--cacert"));
         }
         command.arg(format!("--endpoints={scheme}://{listen}")).args(PUT);
-        let output = command.kill_on_drop(true).output().await;
-        let output = output.map_err(|error| error.to_string())?;
+        let output = command.kill_on_drop(true).output().await?;
         drop(child);
-        if output.status.success() {
-            Ok(())
-        } else {
-            Err(failure(String::from_utf8_lossy(&output.stderr).into_owned()))
-        }
+        assert!(output.status.success(), "{}", failure(String::from_utf8_lossy(&output.stderr).into_owned()));
+        Ok(())
     }
 
     /// A gateway must not accept an SRV record for its own address.
-    async fn check_refusal_of_loop(&self, etcd: &Path) -> Result<(), String> {
+    async fn check_refusal_of_loop(&self, etcd: &Path) -> TrialResult {
         let mut command = Command::new(etcd);
         command
             .args(["gateway", "start", "--insecure-discovery"])
@@ -286,8 +274,8 @@ impl TestCluster {
             Started::Ended(1, text) if text.contains("should not resolve to the gateway listen addr") => {
                 Ok(())
             }
-            Started::Ended(status, text) => Err(format!("it ends with {status}: {text}")),
-            Started::Serves(_) => Err("it talks to itself".to_owned()),
+            Started::Ended(status, text) => panic!("it ends with {status}: {text}"),
+            Started::Serves(_) => panic!("it talks to itself"),
         }
     }
 }
@@ -320,14 +308,13 @@ enum Started {
 }
 
 /// Starts a program, and waits until it has logged `text` or has ended.
-async fn start(mut command: Command, text: &str) -> Result<Started, String> {
+async fn start(mut command: Command, text: &str) -> TrialResult<Started> {
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true)
-        .spawn()
-        .map_err(|error| error.to_string())?;
+        .spawn()?;
     let pipes = child.stderr.take().zip(child.stdout.take());
     let (stderr, mut stdout) = pipes.ok_or("no output")?;
     let mut lines = BufReader::new(stderr).lines();
@@ -352,7 +339,7 @@ async fn start(mut command: Command, text: &str) -> Result<Started, String> {
             Ok(Started::Serves(child))
         }
         Some(output) => {
-            let status = child.wait().await.map_err(|error| error.to_string())?;
+            let status = child.wait().await?;
             Ok(Started::Ended(status.code().unwrap_or(-1), output))
         }
     }

@@ -5,28 +5,26 @@
 
 use std::path::Path;
 
-use conformance::cluster::Cluster;
+use conformance::cluster::kept_data::KeptData;
+use conformance::cluster::lease_holder::LeaseHolder;
 use conformance::cluster::network::Network;
-use conformance::command::{etcdctl, run_on_thread};
+use conformance::cluster::{Cluster, faults};
+use conformance::command::{etcdctl, member_flags, run_on_thread};
 use conformance::load::Load;
+use conformance::trial::TrialResult;
 use serde_json::Value;
 use testkit::eventually;
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 
-use crate::archive::member_flags;
-use crate::cluster::faults;
-use crate::cluster::kept_data::KeptData;
-use crate::cluster::lease_holder::LeaseHolder;
-
 const WRITES_PER_STEP: usize = 100;
 
 /// The login that [`KeptData`] creates.
 const AS_ROOT: &str = "--user=root:pw";
 
-pub(super) async fn upgrade_and_go_back(old: &Tools, new: &Tools, members: usize) -> Result<(), String> {
-    let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
+pub(super) async fn upgrade_and_go_back(old: &Tools, new: &Tools, members: usize) -> TrialResult {
+    let directory = tempfile::tempdir()?;
     let archive = Archive::create(old, directory.path()).await?;
     let flags = [faults::flags(), archive.server_flags()].concat();
     let mut cluster = Cluster::start(Network::relayed()?, &vec![&*old.ours; members], &flags).await?;
@@ -65,25 +63,25 @@ pub(super) async fn upgrade_and_go_back(old: &Tools, new: &Tools, members: usize
         archive.etcdutl(tools, "verify", &[]).await?;
         for &revision in &revisions {
             let restored = archive.restore(tools, server, revision).await?;
-            if keys(new, &restored, 0).await? != keys(new, cluster.server(0), revision).await? {
-                return Err(format!(
-                    "{} restores other keys at revision {revision}",
-                    tools.etcdutl.display()
-                ));
-            }
+            assert_eq!(
+                keys(new, &restored, 0).await?,
+                keys(new, cluster.server(0), revision).await?,
+                "{} restores other keys at revision {revision}",
+                tools.etcdutl.display()
+            );
         }
     }
     Ok(())
 }
 
 /// All keys with their values, revisions and leases. Revision 0 is the latest.
-async fn keys(tools: &Tools, server: &Server, revision: i64) -> Result<Vec<Value>, String> {
+async fn keys(tools: &Tools, server: &Server, revision: i64) -> TrialResult<Vec<Value>> {
     let words = [AS_ROOT, "get", "--prefix", "", "--write-out=json", &format!("--rev={revision}")];
     let output =
         eventually("the keys are read", async || etcdctl(tools, server.address(), &words).await).await?;
 
-    let response: Value = serde_json::from_str(&output).map_err(|error| error.to_string())?;
-    response["kvs"].as_array().cloned().ok_or(format!("there are no keys: {output}"))
+    let response: Value = serde_json::from_str(&output)?;
+    Ok(response["kvs"].as_array().cloned().ok_or(format!("there are no keys: {output}"))?)
 }
 
 struct Archive {
@@ -92,7 +90,7 @@ struct Archive {
 }
 
 impl Archive {
-    async fn create(tools: &Tools, directory: &Path) -> Result<Self, String> {
+    async fn create(tools: &Tools, directory: &Path) -> TrialResult<Self> {
         let key = directory.join("key").display().to_string();
         run_on_thread(&tools.etcdutl, &["archive", "keygen", &key]).await?;
         Ok(Self {
@@ -124,7 +122,7 @@ impl Archive {
     }
 
     /// Restores a revision with these tools, and starts this server on the result.
-    async fn restore(&self, tools: &Tools, binary: &Path, revision: i64) -> Result<Server, String> {
+    async fn restore(&self, tools: &Tools, binary: &Path, revision: i64) -> TrialResult<Server> {
         let ports = Ports::free();
         let mut server = Server::new(binary, &[], ports, MemberConfig::alone(ports))?;
 

@@ -1,11 +1,11 @@
 //! `--compact-when-full`.
 
-use testkit::eventually;
+use conformance::trial::TrialResult;
 use testkit::tools::Tools;
+use testkit::{ensure, eventually};
 use tonic::Code;
 
-use super::{Outcome, logged, put, put_eventually, run, start, start_cluster};
-use crate::damage::expect;
+use super::{logged, put, put_eventually, run, start, start_cluster};
 
 const FLAG: &str = "--compact-when-full=1s";
 const QUOTA: &str = "--quota-backend-bytes=4000000";
@@ -15,15 +15,15 @@ const VALUE_BYTES: usize = 40_000;
 const COMPACTED: &str = "compacted the history because of --compact-when-full";
 const PAUSES: &str = "--compact-when-full pauses";
 
-pub(super) async fn compact_when_full_acts_for_a_follower_with_a_smaller_quota(tools: &Tools) -> Outcome {
+pub(super) async fn compact_when_full_acts_for_a_follower_with_a_smaller_quota(tools: &Tools) -> TrialResult {
     fill_follower(tools, 3).await
 }
 
-pub(super) async fn compact_when_full_acts_for_an_etcd_member(tools: &Tools) -> Outcome {
+pub(super) async fn compact_when_full_acts_for_an_etcd_member(tools: &Tools) -> TrialResult {
     fill_follower(tools, 1).await
 }
 
-async fn fill_follower(tools: &Tools, ours: usize) -> Outcome {
+async fn fill_follower(tools: &Tools, ours: usize) -> TrialResult {
     let cluster = start_cluster(tools, ours, &[(0, FLAG), (2, QUOTA)]).await?;
     for _ in 0..73 {
         put_eventually(cluster.address(0), "k", VALUE_BYTES).await?;
@@ -32,7 +32,7 @@ async fn fill_follower(tools: &Tools, ours: usize) -> Outcome {
     // A busy machine may have elected another leader.
     eventually("the leader compacts", async || {
         cluster.move_leader(0).await?;
-        expect(cluster.server(0).has_logged(COMPACTED), &cluster.server(0).log_end())
+        ensure(cluster.server(0).has_logged(COMPACTED), &cluster.server(0).log_end())
     })
     .await?;
     let line = logged(cluster.server(0), &[COMPACTED]).await?;
@@ -44,7 +44,7 @@ async fn fill_follower(tools: &Tools, ours: usize) -> Outcome {
 
 pub(super) async fn compact_when_full_ends_the_alarm_although_most_of_each_file_is_live(
     tools: &Tools,
-) -> Outcome {
+) -> TrialResult {
     let mut server = start(tools, &[QUOTA, "--nospace-clear-delay=1s"]).await?;
     for number in 0..110 {
         let key = if number % 3 == 0 { "k".to_owned() } else { format!("/live/{number}") };
@@ -62,7 +62,9 @@ pub(super) async fn compact_when_full_ends_the_alarm_although_most_of_each_file_
     Ok(())
 }
 
-pub(super) async fn compact_when_full_pauses_for_live_keys_and_names_their_prefix(tools: &Tools) -> Outcome {
+pub(super) async fn compact_when_full_pauses_for_live_keys_and_names_their_prefix(
+    tools: &Tools,
+) -> TrialResult {
     let server = start(tools, &[QUOTA, FLAG]).await?;
     let at = server.address();
     put(at, "/app/small/k", 10).await?;
@@ -78,7 +80,9 @@ pub(super) async fn compact_when_full_pauses_for_live_keys_and_names_their_prefi
     Ok(())
 }
 
-pub(super) async fn compact_when_full_does_not_take_compacted_records_for_history(tools: &Tools) -> Outcome {
+pub(super) async fn compact_when_full_does_not_take_compacted_records_for_history(
+    tools: &Tools,
+) -> TrialResult {
     // Too little of each file is compacted for a rewrite.
     let mut server = start(tools, &[QUOTA]).await?;
     let at = server.address();
@@ -97,7 +101,7 @@ pub(super) async fn compact_when_full_does_not_take_compacted_records_for_histor
     Ok(())
 }
 
-pub(super) async fn compact_when_full_waits_for_the_archive(tools: &Tools) -> Outcome {
+pub(super) async fn compact_when_full_waits_for_the_archive(tools: &Tools) -> TrialResult {
     let archive = tempfile::tempdir()?;
     let url = format!("--archive-url=file://{}", archive.path().display());
     let mut server =
@@ -108,7 +112,7 @@ pub(super) async fn compact_when_full_waits_for_the_archive(tools: &Tools) -> Ou
     // Keep writing, in case the hourly upload comes just now. Puts fail once the store is full.
     eventually("compaction waits for the archive", async || {
         let _ = put(at, "k", 5 * VALUE_BYTES).await;
-        expect(server.has_logged("not archived yet"), &server.log_end())
+        ensure(server.has_logged("not archived yet"), &server.log_end())
     })
     .await?;
 

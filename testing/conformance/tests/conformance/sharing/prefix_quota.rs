@@ -4,17 +4,17 @@ use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use conformance::grpc_client::channel;
+use conformance::trial::TrialResult;
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{RequestOp, TxnRequest};
 use testkit::server::Server;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{ensure, eventually, http};
 use tokio::time::timeout;
 use tonic::Code;
 
-use super::{Outcome, enable_auth, put, put_eventually, put_request, run, start, start_cluster};
-use crate::damage::expect;
+use super::{enable_auth, put, put_eventually, put_request, run, start, start_cluster};
 
 const FLAG: &str = "--prefix-quota=/r/*/=100kB";
 const EXCEEDED: &str = "prefix quota exceeded";
@@ -38,15 +38,16 @@ async fn get_text(at: SocketAddr, path: &str) -> Result<String, String> {
 }
 
 /// Waits until the metrics show that a prefix is full, and has less than twice its quota.
-async fn wait_until_full(at: SocketAddr) -> Result<(), String> {
+async fn wait_until_full(at: SocketAddr) -> TrialResult {
     eventually("a prefix is full", async || {
         let metrics = get_text(at, "/metrics").await?;
-        expect(metrics.contains("keelson_prefix_quota_fullest_ratio 1."), "the metrics do not say so")
+        ensure(metrics.contains("keelson_prefix_quota_fullest_ratio 1."), "the metrics do not say so")
     })
-    .await
+    .await?;
+    Ok(())
 }
 
-pub(super) async fn prefix_quota_refuses_only_new_keys_of_the_full_directory(tools: &Tools) -> Outcome {
+pub(super) async fn prefix_quota_refuses_only_new_keys_of_the_full_directory(tools: &Tools) -> TrialResult {
     let server = start(tools, &[FLAG, "--prefix-quota=/r/a/own/=1MB"]).await?;
     let at = server.address();
 
@@ -80,7 +81,7 @@ pub(super) async fn prefix_quota_refuses_only_new_keys_of_the_full_directory(too
 
 pub(super) async fn prefix_quota_of_many_keys_follows_restarts_deletions_and_an_undo(
     tools: &Tools,
-) -> Outcome {
+) -> TrialResult {
     let mut server = start(tools, &[]).await?;
     let at = server.address();
     for batch in 0..10 {
@@ -106,7 +107,7 @@ pub(super) async fn prefix_quota_of_many_keys_follows_restarts_deletions_and_an_
     Ok(())
 }
 
-pub(super) async fn prefix_quota_is_shown_only_to_those_with_permission(tools: &Tools) -> Outcome {
+pub(super) async fn prefix_quota_is_shown_only_to_those_with_permission(tools: &Tools) -> TrialResult {
     let server = start(tools, &[FLAG, "--bcrypt-cost=4"]).await?;
     let at = server.address();
     put(at, "/r/secret/1", 120_000).await?;
@@ -125,7 +126,7 @@ pub(super) async fn prefix_quota_is_shown_only_to_those_with_permission(tools: &
     Ok(())
 }
 
-pub(super) async fn prefix_quota_counts_the_writes_that_etcd_members_let_pass(tools: &Tools) -> Outcome {
+pub(super) async fn prefix_quota_counts_the_writes_that_etcd_members_let_pass(tools: &Tools) -> TrialResult {
     let cluster = start_cluster(tools, 1, &[(0, FLAG)]).await?;
     for key in ["/r/a/1", "/r/a/2", "/r/a/3"] {
         put_eventually(cluster.address(1), key, 60_000).await?;
@@ -135,7 +136,7 @@ pub(super) async fn prefix_quota_counts_the_writes_that_etcd_members_let_pass(to
     Ok(put(cluster.address(0), "/r/a/3", 1).await?)
 }
 
-pub(super) async fn du_does_not_wait_for_the_quotas_of_a_silent_endpoint(tools: &Tools) -> Outcome {
+pub(super) async fn du_does_not_wait_for_the_quotas_of_a_silent_endpoint(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.reference, &[]).await?;
     put(server.address(), "/r/a", 1).await?;
 

@@ -7,10 +7,9 @@
 use std::fs;
 use std::time::Duration;
 
+use conformance::observe::count;
+use conformance::trial::TrialResult;
 use testkit::server::Server;
-
-use super::text;
-use crate::hosts::count;
 
 const SAMPLES: u32 = 400;
 
@@ -20,47 +19,47 @@ const RISE_PERCENT_MAX: usize = 10;
 struct Figure {
     name: &'static str,
     slack: usize,
-    read: fn(&Server) -> Result<usize, String>,
+    read: fn(&Server) -> TrialResult<usize>,
 }
 
 const FIGURES: [Figure; 4] = [
     Figure { name: "anonymous memory, KiB", slack: 16 << 10, read: memory_kib },
-    Figure { name: "threads", slack: 6, read: |member| count(member, "task") },
-    Figure { name: "open files", slack: 15, read: |member| count(member, "fd") },
+    Figure { name: "threads", slack: 6, read: |member| Ok(count(member, "task")?) },
+    Figure { name: "open files", slack: 15, read: |member| Ok(count(member, "fd")?) },
     Figure { name: "store, KiB", slack: 8 << 10, read: store_kib },
 ];
 
 /// The values of each figure over time.
 pub(super) type Samples = [Vec<usize>; FIGURES.len()];
 
-pub(super) async fn sample(members: &[Server], length: Duration) -> Result<Samples, String> {
+pub(super) async fn sample(members: &[Server], length: Duration) -> TrialResult<Samples> {
     let mut samples = Samples::default();
     for _ in 0..SAMPLES {
         tokio::time::sleep(length / SAMPLES).await;
         for (figure, values) in FIGURES.iter().zip(&mut samples) {
-            values.push(members.iter().map(figure.read).sum::<Result<_, _>>()?);
+            values.push(members.iter().map(figure.read).sum::<TrialResult<usize>>()?);
         }
     }
     Ok(samples)
 }
 
-fn memory_kib(member: &Server) -> Result<usize, String> {
+fn memory_kib(member: &Server) -> TrialResult<usize> {
     let pid = member.pid().ok_or("the member is not running")?;
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).map_err(text)?;
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB"));
     let kib = kib.ok_or_else(|| format!("{} has ended:\n{}", member.name(), member.log_end()))?;
-    kib.trim().parse().map_err(text)
+    Ok(kib.trim().parse()?)
 }
 
-fn store_kib(member: &Server) -> Result<usize, String> {
-    let files = fs::read_dir(member.data_dir().join("member/kv")).map_err(text)?;
+fn store_kib(member: &Server) -> TrialResult<usize> {
+    let files = fs::read_dir(member.data_dir().join("member/kv"))?;
     // A file may be removed after it was listed.
     let bytes: u64 = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
     Ok((bytes >> 10) as usize)
 }
 
 /// Prints the median of each quarter, and fails for the figures that grow.
-pub(super) fn check(samples: &Samples) -> Result<(), String> {
+pub(super) fn check(samples: &Samples) -> TrialResult {
     let mut growing = Vec::new();
     for (figure, values) in FIGURES.iter().zip(samples) {
         println!("{} in each quarter: {:?}", figure.name, quarters(values));
@@ -68,7 +67,8 @@ pub(super) fn check(samples: &Samples) -> Result<(), String> {
             growing.push(figure.name);
         }
     }
-    if growing.is_empty() { Ok(()) } else { Err(format!("these keep growing: {growing:?}")) }
+    assert!(growing.is_empty(), "these keep growing: {growing:?}");
+    Ok(())
 }
 
 fn grows(values: &[usize], slack: usize) -> bool {
@@ -84,7 +84,7 @@ fn quarters(values: &[usize]) -> [usize; 4] {
     })
 }
 
-pub(super) fn check_examples() -> Result<(), String> {
+pub(super) fn check_examples() -> TrialResult {
     let is_growth = |value_at: fn(usize) -> usize| grows(&Vec::from_iter((0..400).map(value_at)), 6);
     assert!(is_growth(|time| 100 + time / 8), "a slow leak");
     assert!(!is_growth(|time| time.min(100)), "a cache that fills up");

@@ -4,7 +4,9 @@ use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use conformance::callers::Connector;
 use conformance::login::User;
+use conformance::trial::TrialResult;
 use futures_util::stream;
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::lease_client::LeaseClient;
@@ -20,9 +22,6 @@ use tls::{Settings, Trust};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, Streaming};
-
-use super::text;
-use crate::callers::Connector;
 
 const ROUNDS_PER_SEC: u32 = 5;
 const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,9 +41,9 @@ pub(super) struct Load {
 }
 
 impl Load {
-    pub(super) fn new(members: &[Server], authority: PathBuf, lifetime_secs: u64) -> Result<Self, String> {
+    pub(super) fn new(members: &[Server], authority: PathBuf, lifetime_secs: u64) -> TrialResult<Self> {
         let settings = Settings { trust: Trust::Authorities(authority), ..Settings::default() };
-        let client = tls::Client::new(&settings, tls::HTTP2).map_err(text)?;
+        let client = tls::Client::new(&settings, tls::HTTP2)?;
         let connector = |member: &Server| Connector { client: client.clone(), at: member.address() };
         Ok(Load {
             members: members.iter().map(connector).collect(),
@@ -64,7 +63,7 @@ impl Load {
     }
 
     /// Fails unless the load has really run, because nothing grows in an idle cluster either.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> TrialResult {
         let rounds = self.rounds.get();
         let failed = self.failed.get();
         let revision = self.watched_revision.get();
@@ -73,7 +72,8 @@ impl Load {
 
         // Each round makes one revision, and the expiry of its lease another.
         let has_run = failed * 100 < rounds * FAILED_PERCENT_MAX && revision as usize > rounds * 3 / 2;
-        if has_run { Ok(()) } else { Err(summary) }
+        assert!(has_run, "{summary}");
+        Ok(())
     }
 
     fn connect(&self, turn: usize) -> Channel {

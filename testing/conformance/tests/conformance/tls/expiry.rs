@@ -1,23 +1,23 @@
 //! A member announces the end of a certificate in its log, its metrics and for `doctor`, and stays healthy.
 
+use conformance::trial::{TrialResult, text};
 use testkit::certificates::{Authority, Template, self_signed, write};
-use testkit::eventually;
-use testkit::http;
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
+use testkit::{eventually, http};
 
-use super::{shows_finding, text, wait_for_line};
+use super::{shows_finding, wait_for_line};
 
 /// The first seconds of 2021 and 2120, as metrics show them.
 const ENDED: &str = "1.6094592e+09";
 const RENEWED: &str = "4.7335104e+09";
 
-pub(super) async fn check(tools: &Tools) -> Result<(), String> {
+pub(super) async fn check(tools: &Tools) -> TrialResult {
     let ports = Ports::free();
     let mut member = Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))?;
     let directory = member.directory().join("pki");
-    std::fs::create_dir(&directory).map_err(text)?;
+    std::fs::create_dir(&directory)?;
     let authority = Authority::new("ours")?;
     let ended = Template { years: (2020, 2021), ..Template::new("member", 2) };
     authority.sign(&ended)?.write(&directory, "member")?;
@@ -42,12 +42,13 @@ pub(super) async fn check(tools: &Tools) -> Result<(), String> {
     wait_for_end(&member, "cert-file", RENEWED).await
 }
 
-async fn wait_for_end(member: &Server, flag: &str, end: &str) -> Result<(), String> {
+async fn wait_for_end(member: &Server, flag: &str, end: &str) -> TrialResult {
     let sample = format!("keelson_certificate_end_time_seconds{{flag=\"{flag}\"}} {end}");
     eventually(&sample, async || {
         let response = http::request(member.address(), "GET", "/metrics", "").await.map_err(text)?;
         let metrics = String::from_utf8_lossy(&response.body);
         if metrics.contains(&sample) { Ok(()) } else { Err("the sample is missing".into()) }
     })
-    .await
+    .await?;
+    Ok(())
 }

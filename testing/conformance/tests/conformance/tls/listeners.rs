@@ -8,7 +8,7 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use conformance::trial::{TrialError, runtime};
+use conformance::trial::{TrialError, TrialResult};
 use rcgen::ExtendedKeyUsagePurpose;
 use testkit::certificates::{Authority, Template, self_signed, write};
 use testkit::ports::{MEMBER_NAME, Ports};
@@ -152,21 +152,22 @@ const DIFFERENCES: &[(&str, &[Listener], &str)] = &[
 const GRPC_ONLY: &str = "GHSA-3wh4: a port for gRPC alone does not look at the list of revocations";
 
 /// Starts servers with this configuration, and connects as each client.
-pub(crate) fn check(tools: &Tools, binary: &Path, variant: Variant) -> Result<(), TrialError> {
+pub(crate) async fn check(tools: &Tools, binary: &Path, variant: Variant) -> TrialResult {
     for tool in ["curl", "openssl"] {
         if Command::new(tool).arg("--help").stdout(Stdio::null()).stderr(Stdio::null()).status().is_err() {
             return Err(TrialError::Unsupported(format!("there is no {tool} here")));
         }
     }
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let dir = tempfile::tempdir()?;
     certificates(dir.path())?;
     let mut report = String::new();
     let real = *binary == tools.reference && tools.reference_minor()? != "3.7";
-    let servers = runtime()?.block_on(Servers::open(binary, dir.path(), variant))?;
+    let servers = Servers::open(binary, dir.path(), variant).await?;
     for row in TABLE.iter().filter(|row| row.0 == variant) {
         servers.check_row(dir.path(), row, real, &mut report);
     }
-    if report.is_empty() { Ok(()) } else { Err(report.into()) }
+    assert!(report.is_empty(), "{report}");
+    Ok(())
 }
 
 /// Two servers, because the port for clients serves either gRPC and HTTP, or only gRPC.
@@ -177,7 +178,7 @@ struct Servers {
 }
 
 impl Servers {
-    async fn open(binary: &Path, dir: &Path, variant: Variant) -> Result<Self, String> {
+    async fn open(binary: &Path, dir: &Path, variant: Variant) -> TrialResult<Self> {
         let [one, two] = [Ports::free(), Ports::free()];
         let [client, grpc, http] = [Ports::next(), Ports::next(), Ports::next()];
         let url = |scheme: &str, port| format!("{scheme}://127.0.0.1:{port}");
@@ -278,7 +279,7 @@ fn flags(dir: &Path, ports: Ports) -> Vec<String> {
 const REVOKED: u64 = 66;
 const REVOKED_AUTHORITY: u64 = 67;
 
-fn certificates(dir: &Path) -> Result<(), String> {
+fn certificates(dir: &Path) -> TrialResult {
     let (ours, theirs) = (Authority::new("ours")?, Authority::new("theirs")?);
     write(&dir.join("ca.pem"), ours.pem())?;
     write(&dir.join("other.pem"), theirs.pem())?;
@@ -304,7 +305,8 @@ fn certificates(dir: &Path) -> Result<(), String> {
     self_signed(&template(11))?.write(dir, "itself")?;
     ours.intermediate("between", 12)?.sign(&template(13))?.write(dir, "vouched")?;
     let revoked = ours.intermediate("revoked", REVOKED_AUTHORITY)?;
-    revoked.sign(&template(14))?.write(dir, "vouched-badly")
+    revoked.sign(&template(14))?.write(dir, "vouched-badly")?;
+    Ok(())
 }
 
 /// The files of a client: the authorities that it trusts, and its certificate with the key.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use conformance::command::run;
 use conformance::grpc_client::{channel, with_timeout};
-use conformance::trial::{TrialError, runtime};
+use conformance::trial::{TrialError, TrialResult, text};
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{CompactionRequest, PutRequest};
 use testkit::binaries::write_script;
@@ -25,42 +25,43 @@ const PUTS: usize = 60;
 const VALUE_BYTES: usize = 1_200_000;
 
 /// Runs all operations that use files.
-pub(crate) fn check(tools: &Tools) -> Result<(), TrialError> {
-    runtime()?.block_on(async {
-        let dir = tempfile::tempdir().map_err(text)?;
-        let mut secret = Secret::new(dir.path())?;
-        let port = Ports::next();
-        let mut server = start(tools, &secret, port).await?;
-        if server.has_logged("this kernel has no") {
-            return Err(TrialError::Unsupported("this kernel has no Landlock".into()));
-        }
-        use_files(tools, &server, dir.path()).await?;
-        let at = server.ports.at(port);
-        secret.replace_certificate()?;
-        secret.check_server_certificate(at).await?;
-        secret.replace_directory()?;
-        secret.check_server_certificate(at).await?;
-        // The new certificate is in a directory that the server can't access, so it keeps using the old one.
-        let other_directory = tempfile::tempdir().map_err(text)?;
-        secret.write_certificate(&other_directory.path().display().to_string())?;
-        if secret.check_server_certificate(at).await.is_ok()
-            || !server.has_logged("this process can read only directories")
-        {
-            return Err("it has read a certificate that is elsewhere".to_owned().into());
-        }
-        check_file_modes(&server.data_dir())?;
-        secret.replace_certificate()?;
-        server.stop().await?;
-        server.launch().await?;
-        secret.check_server_certificate(at).await?;
-        etcdctl(tools, &server, &["get", "k0"])?;
-        Ok(check_file_modes(&server.data_dir())?)
-    })
+pub(crate) async fn check(tools: &Tools) -> TrialResult {
+    let dir = tempfile::tempdir()?;
+    let mut secret = Secret::new(dir.path())?;
+    let port = Ports::next();
+    let mut server = start(tools, &secret, port).await?;
+    if server.has_logged("this kernel has no") {
+        return Err(TrialError::Unsupported("this kernel has no Landlock".into()));
+    }
+    use_files(tools, &server, dir.path()).await?;
+    let at = server.ports.at(port);
+    secret.replace_certificate()?;
+    secret.check_server_certificate(at).await?;
+    secret.replace_directory()?;
+    secret.check_server_certificate(at).await?;
+    // The new certificate is in a directory that the server can't access, so it keeps using the old one.
+    let other_directory = tempfile::tempdir()?;
+    secret.write_certificate(&other_directory.path().display().to_string())?;
+    assert!(
+        secret.check_server_certificate(at).await.is_err(),
+        "it has read a certificate that is elsewhere"
+    );
+    assert!(
+        server.has_logged("this process can read only directories"),
+        "it has read a certificate that is elsewhere"
+    );
+    check_file_modes(&server.data_dir())?;
+    secret.replace_certificate()?;
+    server.stop().await?;
+    server.launch().await?;
+    secret.check_server_certificate(at).await?;
+    etcdctl(tools, &server, &["get", "k0"])?;
+    check_file_modes(&server.data_dir())
 }
 
 /// Starts a server with the umask 0, which would make files accessible to everyone. It has a given
 /// certificate for clients, and creates one for members.
-async fn start(tools: &Tools, secret: &Secret, port: u16) -> Result<Server, String> {
+async fn start(tools: &Tools, secret: &Secret, port: u16) -> TrialResult<Server> {
     let binary = secret.root.join("etcd");
     write_script(&binary, &format!("umask 0\nexec {} \"$@\"", tools.ours.display()))?;
     let ports = Ports::free();
@@ -84,7 +85,7 @@ async fn start(tools: &Tools, secret: &Secret, port: u16) -> Result<Server, Stri
 }
 
 /// Fills more than one segment of the log, compacts it, and takes snapshots and a backup.
-async fn use_files(tools: &Tools, server: &Server, dir: &Path) -> Result<(), String> {
+async fn use_files(tools: &Tools, server: &Server, dir: &Path) -> TrialResult {
     let mut client = KvClient::new(channel(server.address())).max_encoding_message_size(2 * VALUE_BYTES);
     let mut revision = 0;
     for number in 0..PUTS {
@@ -93,11 +94,11 @@ async fn use_files(tools: &Tools, server: &Server, dir: &Path) -> Result<(), Str
             value: vec![b'x'; VALUE_BYTES].into(),
             ..Default::default()
         };
-        let response = with_timeout(client.put(request)).await.map_err(text)?;
+        let response = with_timeout(client.put(request)).await?;
         revision = response.header.unwrap_or_default().revision;
     }
     let compaction = CompactionRequest { revision, physical: true };
-    with_timeout(client.compact(compaction)).await.map_err(text)?;
+    with_timeout(client.compact(compaction)).await?;
     let backup = dir.join("backup").display().to_string();
     etcdctl(tools, server, &["defrag"])?;
     etcdctl(tools, server, &["snapshot", "save", &backup])?;
@@ -112,7 +113,8 @@ async fn use_files(tools: &Tools, server: &Server, dir: &Path) -> Result<(), Str
             other => Err(format!("{other:?}")),
         }
     })
-    .await
+    .await?;
+    Ok(())
 }
 
 /// A certificate as Kubernetes mounts it: the files are links through a directory link, which is replaced to
@@ -124,14 +126,14 @@ struct Secret {
 }
 
 impl Secret {
-    fn new(root: &Path) -> Result<Self, String> {
+    fn new(root: &Path) -> TrialResult<Self> {
         let mut secret =
             Self { root: root.to_owned(), authority: Authority::new("ours")?, certificates_written: 0 };
         certificates::write(&root.join("ca.pem"), secret.authority.pem())?;
-        fs::create_dir(secret.directory()).map_err(text)?;
+        fs::create_dir(secret.directory())?;
         secret.replace_certificate()?;
         for name in ["tls.crt", "tls.key"] {
-            symlink(Path::new("..data").join(name), secret.directory().join(name)).map_err(text)?;
+            symlink(Path::new("..data").join(name), secret.directory().join(name))?;
         }
         Ok(secret)
     }
@@ -141,24 +143,24 @@ impl Secret {
     }
 
     /// Replaces the certificate.
-    fn replace_certificate(&mut self) -> Result<(), String> {
+    fn replace_certificate(&mut self) -> TrialResult {
         let name = format!("..{}", self.certificates_written + 1);
-        fs::create_dir(self.directory().join(&name)).map_err(text)?;
+        fs::create_dir(self.directory().join(&name))?;
         self.write_certificate(&name)
     }
 
     /// Replaces the certificate and its directory. The old directory is renamed.
-    fn replace_directory(&mut self) -> Result<(), String> {
-        fs::rename(self.directory(), self.root.join("secret.old")).map_err(text)?;
-        fs::create_dir(self.directory()).map_err(text)?;
+    fn replace_directory(&mut self) -> TrialResult {
+        fs::rename(self.directory(), self.root.join("secret.old"))?;
+        fs::create_dir(self.directory())?;
         for name in ["tls.crt", "tls.key"] {
-            symlink(Path::new("..data").join(name), self.directory().join(name)).map_err(text)?;
+            symlink(Path::new("..data").join(name), self.directory().join(name))?;
         }
         self.replace_certificate()
     }
 
     /// Writes a new certificate into the directory `to`, and links to it.
-    fn write_certificate(&mut self, to: &str) -> Result<(), String> {
+    fn write_certificate(&mut self, to: &str) -> TrialResult {
         self.certificates_written += 1;
         let (directory, pair) = (
             self.directory().join(to),
@@ -167,8 +169,9 @@ impl Secret {
         certificates::write(&directory.join("tls.crt"), pair.cert)?;
         certificates::write(&directory.join("tls.key"), pair.key)?;
         let new = self.directory().join("..new");
-        symlink(to, &new).map_err(text)?;
-        fs::rename(new, self.directory().join("..data")).map_err(text)
+        symlink(to, &new)?;
+        fs::rename(new, self.directory().join("..data"))?;
+        Ok(())
     }
 
     /// Checks that the server uses the newest certificate.
@@ -185,10 +188,10 @@ impl Secret {
 }
 
 /// Checks that directories have the mode 0700 and files 0600, whatever the umask is.
-fn check_file_modes(data: &Path) -> Result<(), String> {
+fn check_file_modes(data: &Path) -> TrialResult {
     let mut errors = Vec::new();
     for path in files(data)?.iter().chain([&data.to_owned()]) {
-        let metadata = fs::symlink_metadata(path).map_err(text)?;
+        let metadata = fs::symlink_metadata(path)?;
         let expected = if metadata.is_dir() { 0o700 } else { 0o600 };
         if metadata.permissions().mode() & 0o777 != expected {
             errors.push(format!("{}: {:o}", path.display(), metadata.permissions().mode()));
@@ -199,7 +202,8 @@ fn check_file_modes(data: &Path) -> Result<(), String> {
             errors.push(format!("there is no {needed}"));
         }
     }
-    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
+    Ok(())
 }
 
 /// All files and directories below a directory.
@@ -215,11 +219,7 @@ fn files(directory: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(found)
 }
 
-fn etcdctl(tools: &Tools, server: &Server, words: &[&str]) -> Result<String, String> {
+fn etcdctl(tools: &Tools, server: &Server, words: &[&str]) -> TrialResult<String> {
     let endpoint = format!("--endpoints={}", server.endpoint());
-    run(&tools.etcdctl, &[&[endpoint.as_str()], words].concat())
-}
-
-fn text(error: impl ToString) -> String {
-    error.to_string()
+    Ok(run(&tools.etcdctl, &[&[endpoint.as_str()], words].concat())?)
 }

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use conformance::grpc_client::{channel, with_timeout};
 use conformance::load::{Load, OPERATION_TIMEOUT};
+use conformance::trial::{TrialResult, text};
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::HashKvRequest;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
@@ -38,8 +39,8 @@ const WRITES: usize = 60;
 const REVOKED: u64 = 66;
 
 /// Replaces all files of a server while clients connect to its ports for clients and members.
-pub(crate) async fn check_server_rotation(tools: &Tools) -> Result<(), String> {
-    let dir = tempfile::tempdir().map_err(text)?;
+pub(crate) async fn check_server_rotation(tools: &Tools) -> TrialResult {
+    let dir = tempfile::tempdir()?;
     let dir = dir.path();
     let (old, new) = (Authority::new("old")?, Authority::new("new")?);
     let both = old.pem() + &new.pem();
@@ -112,11 +113,12 @@ pub(crate) async fn check_server_rotation(tools: &Tools) -> Result<(), String> {
     clients.begin_stage(&third);
     clients.wait_for_connections().await?;
     clients.finish().await?;
-    server.stop().await.map(drop)
+    server.stop().await?;
+    Ok(())
 }
 
 /// Starts a server with TLS on its ports for clients and members. Returns both addresses.
-async fn start_server(tools: &Tools, dir: &Path) -> Result<(Server, [SocketAddr; 2]), String> {
+async fn start_server(tools: &Tools, dir: &Path) -> TrialResult<(Server, [SocketAddr; 2])> {
     let (ports, tls) = (Ports::free(), Ports::next());
     let (plain, client, peer) = (ports.at(ports.client), ports.at(tls), ports.at(ports.peer));
     let mut flags = vec![
@@ -205,15 +207,12 @@ impl Clients {
     }
 
     /// Stops all clients, and returns their errors.
-    async fn finish(mut self) -> Result<(), String> {
+    async fn finish(mut self) -> TrialResult {
         self.shared.stopping.send_replace(true);
         while self.clients.join_next().await.is_some() {}
         let errors = self.shared.errors.lock().unwrap_or_else(PoisonError::into_inner);
-        if errors.is_empty() {
-            Ok(())
-        } else {
-            Err(format!("{} times: {}", errors.len(), errors[..errors.len().min(10)].join("\n")))
-        }
+        assert!(errors.is_empty(), "{} times: {}", errors.len(), errors[..errors.len().min(10)].join("\n"));
+        Ok(())
     }
 }
 
@@ -265,8 +264,8 @@ impl Client {
 /// Replaces the certificates and the authority of three members while clients write. Each member has a
 /// certificate for servers and another one for clients. In each stage a member is killed, so that members
 /// connect again.
-pub(crate) async fn check_cluster_rotation(tools: &Tools, seed: u64) -> Result<(), String> {
-    let dir = tempfile::tempdir().map_err(text)?;
+pub(crate) async fn check_cluster_rotation(tools: &Tools, seed: u64) -> TrialResult {
+    let dir = tempfile::tempdir()?;
     let dir = dir.path();
     let (old, new) = (Authority::new("old")?, Authority::new("new")?);
     let both = old.pem() + &new.pem();
@@ -310,9 +309,7 @@ pub(crate) async fn check_cluster_rotation(tools: &Tools, seed: u64) -> Result<(
             let result = TlsClient::new(&settings(dir, "both.pem", name))?
                 .request_version(member.ports.at(member.ports.peer))
                 .await;
-            if result.is_ok() != is_valid {
-                return Err(format!("{} meets {name}: {result:?}", member.name()));
-            }
+            assert_eq!(result.is_ok(), is_valid, "{} meets {name}: {result:?}", member.name());
         }
     }
     load.finish().await?;
@@ -320,7 +317,7 @@ pub(crate) async fn check_cluster_rotation(tools: &Tools, seed: u64) -> Result<(
 }
 
 /// Waits until all members have the same hash.
-async fn wait_for_equal_hashes(members: &[SocketAddr]) -> Result<(), String> {
+async fn wait_for_equal_hashes(members: &[SocketAddr]) -> TrialResult {
     eventually("all members have the same hash", async || {
         let mut hashes = Vec::new();
         for at in members {
@@ -331,10 +328,11 @@ async fn wait_for_equal_hashes(members: &[SocketAddr]) -> Result<(), String> {
         }
         if hashes.iter().all(|hash| *hash == hashes[0]) { Ok(()) } else { Err(format!("{hashes:?}")) }
     })
-    .await
+    .await?;
+    Ok(())
 }
 
-async fn members(tools: &Tools, dir: &Path) -> Result<Vec<Server>, String> {
+async fn members(tools: &Tools, dir: &Path) -> TrialResult<Vec<Server>> {
     let ports = [Ports::free(), Ports::free(), Ports::free()];
     let url = |ports: &Ports| format!("https://{}", ports.at(ports.peer));
     let cluster: Vec<_> =
@@ -378,8 +376,8 @@ const LINES_MAX: usize = 100 + CONCURRENT_HANDSHAKES;
 
 /// Clients connect without TLS to a port that requires it. Each failure is in the log, as a line or in the
 /// number of suppressed lines.
-pub(crate) async fn check_handshake_log(tools: &Tools) -> Result<(), String> {
-    let dir = tempfile::tempdir().map_err(text)?;
+pub(crate) async fn check_handshake_log(tools: &Tools) -> TrialResult {
+    let dir = tempfile::tempdir()?;
     let authority = Authority::new("ours")?;
     write(&dir.path().join("ca.pem"), authority.pem())?;
     write(&dir.path().join("crl"), authority.revocation_list(&[])?)?;
@@ -404,7 +402,8 @@ pub(crate) async fn check_handshake_log(tools: &Tools) -> Result<(), String> {
             _ => Err(format!("{sent} are {lines} lines, up to {most} a second, and {suppressed} left out")),
         }
     })
-    .await
+    .await?;
+    Ok(())
 }
 
 async fn fail_handshake(at: SocketAddr) {
@@ -426,8 +425,4 @@ fn rejections(server: &Server) -> Result<(usize, usize, usize), String> {
         suppressed += line["left-out"].as_u64().unwrap_or(0) as usize;
     }
     Ok((seconds.values().sum(), suppressed, seconds.values().copied().max().unwrap_or(0)))
-}
-
-fn text(error: impl ToString) -> String {
-    error.to_string()
 }

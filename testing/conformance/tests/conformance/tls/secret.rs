@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use conformance::command;
 use conformance::load::Load;
-use conformance::trial::{self, Trial};
+use conformance::trial::{Trial, TrialResult};
 use testkit::certificates::write;
 use testkit::eventually;
 use testkit::ports::Ports;
@@ -20,26 +20,15 @@ const NEW: &str = "d94b27e80c6f41a5937be1d0286ac4f3";
 
 pub(super) fn trials() -> Vec<Trial> {
     vec![
-        Trial::old("tls_secret_is_turned_on_and_changed_under_load", |tools| {
-            trial::runtime()?.block_on(turn_on_and_change(tools))
-        }),
-        Trial::old("tls_secret_admits_only_members_to_the_peer_port", |tools| {
-            trial::runtime()?.block_on(admit_only_members(tools))
-        }),
-        Trial::old("tls_secret_that_differs_is_named", |tools| {
-            trial::runtime()?.block_on(name_other_secret(tools))
-        }),
-        Trial::old("tls_without_member_update_is_reported_at_the_first_restart", |tools| {
-            trial::runtime()?.block_on(skip_member_update(tools))
-        }),
-        Trial::old("tls_secret_exports_the_files_for_an_etcd_member", |tools| {
-            trial::runtime()?.block_on(mix_with_etcd(tools))
-        })
-        .with_etcd(),
+        Trial::new("tls_secret_is_turned_on_and_changed_under_load", turn_on_and_change),
+        Trial::new("tls_secret_admits_only_members_to_the_peer_port", admit_only_members),
+        Trial::new("tls_secret_that_differs_is_named", name_other_secret),
+        Trial::new("tls_without_member_update_is_reported_at_the_first_restart", skip_member_update),
+        Trial::new("tls_secret_exports_the_files_for_an_etcd_member", mix_with_etcd).with_etcd(),
     ]
 }
 
-async fn turn_on_and_change(tools: &Tools) -> Result<(), String> {
+async fn turn_on_and_change(tools: &Tools) -> TrialResult {
     let mut members = new_cluster(tools, 3, "http")?;
     start(&mut members).await?;
     let load = Load::start(&Vec::from_iter(members.iter().map(Server::address)), 1);
@@ -68,7 +57,7 @@ async fn turn_on_and_change(tools: &Tools) -> Result<(), String> {
     Ok(())
 }
 
-async fn admit_only_members(tools: &Tools) -> Result<(), String> {
+async fn admit_only_members(tools: &Tools) -> TrialResult {
     let mut members = new_cluster(tools, 1, "https")?;
     let client_port = members[0].address();
     members[0].add_flag(format!("--listen-client-urls=http://{client_port},https://{client_port}"));
@@ -104,7 +93,7 @@ async fn admit_only_members(tools: &Tools) -> Result<(), String> {
     Ok(())
 }
 
-async fn name_other_secret(tools: &Tools) -> Result<(), String> {
+async fn name_other_secret(tools: &Tools) -> TrialResult {
     let mut members = new_cluster(tools, 3, "https")?;
     start(&mut members).await?;
     members[2].stop().await?;
@@ -117,7 +106,7 @@ async fn name_other_secret(tools: &Tools) -> Result<(), String> {
     shows_finding(tools, &members[0], "secrets or CAs differ").await
 }
 
-async fn skip_member_update(tools: &Tools) -> Result<(), String> {
+async fn skip_member_update(tools: &Tools) -> TrialResult {
     let mut members = new_cluster(tools, 3, "http")?;
     start(&mut members).await?;
     let member = &mut members[0];
@@ -133,7 +122,7 @@ async fn skip_member_update(tools: &Tools) -> Result<(), String> {
 }
 
 /// The cluster has two members, so neither becomes healthy without the other.
-async fn mix_with_etcd(tools: &Tools) -> Result<(), String> {
+async fn mix_with_etcd(tools: &Tools) -> TrialResult {
     let mut members = new_cluster(tools, 2, "https")?;
     let (_, flags) = export(tools, &members[1], OLD)?;
     members[1].set_binary(&tools.reference);
@@ -152,7 +141,7 @@ async fn mix_with_etcd(tools: &Tools) -> Result<(), String> {
 }
 
 /// Returns members that have not started yet. With `https`, they have the secret [`OLD`].
-fn new_cluster(tools: &Tools, count: usize, scheme: &str) -> Result<Vec<Server>, String> {
+fn new_cluster(tools: &Tools, count: usize, scheme: &str) -> TrialResult<Vec<Server>> {
     let all: Vec<_> = (0..count).map(|number| (format!("m{number}"), Ports::free())).collect();
     let entries = all.iter().map(|(name, ports)| format!("{name}={scheme}://{}", ports.at(ports.peer)));
     let initial_cluster = Vec::from_iter(entries).join(",");
@@ -173,7 +162,7 @@ fn new_cluster(tools: &Tools, count: usize, scheme: &str) -> Result<Vec<Server>,
     Ok(members)
 }
 
-async fn start(members: &mut [Server]) -> Result<(), String> {
+async fn start(members: &mut [Server]) -> TrialResult {
     members.iter_mut().try_for_each(Server::spawn)?;
     for member in members {
         member.ready().await?;
@@ -182,11 +171,7 @@ async fn start(members: &mut [Server]) -> Result<(), String> {
 }
 
 /// While a member is down, the other two must take writes, whatever settings each has by then.
-async fn restart_each(
-    members: &mut [Server],
-    load: &Load,
-    change: impl Fn(&mut Server),
-) -> Result<(), String> {
+async fn restart_each(members: &mut [Server], load: &Load, change: impl Fn(&mut Server)) -> TrialResult {
     for member in members {
         member.stop().await?;
         load.wait_for_writes(10).await?;
@@ -210,14 +195,14 @@ async fn etcdctl(tools: &Tools, member: &Server, arguments: &[&str]) -> Result<S
     command::etcdctl(&tools.with_our_tools(), member.address(), arguments).await
 }
 
-async fn id_of(tools: &Tools, member: &Server) -> Result<String, String> {
+async fn id_of(tools: &Tools, member: &Server) -> TrialResult<String> {
     let status = async || etcdctl(tools, member, &["endpoint", "status"]).await;
     let status = eventually("the member reports its status", status).await?;
-    status.split(", ").nth(1).map(str::to_owned).ok_or(status)
+    Ok(status.split(", ").nth(1).map(str::to_owned).ok_or(status)?)
 }
 
 /// Runs `etcdutl tls export`. Returns the directory of the files, and the printed flags.
-fn export(tools: &Tools, member: &Server, secret: &str) -> Result<(PathBuf, String), String> {
+fn export(tools: &Tools, member: &Server, secret: &str) -> TrialResult<(PathBuf, String)> {
     let file = member.directory().join("secret");
     write(&file, secret)?;
     let directory = member.directory().join(&secret[..4]);

@@ -6,17 +6,18 @@
 use std::fs;
 
 use aws_lc_rs::digest::{self, SHA256};
-use conformance::command::run_on_thread;
+use conformance::command::{member_flags, run_on_thread};
+use conformance::trial::{TrialResult, text};
 use serde_json::Value;
 use testkit::eventually;
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 
-use super::{as_root, release_dir, sorted, text, unpack};
+use super::{as_root, release_dir, sorted, unpack};
 
 /// The data directory has all that the release has shown, also after this version has written to it.
-pub(crate) async fn check_data(tools: &Tools, commit: &str) -> Result<(), String> {
+pub(crate) async fn check_data(tools: &Tools, commit: &str) -> TrialResult {
     let (mut server, want) = (server_with(tools, commit)?, want(commit)?);
     for _ in 0..2 {
         server.launch().await?;
@@ -26,19 +27,19 @@ pub(crate) async fn check_data(tools: &Tools, commit: &str) -> Result<(), String
     Ok(())
 }
 
-pub(crate) async fn restore_archive(tools: &Tools, commit: &str) -> Result<(), String> {
+pub(crate) async fn restore_archive(tools: &Tools, commit: &str) -> TrialResult {
     let (sample, want) = (server_with(tools, commit)?, want(commit)?);
     let restored = restore(tools, &sample, &[]).await?;
     expect_equal(&[digest(tools, &restored, &[]).await?], &want[..1])?;
     expect_equal(&tables(tools, &restored).await?, &want[3..])?;
 
-    let time = fs::read_to_string(sample.directory().join("time-of-500")).map_err(text)?;
+    let time = fs::read_to_string(sample.directory().join("time-of-500"))?;
     let restored = restore(tools, &sample, &["--at", time.trim()]).await?;
     expect_equal(&[digest(tools, &restored, &[]).await?], &want[1..2])
 }
 
 /// The upgraded member extends the same history, and the archive has no gap.
-pub(crate) async fn continue_archive(tools: &Tools, commit: &str) -> Result<(), String> {
+pub(crate) async fn continue_archive(tools: &Tools, commit: &str) -> TrialResult {
     let mut server = server_with(tools, commit)?;
     let [url, key] = archive_of(&server);
     // The sample gets older, and must not expire.
@@ -62,15 +63,15 @@ pub(crate) async fn continue_archive(tools: &Tools, commit: &str) -> Result<(), 
 }
 
 /// A stopped member with the files of a sample.
-fn server_with(tools: &Tools, commit: &str) -> Result<Server, String> {
+fn server_with(tools: &Tools, commit: &str) -> TrialResult<Server> {
     let server = new_server(tools)?;
     unpack(&release_dir(commit), &server)?;
     Ok(server)
 }
 
-fn new_server(tools: &Tools) -> Result<Server, String> {
+fn new_server(tools: &Tools) -> TrialResult<Server> {
     let ports = Ports::free();
-    Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))
+    Ok(Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))?)
 }
 
 /// The URL of a sample's archive, and the flag for its key.
@@ -80,9 +81,9 @@ fn archive_of(sample: &Server) -> [String; 2] {
 }
 
 /// Starts a new member from a sample's archive.
-async fn restore(tools: &Tools, sample: &Server, flags: &[&str]) -> Result<Server, String> {
+async fn restore(tools: &Tools, sample: &Server, flags: &[&str]) -> TrialResult<Server> {
     let (mut server, [url, key]) = (new_server(tools)?, archive_of(sample));
-    let member = crate::archive::member_flags(&server);
+    let member = member_flags(&server);
     let member = member.each_ref().map(String::as_str);
     let words = [&["archive", "restore", &url, &key], &member[..], flags].concat();
     run_on_thread(&tools.etcdutl, &words).await?;
@@ -90,13 +91,13 @@ async fn restore(tools: &Tools, sample: &Server, flags: &[&str]) -> Result<Serve
     Ok(server)
 }
 
-fn want(commit: &str) -> Result<Vec<String>, String> {
-    let want = fs::read_to_string(release_dir(commit).join("want")).map_err(text)?;
+fn want(commit: &str) -> TrialResult<Vec<String>> {
+    let want = fs::read_to_string(release_dir(commit).join("want"))?;
     Ok(want.lines().map(str::to_owned).collect())
 }
 
 /// A line each for the keys, the keys at revision 500 and the hash, and then the [`tables`].
-async fn describe(tools: &Tools, server: &Server) -> Result<Vec<String>, String> {
+async fn describe(tools: &Tools, server: &Server) -> TrialResult<Vec<String>> {
     let hashes = parse(&as_root(tools, server, &["endpoint", "hashkv", "-w", "json"]).await?)?;
     let mut lines = vec![
         digest(tools, server, &[]).await?,
@@ -108,7 +109,7 @@ async fn describe(tools: &Tools, server: &Server) -> Result<Vec<String>, String>
 }
 
 /// The lines that etcdctl prints for the leases, the users and a role.
-async fn tables(tools: &Tools, server: &Server) -> Result<Vec<String>, String> {
+async fn tables(tools: &Tools, server: &Server) -> TrialResult<Vec<String>> {
     let leases = as_root(tools, server, &["lease", "list"]).await?;
     let users = as_root(tools, server, &["user", "list"]).await?;
     let role = as_root(tools, server, &["role", "get", "reader"]).await?;
@@ -118,7 +119,7 @@ async fn tables(tools: &Tools, server: &Server) -> Result<Vec<String>, String> {
 
 /// The number of keys, and the SHA-256 of their JSON in the form of Python's
 /// `json.dumps(kvs, sort_keys=True)`.
-async fn digest(tools: &Tools, server: &Server, flags: &[&str]) -> Result<String, String> {
+async fn digest(tools: &Tools, server: &Server, flags: &[&str]) -> TrialResult<String> {
     let words = [&["get", "", "--prefix", "-w", "json"], flags].concat();
     let mut pairs = parse(&as_root(tools, server, &words).await?)?["kvs"].take();
     pairs.sort_all_objects();
@@ -133,6 +134,7 @@ fn parse(json: &str) -> Result<Value, String> {
     serde_json::from_str(json).map_err(text)
 }
 
-fn expect_equal(found: &[String], expected: &[String]) -> Result<(), String> {
-    if found == expected { Ok(()) } else { Err(format!("- {expected:?}\n+ {found:?}")) }
+fn expect_equal(found: &[String], expected: &[String]) -> TrialResult {
+    assert_eq!(found, expected);
+    Ok(())
 }

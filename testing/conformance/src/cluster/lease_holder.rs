@@ -7,9 +7,6 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use conformance::grpc_client::{channel, with_timeout};
-use conformance::load::{self, OPERATION_TIMEOUT};
-use conformance::login::User;
 use futures_util::stream;
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::lease_client::LeaseClient;
@@ -18,6 +15,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tonic::{Code, Response, Status};
+
+use crate::grpc_client::{channel, with_timeout};
+use crate::load::{self, OPERATION_TIMEOUT};
+use crate::login::User;
 
 /// The lease that is renewed.
 const RENEWED: i64 = 8;
@@ -33,14 +34,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The running client.
 #[derive(Debug)]
-pub(crate) struct LeaseHolder {
+pub struct LeaseHolder {
     stopping: watch::Sender<bool>,
     work: JoinHandle<Result<(), String>>,
 }
 
 impl LeaseHolder {
     /// Starts the client for a cluster with these members.
-    pub(crate) fn start(addresses: Vec<SocketAddr>) -> Self {
+    pub fn start(addresses: Vec<SocketAddr>) -> Self {
         let stopping = watch::Sender::new(false);
         let worker = Worker { addresses, turn: 0, user: load::user() };
         let work = tokio::spawn(worker.work(stopping.subscribe()));
@@ -48,7 +49,7 @@ impl LeaseHolder {
     }
 
     /// Stops the client. Returns an error if a lease has expired, or if its keys are left.
-    pub(crate) async fn finish(self) -> Result<(), String> {
+    pub async fn finish(self) -> Result<(), String> {
         self.stopping.send_replace(true);
         self.work.await.map_err(|error| error.to_string())?
     }

@@ -5,11 +5,6 @@
 //! changed there has to be changed on all members. All members have to refuse callers without a token, with
 //! an invalid token, or without the necessary role.
 
-use conformance::cluster::Cluster;
-use conformance::command::etcdctl;
-use conformance::grpc_client::{channel, with_timeout};
-use conformance::load;
-use conformance::login::User;
 use futures_util::{StreamExt, stream};
 use grpc::etcdserverpb::auth_client::AuthClient;
 use grpc::etcdserverpb::kv_client::KvClient;
@@ -21,6 +16,12 @@ use testkit::eventually;
 use testkit::tools::Tools;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
+
+use crate::cluster::Cluster;
+use crate::command::etcdctl;
+use crate::grpc_client::{channel, with_timeout};
+use crate::load;
+use crate::login::User;
 
 /// A lease that does not expire during the test.
 const LEASE: i64 = 7;
@@ -36,7 +37,7 @@ const READABLE: &str = "a";
 
 /// The expected data, except for the password of the reader.
 #[derive(Debug)]
-pub(crate) struct KeptData {
+pub struct KeptData {
     users: [String; 3],
     /// The number of times that the reader's password has changed.
     changes: usize,
@@ -44,7 +45,7 @@ pub(crate) struct KeptData {
 
 impl KeptData {
     /// Creates the data in a cluster without users.
-    pub(crate) async fn create(tools: &Tools, cluster: &Cluster) -> Result<Self, String> {
+    pub async fn create(tools: &Tools, cluster: &Cluster) -> Result<Self, String> {
         create_lease(cluster).await.map_err(|status| status.to_string())?;
         for words in user_commands() {
             let words: Vec<_> = words.split(' ').collect();
@@ -54,12 +55,7 @@ impl KeptData {
     }
 
     /// Checks that member `number` has all data, and that all members refuse unauthorized calls.
-    pub(crate) async fn check(
-        &mut self,
-        tools: &Tools,
-        cluster: &Cluster,
-        number: usize,
-    ) -> Result<(), String> {
+    pub async fn check(&mut self, tools: &Tools, cluster: &Cluster, number: usize) -> Result<(), String> {
         check_lease(cluster, number).await?;
         let users = users(tools, cluster, number).await?;
         if users != self.users {

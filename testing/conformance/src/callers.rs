@@ -23,7 +23,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
-use conformance::grpc_client::channel;
 use futures_util::{StreamExt, stream};
 use http::Uri;
 use http::uri::PathAndQuery;
@@ -43,8 +42,10 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-/// The callers, in the order of the tables in [`crate::access`].
-pub(crate) const CALLERS: [&str; 7] = ["nobody", "bad", "expired", "norole", "keyed", "root", "named"];
+use crate::grpc_client::channel;
+
+/// The callers, in the order of the tables of the trials in `access`.
+pub const CALLERS: [&str; 7] = ["nobody", "bad", "expired", "norole", "keyed", "root", "named"];
 
 /// The time after which an unused token expires. This is the smallest value.
 const TTL_SECS: u64 = 1;
@@ -59,7 +60,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const CLOSED: &str = "there was no message";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// The caller has access, and the call succeeded.
     Succeeded,
     /// The call failed, because of missing access or for another reason.
@@ -106,7 +107,7 @@ impl Outcome {
     /// * `u`: the server does not have the call.
     /// * `?`: an unexpected error.
     /// * `.`: the caller has access, even if the call failed for another reason.
-    pub(crate) fn letter(&self) -> char {
+    pub fn letter(&self) -> char {
         let Outcome::Failed(code, text) = self else {
             return '.';
         };
@@ -127,14 +128,14 @@ impl Outcome {
     }
 
     /// Whether the caller has access.
-    pub(crate) fn has_access(&self) -> bool {
+    pub fn has_access(&self) -> bool {
         self.letter() == '.'
     }
 }
 
 /// A server with users and TLS.
 #[derive(Debug)]
-pub(crate) struct AuthServer {
+pub struct AuthServer {
     pub server: Server,
     /// The directory with the certificates.
     dir: PathBuf,
@@ -144,7 +145,7 @@ pub(crate) struct AuthServer {
 
 impl AuthServer {
     /// Starts a server and creates the users. `flags` come after the usual ones.
-    pub(crate) async fn open(binary: &Path, dir: &Path, flags: &[&str]) -> Result<Self, String> {
+    pub async fn open(binary: &Path, dir: &Path, flags: &[&str]) -> Result<Self, String> {
         let authority = Authority::new("ours")?;
         certificates::write(&dir.join("ca.pem"), authority.pem())?;
         for name in ["member", "named", "stranger", "root"] {
@@ -210,7 +211,7 @@ impl AuthServer {
     }
 
     /// Enables authentication. It has no effect if that is enabled already.
-    pub(crate) async fn enable_auth(&self) -> Result<(), String> {
+    pub async fn enable_auth(&self) -> Result<(), String> {
         self.set_up("Auth/AuthEnable", AuthEnableRequest {}).await
     }
 
@@ -238,7 +239,7 @@ impl AuthServer {
     }
 
     /// Creates the leases with their keys, unless they exist.
-    pub(crate) async fn create_leases(&mut self) -> Result<(), String> {
+    pub async fn create_leases(&mut self) -> Result<(), String> {
         for (id, key) in [(7, "f"), (8, "k")] {
             let grant = LeaseGrantRequest { id, ttl: 1000 };
             let put = PutRequest { key: key.into(), lease: id, ..Default::default() };
@@ -252,18 +253,13 @@ impl AuthServer {
     }
 
     /// Makes a call as one of the [`CALLERS`].
-    pub(crate) async fn call_as(
-        &mut self,
-        caller: &str,
-        path: &str,
-        request: Vec<u8>,
-    ) -> Result<Outcome, String> {
+    pub async fn call_as(&mut self, caller: &str, path: &str, request: Vec<u8>) -> Result<Outcome, String> {
         self.as_caller(caller, &Call::Grpc(path, request)).await
     }
 
     /// Makes a call as one of the [`CALLERS`], through the JSON gateway with TLS. `route` is below `/v3/`.
     /// `headers` are additional header lines.
-    pub(crate) async fn json_as(
+    pub async fn json_as(
         &mut self,
         caller: &str,
         (call, route): (&str, &str),
@@ -326,7 +322,7 @@ impl AuthServer {
     }
 
     /// Makes a call with this metadata. With a certificate, it uses TLS.
-    pub(crate) async fn call(
+    pub async fn call(
         &mut self,
         path: &str,
         request: Vec<u8>,
@@ -348,7 +344,7 @@ impl AuthServer {
     }
 
     /// Makes an HTTP/1.1 request as one of the [`CALLERS`]. Returns its status.
-    pub(crate) async fn http_as(&mut self, caller: &str, method: &str, path: &str) -> Result<String, String> {
+    pub async fn http_as(&mut self, caller: &str, method: &str, path: &str) -> Result<String, String> {
         let token = self.token(caller).await?;
         let header = token.map_or(String::new(), |token| format!("Authorization: {token}\r\n"));
         let at = self.server.address();
@@ -385,7 +381,7 @@ impl AuthServer {
     }
 
     /// Logs in as a user. Returns the token.
-    pub(crate) async fn log_in(&self, name: &str) -> Result<String, String> {
+    pub async fn log_in(&self, name: &str) -> Result<String, String> {
         let response = self.try_to_log_in(name).await?;
         let response = response.map_err(|status| format!("{name} can't sign in: {status}"))?;
         let response = AuthenticateResponse::decode(response).map_err(|e| e.to_string())?;
@@ -393,7 +389,7 @@ impl AuthServer {
     }
 
     /// Logs in as a user. Returns the encoded response, or the server's error.
-    pub(crate) async fn try_to_log_in(&self, name: &str) -> Result<Result<Bytes, Status>, String> {
+    pub async fn try_to_log_in(&self, name: &str) -> Result<Result<Bytes, Status>, String> {
         let request = AuthenticateRequest { name: name.into(), password: "pw".into() };
         let path = "etcdserverpb.Auth/Authenticate";
         self.first_response(&self.plain(), path, request.encode_to_vec(), &[]).await
@@ -482,7 +478,7 @@ fn json_of(call: &str, request: &[u8]) -> Result<String, String> {
 
 /// Connects with TLS and a client certificate.
 #[derive(Clone)]
-pub(crate) struct Connector {
+pub struct Connector {
     pub client: tls::Client,
     pub at: SocketAddr,
 }

@@ -1,28 +1,26 @@
 //! A cluster of three members under load, with one fault after the other.
 //!
 //! Clients have to make progress while a fault affects only a minority. After each fault, the cluster
-//! has to be complete again. In the end, the load is checked (see [`conformance::load`]), and all members
+//! has to be complete again. In the end, the load is checked (see [`crate::load`]), and all members
 //! must have the same hash.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use conformance::cluster::Cluster;
-use conformance::cluster::namespaces::Namespaces;
-use conformance::cluster::network::Network;
-use conformance::command::etcdctl;
-use conformance::load::{Load, Report};
-use conformance::trial;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use testkit::eventually;
 use testkit::tools::Tools;
 
+use crate::cluster::Cluster;
 use crate::cluster::kept_data::KeptData;
+use crate::cluster::network::Network;
+use crate::command::etcdctl;
+use crate::load::{Load, Report};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub enum Fault {
     /// Kills a follower with SIGKILL, and starts it again.
     KillFollower,
     /// Kills the leader with SIGKILL, and starts it again.
@@ -68,7 +66,7 @@ pub(crate) enum Fault {
     LostDisks,
 }
 
-pub(crate) const ALL_FAULTS: [Fault; 20] = [
+pub const ALL_FAULTS: [Fault; 20] = [
     Fault::KillFollower,
     Fault::KillLeader,
     Fault::LoseQuorum,
@@ -92,7 +90,7 @@ pub(crate) const ALL_FAULTS: [Fault; 20] = [
 ];
 
 /// One fault of each kind.
-pub(crate) const SOME_FAULTS: [Fault; 5] = [
+pub const SOME_FAULTS: [Fault; 5] = [
     Fault::KillLeader,
     Fault::FreezeFollower,
     Fault::IsolateLeader,
@@ -102,16 +100,16 @@ pub(crate) const SOME_FAULTS: [Fault; 5] = [
 
 /// The kind of network between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NetworkKind {
-    /// See [`conformance::cluster::relays`].
+pub enum NetworkKind {
+    /// See [`crate::cluster::relays`].
     Relays,
-    /// See [`conformance::cluster::namespaces`].
+    /// See [`crate::cluster::namespaces`].
     Namespaces,
 }
 
 impl NetworkKind {
     /// Whether the network supports a fault.
-    pub(crate) fn allow(self, fault: Fault) -> bool {
+    pub fn allow(self, fault: Fault) -> bool {
         match fault {
             Fault::UnplugFollower | Fault::UnplugLeader => self == NetworkKind::Namespaces,
             Fault::SlowFollower => self == NetworkKind::Relays,
@@ -139,7 +137,7 @@ const WRITES_DURING_FAULT: usize = 50;
 const WRITES_AFTER_FAULT: usize = 20;
 
 /// Flags for all members. Both servers have them.
-pub(crate) fn flags() -> Vec<String> {
+pub fn flags() -> Vec<String> {
     vec![
         format!("--snapshot-count={SNAPSHOT_COUNT}"),
         format!("--experimental-snapshot-catchup-entries={CATCH_UP_ENTRIES}"),
@@ -150,7 +148,7 @@ pub(crate) fn flags() -> Vec<String> {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Members {
+pub struct Members {
     /// The number of members that are Keelson's. The others are etcd's.
     pub ours: usize,
     /// Whether authentication is enabled.
@@ -158,26 +156,7 @@ pub(crate) struct Members {
 }
 
 /// Starts a cluster with a load, and injects `faults`.
-pub(crate) fn run(
-    tools: &Tools,
-    network: NetworkKind,
-    members: Members,
-    faults: &[Fault],
-    seed: u64,
-) -> Result<Report, String> {
-    match network {
-        NetworkKind::Relays => {
-            let run = run_on(tools, Network::relayed()?, members, faults, seed);
-            trial::runtime()?.block_on(run)
-        }
-        NetworkKind::Namespaces => Namespaces::run(|namespaces| {
-            let run = run_on(tools, Network::Namespaces(namespaces), members, faults, seed);
-            trial::runtime()?.block_on(run)
-        }),
-    }
-}
-
-async fn run_on(
+pub async fn run(
     tools: &Tools,
     network: Network,
     members: Members,
@@ -208,7 +187,7 @@ async fn run_on(
 }
 
 /// All faults that the network supports, once per round, in random order.
-pub(crate) fn shuffled(network: NetworkKind, rounds: usize, seed: u64) -> Vec<Fault> {
+pub fn shuffled(network: NetworkKind, rounds: usize, seed: u64) -> Vec<Fault> {
     let mut random = StdRng::seed_from_u64(seed);
     let rounds = (0..rounds).flat_map(|_| {
         let mut round = ALL_FAULTS;
