@@ -178,17 +178,26 @@ fn every_error() -> Told {
     Ok(())
 }
 
-/// The messages of `warn!` and `error!` in a source file: the last text among their arguments.
-fn said(source: &str) -> Vec<String> {
+/// A warning or an error in the log.
+struct LogLine {
+    /// The last text among the arguments of the macro.
+    message: String,
+    has_cure: bool,
+}
+
+/// The calls of `warn!` and `error!` in a source file.
+fn said(source: &str) -> Vec<LogLine> {
     let begin = Regex::new(r"\b(?:warn|error)!\(").expect("a pattern");
     let text = Regex::new(r#""((?:[^"\\]|\\(?s:.))*)""#).expect("a pattern");
     let broken = Regex::new(r"\\\n\s*").expect("a pattern");
-    let last = |start: usize| {
+    let cure = Regex::new(r"(^|,)\s*[%?]?cure\s*[=,]").expect("a pattern");
+    let line = |start: usize| {
         let body = arguments(&source[start..]);
         let found = text.captures_iter(body).last()?;
-        Some(broken.replace_all(&found[1], "").into_owned())
+        let message = broken.replace_all(&found[1], "").into_owned();
+        Some(LogLine { message, has_cure: cure.is_match(body) })
     };
-    begin.find_iter(source).filter_map(|found| last(found.end())).collect()
+    begin.find_iter(source).filter_map(|found| line(found.end())).collect()
 }
 
 /// The arguments of a macro, up to the parenthesis that closes it.
@@ -210,24 +219,29 @@ fn arguments(source: &str) -> &str {
     source
 }
 
-/// The texts of all warnings and errors that the product logs.
-fn log_messages() -> Result<BTreeSet<String>, Failed> {
+/// All warnings and errors that the product logs.
+fn log_lines() -> Result<Vec<LogLine>, Failed> {
     let is_test =
         |path: &Path| path.ends_with("tests.rs") || path.components().any(|part| part.as_os_str() == "tests");
-    let mut messages = BTreeSet::new();
+    let mut lines = Vec::new();
     for path in files("crates", "rs")?.iter().filter(|path| !is_test(path)) {
         let source = fs::read_to_string(path)?;
         let code = source.split("#[cfg(test)]").next().unwrap_or_default();
-        messages.extend(said(code));
+        lines.extend(said(code));
     }
-    assert!(messages.len() > 60, "the sources were not found");
-    Ok(messages)
+    assert!(lines.len() > 60, "the sources were not found");
+    Ok(lines)
 }
 
+/// A line with the field `cure` explains itself, and needs no row.
 fn warnings() -> Told {
-    let messages = log_messages()?;
-    let needless: Vec<&str> = NO_ACTION.lines().filter(|line| !messages.contains(*line)).collect();
+    let lines = log_lines()?;
+    let is_logged = |listed: &str| lines.iter().any(|line| line.message == listed);
+    let needless: Vec<&str> = NO_ACTION.lines().filter(|listed| !is_logged(listed)).collect();
     assert!(needless.is_empty(), "not in the sources:\n{}", needless.join("\n"));
+
+    let without_cure = lines.into_iter().filter(|line| !line.has_cure);
+    let messages: BTreeSet<String> = without_cure.map(|line| line.message).collect();
     let needs_action = |message: &&String| !NO_ACTION.lines().any(|line| line == *message);
     let mut missing: Vec<String> = Vec::new();
     for page in TROUBLESHOOTING {
@@ -243,7 +257,7 @@ fn warnings() -> Told {
 
 /// The first column of the tables headed `msg`. An ellipsis there stands for the parts that vary.
 fn explained_messages() -> Told {
-    let messages = log_messages()?;
+    let messages: Vec<String> = log_lines()?.into_iter().map(|line| line.message).collect();
     let quoted = Regex::new("`([^`]+)`").expect("a pattern");
     let mut unknown = Vec::new();
     for page in TROUBLESHOOTING {

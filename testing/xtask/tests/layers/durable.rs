@@ -2,9 +2,8 @@
 //! `disk` that sync them. Clippy cannot enforce that, because a call is right only together with a sync.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::path::Path;
-
-use crate::circles::read_modules;
 
 /// Calls that create a file. They are right in a module that also calls `disk::publish`.
 const CREATING: [&str; 6] =
@@ -86,6 +85,24 @@ fn unsynced_calls_are_found_outside_comments_and_tests() {
         ("// fs::write(\n#[cfg(test)]\nmod tests { fs::write(", None),
     ] {
         assert_eq!(unsynced_call(source), expected, "{source}");
+    }
+}
+
+/// Reads the modules in a directory by their paths within the crate, except tests and generated code.
+fn read_modules(dir: &Path, parent: &[String], sources: &mut BTreeMap<Vec<String>, String>) {
+    for entry in fs::read_dir(dir).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        let name = path.file_stem().expect("a name").to_string_lossy().into_owned();
+        let module = match &*name {
+            "tests" | "generated" | "bin" => continue,
+            "lib" | "main" | "mod" => parent.to_vec(),
+            _ => [parent, &[name]].concat(),
+        };
+        if path.is_dir() {
+            read_modules(&path, &module, sources);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            sources.insert(module, fs::read_to_string(&path).expect("text"));
+        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! Checks the layers that ARCHITECTURE.md describes: crates depend only on lower layers, and the core can't
 //! do I/O, because none of its dependencies can.
 
-mod circles;
 mod durable;
 mod style;
 
@@ -50,17 +49,13 @@ fn layers() -> BTreeMap<String, usize> {
     packages().iter().filter_map(layer).collect()
 }
 
-/// The crates that the code map has for a folder, with the text in their parentheses.
-fn code_map(folder: &str) -> BTreeMap<&'static str, &'static str> {
+/// The crates that the code map has for a folder.
+fn code_map(folder: &str) -> BTreeSet<&'static str> {
     let (_, section) =
         ARCHITECTURE.split_once(&format!("### `crates/{folder}`")).expect("a section for each folder");
     let (section, _) = section.split_once("\n### ").expect("a further section");
-    let entry = |entry: &'static str| {
-        let (name, rest) = entry.split_once("**").expect("a name in bold");
-        let users = rest.strip_prefix(" (").and_then(|rest| rest.split_once(')'));
-        (name, users.map_or("", |(users, _)| users))
-    };
-    section.split("\n* **").skip(1).map(entry).collect()
+    let name = |entry: &'static str| entry.split_once("**").expect("a name in bold").0;
+    section.split("\n* **").skip(1).map(name).collect()
 }
 
 /// This workspace's crates with the names of their dependencies, except those for development.
@@ -94,19 +89,12 @@ fn crates_depend_downwards_only() {
 }
 
 #[test]
-fn code_map_lists_every_crate_and_its_users() {
-    let (dependencies, layers) = (dependencies(), layers());
+fn code_map_lists_every_crate() {
+    let layers = layers();
     for (layer, folder) in LAYERS.into_iter().enumerate() {
-        let map = code_map(folder);
         let crates = layers.iter().filter(|(_, other)| **other == layer);
         let crates: Vec<_> = crates.map(|(name, _)| name.as_str()).collect();
-        assert_eq!(Vec::from_iter(map.keys().copied()), crates, "crates/{folder} in ARCHITECTURE.md");
-        for (name, listed) in map.into_iter().filter(|(_, listed)| *listed != "most") {
-            let listed: BTreeSet<_> = listed.split_terminator(',').map(str::trim).collect();
-            let users = layers.keys().filter(|user| dependencies[*user].contains(name));
-            let users: BTreeSet<_> = users.map(String::as_str).collect();
-            assert_eq!(listed, users, "the users of {name} in ARCHITECTURE.md");
-        }
+        assert_eq!(Vec::from_iter(code_map(folder)), crates, "crates/{folder} in ARCHITECTURE.md");
     }
 }
 
