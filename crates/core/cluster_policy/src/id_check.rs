@@ -16,6 +16,7 @@
 //!   copy from another member. The ID is refused if a process with this ID runs at the old URLs.
 //!
 //! In all other cases, the log has everything that the member has promised, so no confirmation is needed.
+//! [`decide`] is the whole decision of a running member, and [`confirm`] judges what reports say of an ID.
 //!
 //! Members that have all lost their data would confirm each other. So a bootstrapping member keeps requesting
 //! reports until its lineage has an identity, and until then accepts messages only from members that have
@@ -34,9 +35,11 @@ use state_machine::Member;
 use types::{ClusterId, MemberId};
 
 mod confirmers;
+mod decision;
 mod witnesses;
 
 pub use confirmers::Confirmers;
+pub use decision::{Confirmation, Decision, Facts, decide, waits_for_all};
 pub use witnesses::Witnesses;
 
 /// The state of a data directory whose member ID has to be confirmed.
@@ -80,6 +83,13 @@ pub struct UnconfirmedMember {
     pub progress: Participation,
     /// The processes and lineages that have confirmed the ID to earlier processes with this log.
     pub witnesses: Witnesses,
+}
+
+impl UnconfirmedMember {
+    /// Whether the member's log began with only the entries that add the bootstrap members.
+    pub fn is_bootstrap_member(&self) -> bool {
+        matches!(self.data, LocalData::New | LocalData::Restored)
+    }
 }
 
 /// Another member's report about its cluster.

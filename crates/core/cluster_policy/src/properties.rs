@@ -1,5 +1,5 @@
-//! Tries the decisions to halt, yield, move data aside and replace a member with all combinations of their
-//! inputs, and checks what an operator expects of each.
+//! Tries the decisions to vote, halt, yield, move data aside and replace a member with all combinations of
+//! their inputs, and checks what an operator expects of each.
 //!
 //! A case describes what has happened, such as "the flags of the other cluster list this member, which never
 //! started there". The report is derived from that. So the properties do not repeat the code's conditions.
@@ -18,6 +18,7 @@ use crate::removal::{StoredMember, is_place_vacant};
 use crate::replacement::{Limits, Observation, Replacement, ReplacementStep};
 
 mod first_start;
+mod voting;
 
 const OWN_ID: MemberId = MemberId(1);
 const PEER_ID: MemberId = MemberId(2);

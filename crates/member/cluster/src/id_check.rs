@@ -2,11 +2,11 @@
 //! rules.
 
 use std::collections::BTreeSet;
-use std::slice;
 use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::{
-    IdRefusal, LocalData, Participation, PeerReport, UnconfirmedMember, confirm, is_confirmed_by_all,
+    Confirmation, Decision, Facts, IdRefusal, LocalData, Participation, PeerReport, UnconfirmedMember,
+    confirm, decide, waits_for_all,
 };
 use cluster_policy::lineage::LineageIdentity;
 use futures_util::future::LocalBoxFuture;
@@ -64,7 +64,7 @@ impl<'a> IdCheck<'a> {
 
     /// Whether the member's log has only the entries that add the bootstrap members.
     pub fn is_of_bootstrap_member(&self) -> bool {
-        matches!(self.member.data, LocalData::New | LocalData::Restored)
+        self.member.is_bootstrap_member()
     }
 
     /// Repeats the check until this member takes part in raft with all others. The future completes only if
@@ -102,77 +102,57 @@ impl<'a> IdCheck<'a> {
         // The senders are read first, because only a report that follows a raft message is final.
         let senders = self.replica.lineages.confirmers().senders();
         let received = self.request_reports(timeout).await;
-        let without_data = received.without_data();
-        let mut reports = received.reports;
 
+        // The rest is read afterwards, so that it covers every vote and publication in the reports.
         let replica = self.replica;
-        let member = &self.member;
-        if member.progress != Participation::None && !replica.lineages.identity().is_bootstrapping() {
-            // This member has learned its lineage from its own log, and from now on refuses members of other
-            // lineages.
-            self.take_part();
-            return Ok(());
-        }
-
-        if replica.peers.takes_part() {
-            // Ignore the reports of members whose raft messages are already accepted. They may list the votes
-            // of this very process, which would look like votes from before a data loss.
-            let is_bootstrapping = replica.lineages.identity().is_bootstrapping();
-            let is_unsettled = |id| is_bootstrapping && !replica.lineages.confirmers().is_final(id);
-            reports.retain(|report| report.reporter().is_none_or(is_unsettled));
-        }
-
-        // Once this process has published its client URLs, reports can no longer refuse the ID. Any member
-        // may list that publication, and it would look like one from before a data loss.
-        if replica.may_have_published() {
-            replica.lineages.confirmers().make_all_final();
-        } else {
-            confirm(member, &reports)?;
-        }
-
-        // Members of another cluster learn of the conflict only from a call.
-        for other in reports.iter().filter(|it| it.cluster_id != member.cluster_id) {
-            let transport = replica.peers.transport();
-            transport.introduce(&other.url, STARTING_TIMEOUT).await;
-        }
-
-        // A member of another lineage can refuse this ID, but can't confirm it. The same holds for a member
-        // that is still replaying its log.
-        let own = replica.lineages.identity();
-        reports.retain(|report| !report.lineage.is_some_and(|other| other.differs_from(own)));
-        if member.data != LocalData::UrlsChanged {
-            reports.retain(|report| report.has_replayed != Some(false));
-        }
-
-        let confirms = |reports: &[PeerReport]| confirm(member, reports) == Ok(true);
-        for report in reports.iter().filter(|it| confirms(slice::from_ref(it))) {
-            if let Some(id) = report.reporter() {
-                let has_replayed = report.has_replayed == Some(true) || senders.contains(&id);
-                if has_replayed {
-                    let report = report.clone();
-                    replica.lineages.store_witnesses(move |witnesses| witnesses.add(&report)).await;
-                }
-                replica.lineages.confirmers().add(id, has_replayed);
-            }
-        }
-
-        let is_confirmed = if self.waits_for_all() {
-            is_confirmed_by_all(member, &reports, &without_data)
-        } else {
-            confirms(&reports)
-        };
-        if is_confirmed {
-            self.take_part();
-        } else if !replica.peers.takes_part() {
-            self.waiting.set(self.cure());
-        }
+        let final_confirmers = replica.lineages.confirmers().finals();
+        let decision = decide(&Facts {
+            member: &self.member,
+            identity: replica.lineages.identity(),
+            takes_part: replica.peers.takes_part(),
+            may_have_published: replica.may_have_published(),
+            wait_for_all_bootstrap_members: replica.config.wait_for_all_bootstrap_members,
+            final_confirmers,
+            senders,
+            reports: &received.reports,
+            without_data: received.without_data(),
+        })?;
+        self.carry_out(decision).await;
         Ok(())
     }
 
+    async fn carry_out(&self, decision: Decision<'_>) {
+        let replica = self.replica;
+        if decision.makes_all_final {
+            replica.lineages.confirmers().make_all_final();
+        }
+
+        for url in decision.urls_to_call {
+            replica.peers.transport().introduce(url, STARTING_TIMEOUT).await;
+        }
+
+        for Confirmation { reporter, report, is_final } in decision.confirmations {
+            if is_final {
+                let report = report.clone();
+                replica.lineages.store_witnesses(move |witnesses| witnesses.add(&report)).await;
+            }
+            replica.lineages.confirmers().add(reporter, is_final);
+        }
+
+        if replica.peers.takes_part() {
+            return;
+        }
+        if decision.may_take_part {
+            self.waiting.set(CATCHING_UP);
+            replica.take_part();
+        } else {
+            self.waiting.set(self.cure());
+        }
+    }
+
     fn waits_for_all(&self) -> bool {
-        self.replica.config.wait_for_all_bootstrap_members
-            && self.is_of_bootstrap_member()
-            && !self.replica.peers.takes_part()
+        let is_flag_set = self.replica.config.wait_for_all_bootstrap_members;
+        waits_for_all(&self.member, is_flag_set, self.replica.peers.takes_part())
     }
 
     fn cure(&self) -> &'static str {
@@ -180,13 +160,6 @@ impl<'a> IdCheck<'a> {
             LocalData::UrlsChanged => UNCONFIRMED_URLS,
             _ if self.waits_for_all() => MISSING_BOOTSTRAP_MEMBER,
             _ => UNCONFIRMED_BOOTSTRAP_MEMBER,
-        }
-    }
-
-    fn take_part(&self) {
-        if !self.replica.peers.takes_part() {
-            self.waiting.set(CATCHING_UP);
-            self.replica.take_part();
         }
     }
 

@@ -13,29 +13,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::MemberId;
 
 #[derive(Debug, Default)]
-pub struct Confirmers(BTreeMap<MemberId, Confirmation>);
+pub struct Confirmers(BTreeMap<MemberId, State>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Confirmation {
+enum State {
     Provisional { has_sent: bool },
     Final,
 }
 
 impl Confirmers {
     pub fn add(&mut self, id: MemberId, has_replayed: bool) {
-        let confirmation = self.0.entry(id).or_insert(Confirmation::Provisional { has_sent: false });
+        let confirmation = self.0.entry(id).or_insert(State::Provisional { has_sent: false });
         if has_replayed {
-            *confirmation = Confirmation::Final;
+            *confirmation = State::Final;
         }
     }
 
-    pub fn is_final(&self, id: MemberId) -> bool {
-        self.0.get(&id) == Some(&Confirmation::Final)
+    pub fn finals(&self) -> BTreeSet<MemberId> {
+        self.0.keys().copied().filter(|id| self.is_final(*id)).collect()
+    }
+
+    fn is_final(&self, id: MemberId) -> bool {
+        self.0.get(&id) == Some(&State::Final)
     }
 
     /// Records that a member has sent a raft message, and returns whether the message is accepted.
     pub fn receive_message(&mut self, from: MemberId) -> bool {
-        if let Some(Confirmation::Provisional { has_sent }) = self.0.get_mut(&from) {
+        if let Some(State::Provisional { has_sent }) = self.0.get_mut(&from) {
             *has_sent = true;
         }
         self.is_final(from)
@@ -44,8 +48,7 @@ impl Confirmers {
     /// Returns the provisional confirmers that have sent a raft message, which shows that they have replayed
     /// their logs.
     pub fn senders(&self) -> BTreeSet<MemberId> {
-        let has_sent =
-            |(_, it): &(&MemberId, &Confirmation)| **it == Confirmation::Provisional { has_sent: true };
+        let has_sent = |(_, it): &(&MemberId, &State)| **it == State::Provisional { has_sent: true };
         self.0.iter().filter(has_sent).map(|(id, _)| *id).collect()
     }
 
@@ -53,7 +56,7 @@ impl Confirmers {
     /// then on every report makes it look as if it had lost its data. Without this call, it would ignore a
     /// provisional confirmer forever, even one that becomes the leader.
     pub fn make_all_final(&mut self) {
-        self.0.values_mut().for_each(|it| *it = Confirmation::Final);
+        self.0.values_mut().for_each(|it| *it = State::Final);
     }
 }
 

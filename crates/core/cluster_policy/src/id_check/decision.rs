@@ -1,0 +1,114 @@
+//! Decides what a running member with an unconfirmed ID does after one round of reports. The table in
+//! `docs/internals/lineages.md` has the same rules.
+
+use std::collections::BTreeSet;
+use std::slice;
+
+use types::MemberId;
+
+use super::{
+    IdRefusal, LocalData, Participation, PeerReport, UnconfirmedMember, confirm, is_confirmed_by_all,
+};
+use crate::lineage::LineageIdentity;
+
+/// What a member knows when a round of reports has arrived.
+#[derive(Debug)]
+pub struct Facts<'a> {
+    pub member: &'a UnconfirmedMember,
+    pub identity: LineageIdentity,
+    /// Whether the member takes part in raft already.
+    pub takes_part: bool,
+    /// Whether this process has proposed its client URLs, or is about to.
+    pub may_have_published: bool,
+    /// The flag `--wait-for-all-bootstrap-members`.
+    pub wait_for_all_bootstrap_members: bool,
+    /// The members whose raft messages are accepted already.
+    pub final_confirmers: BTreeSet<MemberId>,
+    /// The provisional confirmers that had sent a raft message before the reports were requested.
+    pub senders: BTreeSet<MemberId>,
+    pub reports: &'a [PeerReport],
+    /// The URLs of the members that have responded that they have no data.
+    pub without_data: BTreeSet<String>,
+}
+
+/// What a member whose ID is not refused does, in the order of the fields.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Decision<'a> {
+    /// See [`Confirmers::make_all_final`](super::Confirmers::make_all_final).
+    pub makes_all_final: bool,
+    /// The URLs of members of other clusters, which learn of the conflict only from a call.
+    pub urls_to_call: Vec<&'a str>,
+    pub confirmations: Vec<Confirmation<'a>>,
+    /// Whether the member begins to take part in raft. One that takes part already continues in either case.
+    pub may_take_part: bool,
+}
+
+/// A report that confirms the ID by itself.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Confirmation<'a> {
+    pub reporter: MemberId,
+    pub report: &'a PeerReport,
+    /// Whether the reporter has replayed its log. It is then stored as a witness, and after that its raft
+    /// messages are accepted.
+    pub is_final: bool,
+}
+
+/// Returns what the member does, or why it must not use its ID.
+pub fn decide<'a>(facts: &Facts<'a>) -> Result<Decision<'a>, IdRefusal> {
+    let member = facts.member;
+    let is_bootstrapping = facts.identity.is_bootstrapping();
+
+    // A member that has learned its lineage from its own log refuses members of other lineages, so it needs
+    // no confirmation.
+    if member.progress != Participation::None && !is_bootstrapping {
+        return Ok(Decision { may_take_part: true, ..Decision::default() });
+    }
+
+    // A member whose raft messages are accepted may list the votes of this very process, which would look
+    // like votes from before a data loss.
+    let is_accepted = |id| facts.takes_part && (!is_bootstrapping || facts.final_confirmers.contains(&id));
+    let mut reports: Vec<&PeerReport> = facts.reports.iter().collect();
+    reports.retain(|report| !report.reporter().is_some_and(is_accepted));
+
+    // One refusal outweighs all confirmations. But once this process has published its client URLs, any
+    // member may list them, and they would look like those from before a data loss.
+    if !facts.may_have_published {
+        confirm(member, &copies(&reports))?;
+    }
+
+    let of_other_clusters = reports.iter().filter(|report| report.cluster_id != member.cluster_id);
+    let urls_to_call = of_other_clusters.map(|report| report.url.as_str()).collect();
+
+    // A member of another lineage can refuse this ID, but can't confirm it. Neither can a member that still
+    // replays its log, and may not have reached this ID's past yet. For a move, the past does not matter.
+    reports.retain(|report| !report.lineage.is_some_and(|other| other.differs_from(facts.identity)));
+    if member.data != LocalData::UrlsChanged {
+        reports.retain(|report| report.has_replayed != Some(false));
+    }
+
+    let mut confirmations = Vec::new();
+    for &report in &reports {
+        if let Some(reporter) = report.reporter()
+            && confirm(member, slice::from_ref(report)) == Ok(true)
+        {
+            let is_final = report.has_replayed == Some(true) || facts.senders.contains(&reporter);
+            confirmations.push(Confirmation { reporter, report, is_final });
+        }
+    }
+
+    let may_take_part = if waits_for_all(member, facts.wait_for_all_bootstrap_members, facts.takes_part) {
+        is_confirmed_by_all(member, &copies(&reports), &facts.without_data)
+    } else {
+        confirm(member, &copies(&reports)) == Ok(true)
+    };
+    Ok(Decision { makes_all_final: facts.may_have_published, urls_to_call, confirmations, may_take_part })
+}
+
+/// Whether `member` needs the confirmation of all bootstrap members, and not just of one.
+pub fn waits_for_all(member: &UnconfirmedMember, is_flag_set: bool, takes_part: bool) -> bool {
+    is_flag_set && member.is_bootstrap_member() && !takes_part
+}
+
+fn copies(reports: &[&PeerReport]) -> Vec<PeerReport> {
+    reports.iter().copied().cloned().collect()
+}
