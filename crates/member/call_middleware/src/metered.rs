@@ -13,14 +13,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use connections::direct::{CallHead, CallProgress, DirectCall, DirectCalls, DirectMethod};
+use connections::direct::{CallHead, CallProgress, DirectCall, DirectCalls, DirectMethod, DirectService};
 use connections::{Client, ClientLoad, RequestBody, RequestMemory};
 use http::{HeaderValue, Request};
 use metrics::grpc::Method;
 use metrics::{Counter, Metrics};
 
 use crate::audit::{Audit, AuditRecord, Via};
-use crate::services::{DirectService, GrpcService};
+use crate::services::{GrpcRequestBody, GrpcService};
 use crate::traces::Tracer;
 use body::CallBody;
 use call::Call;
@@ -82,7 +82,7 @@ impl Metered {
         self.is_direct.then_some(self)
     }
 
-    fn direct(&self) -> &dyn DirectService {
+    fn direct(&self) -> &dyn DirectService<GrpcRequestBody> {
         self.services.direct().expect("`direct_calls` has checked this")
     }
 
@@ -175,10 +175,6 @@ impl Clone for Metered {
 }
 
 impl DirectCalls for Metered {
-    fn message_bytes_max(&self) -> usize {
-        self.direct().message_bytes_max()
-    }
-
     fn begin(
         &self,
         method: DirectMethod,
@@ -199,6 +195,12 @@ impl DirectCalls for Metered {
             call.audit(record, head.extensions_mut());
         }
         call
+    }
+}
+
+impl DirectService<RequestBody> for Metered {
+    fn message_bytes_max(&self) -> usize {
+        self.direct().message_bytes_max()
     }
 
     fn call(
@@ -227,7 +229,7 @@ mod tests {
     use tonic::body::Body;
 
     use super::*;
-    use crate::services::{GrpcFuture, GrpcRequestBody};
+    use crate::services::GrpcFuture;
     use settings::Config;
 
     fn message(length: usize) -> Vec<u8> {

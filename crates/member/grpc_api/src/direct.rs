@@ -12,9 +12,11 @@ use bytes::Bytes;
 use call_middleware::access::CallHead;
 use call_middleware::admission::Admission;
 use call_middleware::admission::response_memory::{Reserved, release_when_parts_are_sent, release_when_sent};
-use call_middleware::services::{DirectService, GrpcRequestBody};
+use call_middleware::services::GrpcRequestBody;
 use connections::ClientLoad;
-use connections::direct::{BoxFuture, DirectCall, DirectMethod, Message, MessageStream, PREFIX_BYTES};
+use connections::direct::{
+    BoxFuture, DirectCall, DirectMethod, DirectService, Message, MessageStream, PREFIX_BYTES,
+};
 use futures_util::future::{Either, Ready, ready};
 use grpc::encoded::etcdserverpb::watch_server::Watch;
 use grpc::etcdserverpb::lease_server::Lease;
@@ -125,7 +127,7 @@ impl DirectHandlers {
     }
 }
 
-impl DirectService for DirectHandlers {
+impl DirectService<GrpcRequestBody> for DirectHandlers {
     fn message_bytes_max(&self) -> usize {
         self.message_bytes_max
     }

@@ -14,13 +14,13 @@ use call_middleware::access::Access;
 use call_middleware::admission::Admission;
 use call_middleware::admission::fair_pool::TurnKind;
 use call_middleware::admission::response_memory::{AsJson, Reservation};
-use call_middleware::services::{ConsoleCalls, DirectService, GrpcFuture, GrpcRequestBody, GrpcService};
+use call_middleware::services::{ConsoleCalls, GrpcFuture, GrpcRequestBody, GrpcService};
 use call_middleware::slow_requests::SlowRequests;
 use cluster::leader_requests::ForwardLimit;
 use cluster::refetch::OrderSlot;
 use cluster::renewals::Renewals;
 use connections::RequestMemory;
-use connections::direct::BoxFuture;
+use connections::direct::{BoxFuture, DirectService};
 use connections::request_memory::{Decoder, Share};
 use futures_util::{FutureExt, TryFutureExt};
 use grpc::encoded::etcdserverpb::kv_server::{Kv as _, KvServer};
@@ -199,7 +199,7 @@ impl GrpcService for Services {
         Box::pin(grpc_encoding::serve(request, encoding, |request| self.route(request)))
     }
 
-    fn direct(&self) -> Option<&dyn DirectService> {
+    fn direct(&self) -> Option<&dyn DirectService<GrpcRequestBody>> {
         Some(&self.handlers)
     }
 

@@ -20,18 +20,10 @@ pub const PREFIX_BYTES: usize = 5;
 
 pub type CallHead = Request<()>;
 
-pub trait DirectCalls {
+/// The handlers of direct calls. They read the messages of a stream from a `Body`.
+pub trait DirectService<Body> {
     /// Maximum size of a request's message.
     fn message_bytes_max(&self) -> usize;
-
-    /// Begins a call whose headers have arrived. `version` is the value of `client-api-version`.
-    fn begin(
-        &self,
-        method: DirectMethod,
-        head: &mut CallHead,
-        version: Option<&[u8]>,
-        client: &Client,
-    ) -> Box<dyn CallProgress>;
 
     /// Starts the handler of a unary call. `client` holds the connection's load counters.
     fn call(
@@ -43,7 +35,19 @@ pub trait DirectCalls {
     ) -> DirectCall;
 
     /// Starts the handler of a streaming call.
-    fn call_stream(&self, method: DirectMethod, head: CallHead, body: RequestBody) -> DirectCall;
+    fn call_stream(&self, method: DirectMethod, head: CallHead, body: Body) -> DirectCall;
+}
+
+/// The handlers as a connection uses them, with an observer for each call.
+pub trait DirectCalls: DirectService<RequestBody> {
+    /// Begins a call whose headers have arrived. `version` is the value of `client-api-version`.
+    fn begin(
+        &self,
+        method: DirectMethod,
+        head: &mut CallHead,
+        version: Option<&[u8]>,
+        client: &Client,
+    ) -> Box<dyn CallProgress>;
 }
 
 /// Observes the progress of a direct call. If the observer is dropped before `succeeded` or `failed` is

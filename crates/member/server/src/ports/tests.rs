@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use call_middleware::metered::Metered;
-use call_middleware::services::{DirectService, GrpcFuture, GrpcRequestBody, GrpcService};
+use call_middleware::services::{GrpcFuture, GrpcRequestBody, GrpcService};
+use connections::direct::DirectService;
 use connections::{ClientLoad, ClientLoads, ConnectionRuntimes, Limits, Port};
 use http::Request;
 use metrics::Metrics;

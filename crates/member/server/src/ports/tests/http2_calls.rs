@@ -215,7 +215,7 @@ fn http2_connection_ends_when_the_client_leaves() {
 /// request that it reads, and `LeaseKeepAlive` sends large messages without end.
 struct DirectServices;
 
-impl DirectService for DirectServices {
+impl DirectService<GrpcRequestBody> for DirectServices {
     fn message_bytes_max(&self) -> usize {
         100
     }
@@ -246,7 +246,7 @@ impl DirectService for DirectServices {
 }
 
 impl GrpcService for DirectServices {
-    fn direct(&self) -> Option<&dyn DirectService> {
+    fn direct(&self) -> Option<&dyn DirectService<GrpcRequestBody>> {
         Some(self)
     }
 
@@ -389,7 +389,7 @@ struct BoundedServices(Arc<RequestMemory>);
 
 const LARGE_BYTES: usize = 100_000;
 
-impl DirectService for BoundedServices {
+impl DirectService<GrpcRequestBody> for BoundedServices {
     fn message_bytes_max(&self) -> usize {
         LARGE_BYTES
     }
@@ -410,7 +410,7 @@ impl DirectService for BoundedServices {
 }
 
 impl GrpcService for BoundedServices {
-    fn direct(&self) -> Option<&dyn DirectService> {
+    fn direct(&self) -> Option<&dyn DirectService<GrpcRequestBody>> {
         Some(self)
     }
 

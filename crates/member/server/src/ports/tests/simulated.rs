@@ -165,7 +165,7 @@ fn messages(path: &str) -> Vec<Bytes> {
     }
 }
 
-impl DirectService for Services {
+impl DirectService<GrpcRequestBody> for Services {
     fn message_bytes_max(&self) -> usize {
         2 * MIB
     }
@@ -184,7 +184,7 @@ impl DirectService for Services {
 }
 
 impl GrpcService for Services {
-    fn direct(&self) -> Option<&dyn DirectService> {
+    fn direct(&self) -> Option<&dyn DirectService<GrpcRequestBody>> {
         Some(self)
     }
 
