@@ -3,7 +3,7 @@
 //!
 //! Prints a table with the latencies of the writer, the memory of the server, and what happened to the
 //! abusive clients. Each kind lasts `--seconds`. Clients that send frames or requests reconnect when the
-//! server closes their connection.
+//! server closes their connection. Clients that only make heavy calls are the `noisy` workloads of `sweep`.
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -115,7 +115,7 @@ struct Target {
 }
 
 /// Every kind of abuse with its name, the unit that it counts, and its number of clients.
-const ABUSES: [(&str, &str, usize, Abuse); 10] = [
+const ABUSES: [(&str, &str, usize, Abuse); 9] = [
     ("idle", "connections", SILENT_CONNECTIONS, |target, tally| {
         Box::pin(stay_silent(target.plain.clone(), b"", tally))
     }),
@@ -148,9 +148,6 @@ const ABUSES: [(&str, &str, usize, Abuse); 10] = [
     }),
     ("window-0", "calls", LARGE_RANGE_CONNECTIONS, |target, tally| {
         Box::pin(stall_large_ranges(target, tally))
-    }),
-    ("big-ranges", "calls", LARGE_RANGE_CONNECTIONS, |target, tally| {
-        Box::pin(read_large_ranges(target, tally))
     }),
     ("versions", "calls", VERSION_CLIENTS, |target, tally| Box::pin(invent_versions(target, tally))),
 ];
@@ -433,41 +430,6 @@ async fn stall_large_ranges(target: Arc<Target>, tally: Arc<Tally>) {
             let until = tokio::time::Instant::now() + 20 * BURST_INTERVAL;
             if !receive_until(&mut connection, &tally, until).await {
                 break;
-            }
-        }
-    }
-}
-
-/// Requests large ranges again and again, and reads the responses.
-async fn read_large_ranges(target: Arc<Target>, tally: Arc<Tally>) {
-    while !tally.is_over() {
-        let Ok(mut connection) = Connection::connect(&target.plain, WINDOW_MAX).await else {
-            sleep(BURST_INTERVAL).await;
-            continue;
-        };
-        for _ in 0..LARGE_RANGES / LARGE_RANGE_CONNECTIONS {
-            let _ = connection.call(RANGE, &large_range()).await;
-        }
-        let mut received = 0_u64;
-        while !tally.is_over() {
-            match timeout(Duration::from_millis(200), connection.next()).await {
-                Err(_) => {}
-                Ok(Err(_)) => {
-                    tally.end(false);
-                    break;
-                }
-                Ok(Ok((http2::HEADERS, flags, _))) if flags & http2::END_STREAM != 0 => {
-                    tally.add(1);
-                    let _ = connection.call(RANGE, &large_range()).await;
-                }
-                Ok(Ok((http2::DATA, _, payload))) => received += payload.len() as u64,
-                Ok(Ok(_)) => {}
-            }
-            // Return what was received to the connection's flow-control window.
-            if received > 1 << 20 {
-                let more = http2::frame(http2::WINDOW_UPDATE, 0, 0, &(received as u32).to_be_bytes());
-                let _ = connection.send(&more).await;
-                received = 0;
             }
         }
     }
