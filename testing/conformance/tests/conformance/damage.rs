@@ -75,7 +75,6 @@ async fn cut_the_log(tools: &Tools) -> TrialResult {
     Ok(())
 }
 
-/// Up to 0.4.0, a failed sync left a hole that showed after the next reboot.
 /// The deletion waits for a repair for longer than its client, and then fails. The put is queued behind it.
 async fn write_behind_a_failing_entry(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
@@ -100,6 +99,7 @@ async fn write_behind_a_failing_entry(tools: &Tools) -> TrialResult {
     Ok(())
 }
 
+/// A failed sync can leave a hole that shows only after the next reboot.
 async fn rebuild_a_store(tools: &Tools) -> TrialResult {
     let mut server = Server::start(&tools.ours, &["--snapshot-count=2".to_owned()]).await?;
     put_victims(&server).await?;
