@@ -11,6 +11,7 @@ use peer::CallError;
 use settings::{Config, Url};
 use state_machine::Member;
 use tls::PeerMismatch;
+use types::MemberId;
 
 use crate::replica::Replica;
 
@@ -24,27 +25,51 @@ pub struct FailedHandshake {
     pub error: String,
 }
 
-/// Calls the members to which this one is not connected, and returns those that fail because of TLS.
-pub async fn failed_handshakes(replica: &Replica) -> Vec<FailedHandshake> {
-    let is_unconnected =
-        |member: &Member| member.id != replica.id && replica.peers.active_since(member.id).is_none();
-    let probes = replica.members().into_iter().filter(is_unconnected).map(|member| probe(replica, member));
-    tasks::join_all(probes).await.into_iter().flatten().collect()
+#[derive(Default)]
+pub struct Handshakes {
+    /// The members that this one can call.
+    pub reached: Vec<MemberId>,
+    pub failed: Vec<FailedHandshake>,
 }
 
-async fn probe(replica: &Replica, member: Member) -> Option<FailedHandshake> {
+/// Opens a new connection to each member with which TLS could fail. That includes connected members, because
+/// a stream outlives a change of the listed URL or of a certificate.
+pub async fn try_handshakes(replica: &Replica) -> Handshakes {
+    let client = replica.peers.client().with_new_connections();
+    let others = replica.members().into_iter().filter(|member| member.id != replica.id);
+    let probes = others.map(async |member| {
+        let has_tls = initial_cluster::peer_urls(&member).iter().any(|url| url.scheme().is_tls());
+        let is_connected = replica.peers.active_since(member.id).is_some();
+        let result = if is_connected && !has_tls { Ok(()) } else { probe(&client, &member).await };
+        (member, result)
+    });
+
+    let mut handshakes = Handshakes::default();
+    for (member, result) in tasks::join_all(probes).await {
+        let Err(error) = result else {
+            handshakes.reached.push(member.id);
+            continue;
+        };
+        if let Some(mismatch) = PeerMismatch::from_description(&error) {
+            handshakes.failed.push(FailedHandshake { member, mismatch, error });
+        }
+    }
+    handshakes
+}
+
+/// Fails if no URL of `member` responds. The text has only the errors that TLS may have caused.
+async fn probe(client: &peer::Client, member: &Member) -> Result<(), String> {
     let mut errors = Vec::new();
     for url in &member.peer_urls {
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = Uri::from_static("/version");
-        match replica.peers.client().call(url, request, PROBE_TIMEOUT, RESPONSE_BYTES_MAX).await {
-            Ok(_) => return None,
+        match client.call(url, request, PROBE_TIMEOUT, RESPONSE_BYTES_MAX).await {
+            Ok(_) => return Ok(()),
             Err(CallError::Broken(error)) => errors.push(error),
             Err(_) => {}
         }
     }
-    let error = errors.join("; ");
-    Some(FailedHandshake { mismatch: PeerMismatch::from_description(&error)?, member, error })
+    Err(errors.join("; "))
 }
 
 /// If this member does not listen with the scheme with which the others call it, returns the peer URLs that
@@ -84,7 +109,7 @@ pub(crate) async fn mismatch(replica: &Replica) -> Option<PeerMismatch> {
     if urls_for_own_scheme(replica).is_some() {
         return Some(PeerMismatch::Scheme);
     }
-    failed_handshakes(replica).await.first().map(|failed| failed.mismatch)
+    try_handshakes(replica).await.failed.first().map(|failed| failed.mismatch)
 }
 
 #[cfg(test)]

@@ -69,7 +69,10 @@ pub enum CallError {
 /// Works without a [`Transport`](crate::Transport): a joining member uses it to fetch the cluster's member
 /// list.
 #[derive(Clone)]
-pub struct Client(Arc<SendRequest>);
+pub struct Client {
+    send_request: Arc<SendRequest>,
+    connector: Connector,
+}
 
 /// A function that sends a request with hyper. It is a trait object, so that hyper's client is compiled only
 /// in this crate.
@@ -91,8 +94,14 @@ impl Client {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
-            .build(connector);
-        Self::of_hyper(client)
+            .build(connector.clone());
+        Self::of_hyper(client, connector)
+    }
+
+    /// Returns an HTTP/1 client with the same settings and no open connections. Its first request shows
+    /// whether a connection can be opened now. Dropping it closes its connections.
+    pub fn with_new_connections(&self) -> Self {
+        Self::with_connector(self.connector.clone())
     }
 
     /// Creates an HTTP/2 client for gRPC calls. If `keepalive_interval` is set, the client pings after that
@@ -109,12 +118,12 @@ impl Client {
             .http2_only(true)
             .http2_keep_alive_interval(keepalive_interval)
             .http2_keep_alive_timeout(keepalive_timeout)
-            .build(connector);
-        Self::of_hyper(client)
+            .build(connector.clone());
+        Self::of_hyper(client, connector)
     }
 
-    fn of_hyper(client: HyperClient) -> Self {
-        Client(Arc::new(move |request| Box::pin(client.request(request))))
+    fn of_hyper(client: HyperClient, connector: Connector) -> Self {
+        Client { send_request: Arc::new(move |request| Box::pin(client.request(request))), connector }
     }
 
     /// Sends `request`, whose URI is only a path, to the member at `base_url`. `timeout` covers everything
@@ -151,7 +160,7 @@ impl Client {
         let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
         let url = format!("{}{path}", base_url.trim_end_matches('/'));
         *request.uri_mut() = Uri::try_from(&url).map_err(|_| CallError::Url(url))?;
-        (self.0)(request).await.map_err(|error| classify(&error))
+        (self.send_request)(request).await.map_err(|error| classify(&error))
     }
 }
 
@@ -169,7 +178,7 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        (self.0)(request.map(|body| body.map_err(io::Error::other).boxed_unsync()))
+        (self.send_request)(request.map(|body| body.map_err(io::Error::other).boxed_unsync()))
     }
 }
 

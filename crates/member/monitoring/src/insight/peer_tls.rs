@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use doctor::TlsFacts;
 use futures_util::future::BoxFuture;
 use replica::Replica;
-use replica::peer_tls::{FailedHandshake, failed_handshakes, urls_for_own_scheme};
+use replica::peer_tls::{FailedHandshake, try_handshakes, urls_for_own_scheme};
 use tls::PeerMismatch;
 use tracing::warn;
 use types::MemberId;
@@ -18,7 +18,7 @@ use crate::policy::bypasses_protection;
 /// The first check comes soon, because the operator may be about to restart the next member.
 const FIRST_DELAY: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// A mismatch counts for this long unless the member connects, because a timeout can hide it from one check.
+/// A mismatch counts for this long unless a call succeeds, because a timeout can hide it from one check.
 const MISMATCH_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// Checks at regular intervals, logs each mistake once while it lasts, and never returns.
@@ -48,16 +48,15 @@ pub fn watch_peer_tls(insight: Arc<Insight>) -> BoxFuture<'static, ()> {
 
 /// `known` has the mismatch with each member, and when it was last seen.
 async fn update_mismatches(replica: &Replica, known: &mut BTreeMap<MemberId, (PeerMismatch, Instant)>) {
-    for FailedHandshake { member, mismatch, error } in failed_handshakes(replica).await {
+    let handshakes = try_handshakes(replica).await;
+    for FailedHandshake { member, mismatch, error } in handshakes.failed {
         let previous = known.insert(member.id, (mismatch, Instant::now()));
         if previous.is_none_or(|(previous, _)| previous != mismatch) {
             let cure = mismatch.cure();
             warn!("remote-peer-id" = %member.id, error, cure, "TLS fails between this member and another");
         }
     }
-    known.retain(|id, (_, seen)| {
-        seen.elapsed() < MISMATCH_AGE_MAX && replica.peers.active_since(*id).is_none()
-    });
+    known.retain(|id, (_, seen)| seen.elapsed() < MISMATCH_AGE_MAX && !handshakes.reached.contains(id));
 }
 
 fn warn_of_scheme(replica: &Replica, urls: &str) {
