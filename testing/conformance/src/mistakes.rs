@@ -215,7 +215,7 @@ pub fn selected_seeds(usual: &str) -> Result<Vec<u64>, String> {
 }
 
 /// Parses numbers and ranges, which exclude their end. `None` if there is no seed.
-fn parse_seeds(text: &str) -> Option<Vec<u64>> {
+pub fn parse_seeds(text: &str) -> Option<Vec<u64>> {
     let mut seeds = Vec::new();
     for part in text.split(',') {
         match part.split_once("..") {

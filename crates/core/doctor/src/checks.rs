@@ -3,6 +3,7 @@
 mod archive;
 mod clients;
 mod prefixes;
+pub(crate) mod probes;
 mod split;
 mod tls;
 
@@ -84,6 +85,9 @@ pub fn examine(facts: &ClusterFacts) -> Vec<Finding> {
         tls::certificates,
         tls::certificate_files,
         tls::open_peer_ports,
+        probes::links,
+        probes::secrets,
+        probes::reads_and_writes,
         disks,
         open_files,
         memory,

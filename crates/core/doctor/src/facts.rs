@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::insight::PrefixQuota;
 use crate::metrics::Metrics;
 use crate::notice::Notice;
+use crate::probes::Probes;
 use crate::tls_facts::TlsFacts;
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -87,6 +88,8 @@ pub struct MemberFacts {
     pub certificates: Vec<Certificate>,
     #[serde(skip_serializing_if = "TlsFacts::is_empty")]
     pub tls: TlsFacts,
+    #[serde(skip)]
+    pub probes: Probes,
     pub clock: Option<Clock>,
     /// The flags that should be the same for all members, as far as their values are known.
     pub flags: Option<BTreeMap<String, String>>,

@@ -152,6 +152,20 @@ pub enum Problem {
         why: String,
     },
     OpenPeerPort,
+    LinkFails {
+        /// Each member that can't call this one, and its own explanation in English.
+        failures: Vec<(String, String)>,
+    },
+    SecretsDiffer {
+        /// Each member, and the names of its CAs.
+        authorities: Vec<(String, String)>,
+    },
+    NotCaughtUp {
+        why: String,
+    },
+    CannotWrite {
+        why: String,
+    },
     ClocksApart {
         secs: f64,
     },
@@ -276,6 +290,10 @@ fn id(problem: &Problem) -> &'static str {
         Problem::PeerSchemeDiffers { .. } => "peer-scheme-differs",
         Problem::PeerTlsFails { .. } => "peer-tls-fails",
         Problem::OpenPeerPort => "open-peer-port",
+        Problem::LinkFails { .. } => "link-fails",
+        Problem::SecretsDiffer { .. } => "tls-secrets-differ",
+        Problem::NotCaughtUp { .. } => "not-caught-up",
+        Problem::CannotWrite { .. } => "cannot-write",
         Problem::CertificateNotYetValid { .. } => "certificate-not-yet-valid",
         Problem::ClocksApart { .. } => "clocks-apart",
         Problem::SlowDisk { .. } => "slow-disk",

@@ -14,6 +14,8 @@
 //! facts reports nothing. Most facts about a member are in its metrics, which [`Measurements::from_metrics`]
 //! reads.
 //!
+//! [`judge_stop`] decides from the same facts whether a member may be stopped.
+//!
 //! A finding contains names, URLs and paths exactly as members report them. Code that displays a finding must
 //! escape these strings.
 
@@ -24,6 +26,8 @@ mod flags;
 pub mod insight;
 pub mod metrics;
 mod notice;
+mod probes;
+mod stop;
 mod texts;
 mod tls_facts;
 
@@ -36,5 +40,7 @@ pub use finding::{Finding, Gravity, Problem};
 pub use flags::{comparable_flags, setting};
 pub use insight::FindingReport;
 pub use notice::{CHOOSE_HISTORY, Notice};
+pub use probes::{LINKS_PATH, Link, LinkReport, Links, ListedMember, Probes};
+pub use stop::{Obstacle, StopVerdict, judge_stop};
 pub use texts::{Language, Text, certificate_flag};
 pub use tls_facts::{CertificateFile, TlsFacts};

@@ -18,6 +18,7 @@
 //! | [`versions`] | maintains the cluster version, and lowers it for a downgrade |
 //! | [`corruption`], [`comparison`] | compares hashes and whole contents with the others |
 //! | [`damage`], `repair`, [`donor`] | reports and repairs damaged records, and provides them to others |
+//! | [`links`] | probes new connections to the others when an operator asks |
 //! | [`lost_files`] | refuses writes once its files are gone |
 //! | `election_timeouts` | leaves early elections to voters with shorter timeouts |
 //! | [`full_disk`], [`nospace`] | raises and clears alarm NOSPACE |
@@ -40,6 +41,7 @@ pub mod id_check;
 pub mod leader_requests;
 pub mod learners;
 pub mod lineage;
+pub mod links;
 pub mod lost_files;
 pub mod meetings;
 pub mod member_client;

@@ -67,6 +67,11 @@ impl MemberClient {
         MemberClient { cluster_id, client, sender: Some((id, summary)) }
     }
 
+    /// Returns a client that uses none of this one's open connections.
+    pub(crate) fn with_new_connections(self) -> Self {
+        MemberClient { client: self.client.with_new_connections(), ..self }
+    }
+
     /// Sends a GET request to the member with these peer URLs. Tries them in order until one returns a
     /// response, whatever its status.
     ///
@@ -75,6 +80,17 @@ impl MemberClient {
     /// alarm.
     pub async fn get(&self, urls: &[String], path: &str, body: Bytes) -> Result<(StatusCode, Bytes), String> {
         let response = self.call(urls, json_request(path), body, RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX);
+        response.await.map(|response| (response.status(), response.into_body()))
+    }
+
+    /// Like [`get`](Self::get), without a body and with another timeout.
+    pub(crate) async fn get_within(
+        &self,
+        urls: &[String],
+        path: &str,
+        timeout: Duration,
+    ) -> Result<(StatusCode, Bytes), String> {
+        let response = self.call(urls, json_request(path), Bytes::new(), timeout, RESPONSE_BYTES_MAX);
         response.await.map(|response| (response.status(), response.into_body()))
     }
 

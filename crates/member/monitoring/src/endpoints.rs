@@ -92,8 +92,10 @@ impl HttpEndpoints {
         // Monitoring routes skip `--host-whitelist` if the host name is known to be this server's. Otherwise,
         // adding a name to the whitelist for the console would lock out probes and `etcdctl top`.
         let route = Route::of(request.uri.path());
-        let is_monitoring =
-            matches!(route, Some(Route::Health | Route::Checks | Route::Metrics | Route::Insight));
+        let is_monitoring = matches!(
+            route,
+            Some(Route::Health | Route::Checks | Route::Metrics | Route::Insight | Route::Links)
+        );
         if !(is_monitoring && endpoints.known_hosts.has_host_of(request))
             && let Some(refusal) = endpoints.request_checks.refuse_host(request)
         {
@@ -103,9 +105,9 @@ impl HttpEndpoints {
             Method::OPTIONS => Response::default(),
             _ => endpoints.route(request).await,
         };
-        // No CORS headers for these two routes: they show key names, which a web page has no other way to
+        // No CORS headers for these routes: they show key names or URLs, which a web page has no other way to
         // read while the gateway is off.
-        if !matches!(route, Some(Route::Insight | Route::Overview)) {
+        if !matches!(route, Some(Route::Insight | Route::Overview | Route::Links)) {
             self.allow_origin(request.headers.get(ORIGIN), response.headers_mut());
         }
         response
@@ -153,7 +155,7 @@ impl Inner {
             },
             Route::Metrics => self.scrape(&grant),
             Route::Debug => self.debug(request).await,
-            Route::Insight | Route::Overview | Route::Report | Route::Console(_) => {
+            Route::Insight | Route::Overview | Route::Links | Route::Report | Route::Console(_) => {
                 self.member.respond_as_keelson(route, request, grant).await
             }
             // The port's router serves these routes itself, so their requests arrive here only if the routes

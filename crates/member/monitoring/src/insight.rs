@@ -30,6 +30,7 @@ use std::time::Duration;
 use archiver::Archiver;
 use call_middleware::audit::Audit;
 use call_middleware::slow_requests::SlowRequests;
+use cluster::links::LinkProber;
 use cluster::waiting::Waiting;
 use connections::ClientLoads;
 use futures_util::future::BoxFuture;
@@ -64,6 +65,7 @@ pub struct Insight {
     events: Mutex<Events>,
     member_reports: MemberReports,
     addresses: Addresses,
+    pub(crate) links: LinkProber,
     /// The last results of [`watch_certificates`] and [`watch_peer_tls`].
     pub(crate) tls: Mutex<doctor::TlsFacts>,
     /// The load counters of each client connection.
@@ -89,6 +91,7 @@ impl Insight {
             events: Mutex::default(),
             member_reports: MemberReports::default(),
             addresses: Addresses::default(),
+            links: LinkProber::default(),
             tls: Mutex::default(),
             client_loads: ClientLoads::default(),
         }

@@ -1,9 +1,9 @@
 //! Logins over plain HTTP, and the responses to callers that are refused.
 //!
 //! The `Authorization` header carries a token from `Authenticate`, or a name and a password (`Basic`).
-//! Without the header, a client certificate identifies the user, but only for `/keelson/insight` and
-//! `/keelson/overview` on the client port, as for gRPC on that port. Other routes ignore the certificate, as
-//! the JSON gateway does, because it may belong to a browser or a proxy.
+//! Without the header, a client certificate identifies the user, but only for the routes below `/keelson`
+//! on the client port, as for gRPC on that port. Other routes ignore the certificate, as the JSON gateway
+//! does, because it may belong to a browser or a proxy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +53,8 @@ pub(crate) async fn identify(
     request: &Parts,
 ) -> Result<(Login, Principal), LoginError> {
     let Some(header) = request.headers.get(AUTHORIZATION) else {
-        let is_for_tools = port == Port::Client && matches!(route, Route::Insight | Route::Overview);
+        let is_for_tools =
+            port == Port::Client && matches!(route, Route::Insight | Route::Overview | Route::Links);
         let name = certificate_user(access, request).filter(|_| is_for_tools);
         return with_login(
             access,

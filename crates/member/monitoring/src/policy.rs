@@ -125,7 +125,7 @@ impl Policy {
             | (Route::Members, Port::Peer) => Decision::Serve,
             (Route::Metrics, Port::Client | Port::Metrics) if self.public_prefix_metrics => Decision::Serve,
             (Route::Metrics, Port::Client | Port::Metrics) | (Route::Insight, Port::Metrics) => figures,
-            (Route::Insight | Route::Overview, Port::Client) => all_or_nothing(details),
+            (Route::Insight | Route::Overview | Route::Links, Port::Client) => all_or_nothing(details),
             // As in etcd, the debug routes need no login.
             (Route::Debug, Port::Client) => all_or_nothing(client),
             (Route::Console(route), Port::Metrics) if self.console => match route {

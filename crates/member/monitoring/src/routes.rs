@@ -30,6 +30,8 @@ pub enum Route {
     Insight,
     /// The state that the console shows, for `etcdctl console`.
     Overview,
+    /// The result of new connections to the other members, for `etcdctl member ok-to-stop`.
+    Links,
     /// The client API as JSON. Like gRPC calls, its requests are authorized by their handlers.
     Gateway,
     Console(ConsoleRoute),
@@ -69,6 +71,7 @@ pub const ROUTES: &[(&str, Route)] = &[
     ("/debug/pprof/*", Route::Debug),
     ("/keelson/insight", Route::Insight),
     ("/keelson/overview", Route::Overview),
+    (doctor::LINKS_PATH, Route::Links),
     ("/v3/*", Route::Gateway),
     ("/v3beta/*", Route::Gateway),
     ("/", Route::Console(ConsoleRoute::Page)),

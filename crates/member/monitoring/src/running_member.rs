@@ -121,6 +121,7 @@ impl MemberStatus for RunningMember {
             _ if request.method != Method::GET => method_not_allowed(),
             Route::Insight => json(&insight::InsightReport::of(&self.console.insight, shows_details)),
             Route::Overview => console::state::respond(&self.console, request, grant.hidden).await,
+            Route::Links => json(&self.console.insight.links.report(&self.replica).await),
             Route::Report => {
                 json(&insight::with_details(insight::member_report(&self.console.insight), shows_details))
             }

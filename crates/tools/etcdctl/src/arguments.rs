@@ -639,6 +639,15 @@ pub enum MemberCommand {
     Promote(Arguments),
     /// Gives a member that lost its data a new ID (Keelson): replace <id or name>
     Replace(Arguments),
+    /// Checks that writes would go on without a member (Keelson): ok-to-stop <id or name>
+    #[command(after_help = "It changes nothing. The exit status is 0 for yes, and 10 for no.")]
+    OkToStop {
+        #[arg(hide = true)]
+        words: Vec<OsString>,
+        /// Repeat the check for up to this long, such as 2m, until it passes.
+        #[arg(long, default_value = "0s", value_parser = go::parse_duration)]
+        wait: Duration,
+    },
     /// Adds and removes members until the cluster has the listed ones (Keelson): set <name=peer URL,...>
     Set {
         #[arg(hide = true)]

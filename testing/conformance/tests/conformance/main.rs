@@ -28,6 +28,7 @@ mod lost_files;
 mod memory_limit;
 mod metrics;
 mod mistakes;
+mod ok_to_stop;
 mod our_tools;
 mod out_of_service;
 mod permissions;
@@ -83,6 +84,7 @@ fn main() -> ExitCode {
         ("memory_limit", memory_limit::trials()),
         ("metrics", metrics::trials()),
         ("mistakes", mistakes::trials()),
+        ("ok_to_stop", ok_to_stop::trials()),
         ("our_tools", our_tools::trials()),
         ("out_of_service", out_of_service::trials()),
         ("permissions", permissions::trials()),

@@ -231,6 +231,30 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             "除非防火牆只允許成員連線，請在所有成員設定 KEELSON_TLS_SECRET 並同時監聽 http 與 https，\
              再以 `etcdctl member update` 變更每個 URL，最後移除 http。",
         ),
+        Problem::LinkFails { failures } => Text::new(
+            format!("無法與 {member} 建立新連線"),
+            format!(
+                "現有連線可能掩蓋這個問題，直到重新啟動為止。{}",
+                sentences(failures, |caller, why| format!("{caller} 回報：{why}。"))
+            ),
+            "檢查它在成員清單中的 URL、名稱對應的位址與防火牆。\
+             重新啟動成員之前，先執行：etcdctl member ok-to-stop NAME",
+        ),
+        Problem::SecretsDiffer { authorities } => Text::new(
+            format!("成員的 TLS 密鑰不同。各自的 CA 為：{}", pairs(authorities)),
+            "成員的憑證來自它的第一個密鑰。沒有該密鑰的成員會在每次建立 https 連線時拒絕它。",
+            "讓每個成員都擁有其他成員的第一個密鑰。重新啟動成員之前，先執行：etcdctl member ok-to-stop NAME",
+        ),
+        Problem::NotCaughtUp { why } => Text::new(
+            format!("{member} 尚未跟上領導者"),
+            format!("對它的線性一致讀取失敗：{why}。"),
+            "如果它剛啟動，請稍候。否則請查看它的日誌、磁碟，以及它與領導者之間的連線。",
+        ),
+        Problem::CannotWrite { why } => Text::new(
+            format!("{member} 無法寫入"),
+            format!("它無法計入多數。它回報：{why}。"),
+            "檢查它的磁碟空間與速度，並查看它的日誌。",
+        ),
         Problem::CertificateNotYetValid { port, subject, in_secs } => Text::new(
             format!("{member} 的{}憑證要在 {}後才生效", port_name(*port), span(*in_secs, UNITS)),
             format!("簽發 {subject} 的機器時鐘過快，或本機時鐘過慢。"),

@@ -263,6 +263,32 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             "Unless a firewall admits only members, set KEELSON_TLS_SECRET and listen on both http and \
              https on all members. Then change each URL with `etcdctl member update`, and drop http.",
         ),
+        Problem::LinkFails { failures } => Text::new(
+            format!("New connections to {member} fail"),
+            format!(
+                "Open connections may hide that until a restart.{}",
+                sentences(failures, |caller, why| format!(" {caller} reports: {why}."))
+            ),
+            "Check its listed peer URL, the name's address and the firewall. Before you restart a member, \
+             run: etcdctl member ok-to-stop NAME",
+        ),
+        Problem::SecretsDiffer { authorities } => Text::new(
+            format!("The members' TLS secrets differ. Their CAs are: {}", pairs(authorities)),
+            "A member's certificate is from its first secret. Members that lack this secret refuse it at \
+             every new https connection.",
+            "Give every member the first secret of each other one. Before you restart a member, run: \
+             etcdctl member ok-to-stop NAME",
+        ),
+        Problem::NotCaughtUp { why } => Text::new(
+            format!("{member} has not caught up with the leader"),
+            format!("A linearizable read from it fails: {why}."),
+            "If it has just started, wait. Otherwise look at its log, its disk and its link to the leader.",
+        ),
+        Problem::CannotWrite { why } => Text::new(
+            format!("{member} cannot write"),
+            format!("It does not count toward a quorum. It reports: {why}."),
+            "Check the space and the speed of its disk, and look at its log.",
+        ),
         Problem::CertificateNotYetValid { port, subject, in_secs } => Text::new(
             format!(
                 "The certificate of {member} on its {} port is valid only in {}",

@@ -48,7 +48,7 @@ fn expected(path: &'static str) -> (&'static str, &'static str, &'static [Port],
         "/livez/*" => ("GET", "/livez/serializable_read", MONITORING, Nobody),
         "/readyz/*" => ("GET", "/readyz/non_learner", MONITORING, Nobody),
         "/metrics" | "/keelson/insight" => ("GET", path, MONITORING, Administrators),
-        "/keelson/overview" => ("GET", path, CLIENT, Administrators),
+        "/keelson/overview" | "/keelson/links" => ("GET", path, CLIENT, Administrators),
         "/debug/vars" => ("GET", path, CLIENT, Clients),
         "/debug/pprof/*" => ("GET", "/debug/pprof/cmdline", CLIENT, Clients),
         "/v3/*" => ("POST", "/v3/kv/range", CLIENT, Tokens),
@@ -75,8 +75,8 @@ fn expected(path: &'static str) -> (&'static str, &'static str, &'static [Port],
 /// The only key is `/canary/1`.
 const KEY: &str = r#"{"key":"L2NhbmFyeS8x"}"#;
 
-/// The key's prefix as text and in Base64, its history, and a token.
-const SECRETS: [&str; 4] = ["/canary/", "L2NhbmFy", r#"[{"revision""#, r#""token""#];
+/// The key's prefix as text and in Base64, its history, a token, and the links to other members.
+const SECRETS: [&str; 5] = ["/canary/", "L2NhbmFy", r#"[{"revision""#, r#""token""#, r#""links":"#];
 
 const ROOT: &str = r#"{"name":"root","password":"pw"}"#;
 const ANN: &str = r#"{"name":"ann","password":"pw"}"#;

@@ -12,7 +12,7 @@ use proto::keelson::v1::progress_request::Job;
 use super::connection::is_not_ready;
 use super::context::{self, Context, no_arguments, one_argument, text};
 use super::keys::is_serializable;
-use super::{ids, moved, progress, replace_member, set_members};
+use super::{ids, moved, ok_to_stop, progress, replace_member, set_members};
 use crate::arguments::{Alarm, Arguments, Defrag, Downgrade, Endpoint, Endpoints, MemberCommand};
 use crate::failure::Failure;
 use crate::output::{Health, Output, took};
@@ -108,6 +108,7 @@ pub async fn member(context: &Context, member: MemberCommand) -> Result<(), Fail
             context.show(&Output::MemberPromote(id, response))
         }
         MemberCommand::Replace(arguments) => replace_member::replace(context, &arguments.words).await,
+        MemberCommand::OkToStop { words, wait } => ok_to_stop::run(context, &words, wait).await,
         MemberCommand::Set { words, dry_run, timeout } => {
             set_members::run(context, &words, dry_run, timeout).await
         }

@@ -18,6 +18,13 @@ use super::context::Context;
 /// The route at which Keelson's members report their state.
 pub const INSIGHT: &str = "/keelson/insight";
 
+pub enum GetError {
+    /// The server was not reached, or has not responded in time.
+    Unreachable(String),
+    /// The endpoint does not speak HTTP/1 over TCP, or the exchange has failed otherwise.
+    Other(String),
+}
+
 pub struct Response {
     pub status: StatusCode,
     /// The server's clock, in whole seconds.
@@ -33,11 +40,25 @@ pub async fn get(
     path: &str,
     token: Option<&str>,
 ) -> Result<Response, String> {
-    let server = server_at(context, endpoint)?;
+    let response = try_get(context, endpoint, path, token).await;
+    response.map_err(|(GetError::Unreachable(why) | GetError::Other(why))| why)
+}
+
+/// Like [`get`], with the kind of the error.
+pub async fn try_get(
+    context: &Context,
+    endpoint: &str,
+    path: &str,
+    token: Option<&str>,
+) -> Result<Response, GetError> {
+    let server = server_at(context, endpoint).map_err(GetError::Other)?;
     let response = timeout(context.global.command_timeout, server.get(path, token))
         .await
-        .map_err(|_| "no response in time")?
-        .map_err(|error| error.to_string())?;
+        .map_err(|_| GetError::Unreachable("no response in time".to_owned()))?
+        .map_err(|error| match error {
+            http_probe::Error::Other(why) => GetError::Other(why),
+            error => GetError::Unreachable(error.to_string()),
+        })?;
     let date = response.headers().get(DATE).and_then(|date| date.to_str().ok());
     Ok(Response {
         status: response.status(),

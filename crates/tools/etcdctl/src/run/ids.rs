@@ -43,7 +43,8 @@ pub async fn member_argument(client: &Client, word: &OsString) -> Result<u64, Fa
     member(&word, &listed)
 }
 
-fn member(word: &str, members: &[Member]) -> Result<u64, Failure> {
+/// Like [`member_argument`], with a known member list.
+pub fn member(word: &str, members: &[Member]) -> Result<u64, Failure> {
     let bad =
         |why: &str| Failure::arguments(format!("bad member ID arg ({word:?} {why}), expecting ID in Hex"));
     // An empty argument, as from an unset shell variable, must not match the empty name of a member that has

@@ -79,7 +79,8 @@ pub async fn find(client: &Client) -> Result<(Vec<FoundMember>, Vec<Responding>)
     Ok((found, responding))
 }
 
-async fn find_one(client: &Client, cluster_id: u64, member: &Member) -> Result<Responding, NoResponse> {
+/// Calls `member` at its advertised client URLs.
+pub async fn find_one(client: &Client, cluster_id: u64, member: &Member) -> Result<Responding, NoResponse> {
     let mut why = NoResponse::Other("it has not started yet, or announces no client URL".to_owned());
     for url in &member.client_ur_ls {
         match call(client, url).await {

@@ -37,8 +37,8 @@ pub struct Survey<'a> {
     is_leaderless: bool,
     /// Whether some endpoint had a leader at the last check.
     has_leader: bool,
-    /// Whether to request the members' key-value hashes. Hashing is too expensive to repeat often.
-    pub wants_hashes: bool,
+    /// Whether to request the members' key-value hashes and probes. Both are too expensive to repeat often.
+    pub is_thorough: bool,
 }
 
 pub struct Members {
@@ -52,7 +52,7 @@ pub struct Members {
 
 impl<'a> Survey<'a> {
     pub fn new(context: &'a Context) -> Self {
-        Self { context, client: None, is_leaderless: false, has_leader: false, wants_hashes: false }
+        Self { context, client: None, is_leaderless: false, has_leader: false, is_thorough: false }
     }
 
     pub async fn members(&mut self) -> Result<Members, Failure> {
@@ -81,6 +81,11 @@ impl<'a> Survey<'a> {
         }
         self.client = Some(self.context.connect_with_slow_login(SLOW_LOGIN_TIMEOUT).await?);
         self.listed().await
+    }
+
+    /// The client that has listed the members. `None` until a login has succeeded.
+    pub fn client(&self) -> Option<&Client> {
+        self.client.as_ref()
     }
 
     /// Returns the `Authorization` header for HTTP routes: the login token, or the password if no login was

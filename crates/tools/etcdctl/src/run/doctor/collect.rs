@@ -9,7 +9,7 @@ use client::{Cause, Error, Unreachable};
 use doctor::insight::MemberReport;
 use doctor::metrics::Metrics;
 use doctor::{
-    Alarm, Certificate, Clock, ClusterFacts, Directory, Measurements, MemberFacts, Port, StatusFacts,
+    Alarm, Certificate, Clock, ClusterFacts, Directory, Measurements, MemberFacts, Port, Probes, StatusFacts,
     UrlFailure,
 };
 use futures_util::future::join_all;
@@ -23,6 +23,7 @@ use crate::failure::Failure;
 use crate::run::context::Context;
 use crate::run::http::{self, Response};
 use crate::run::members::{FoundMember, NoResponse, Responding, responding};
+use crate::run::probes;
 use crate::run::survey::Survey;
 
 /// The time to wait until members have dropped their connections to an unresponsive peer:
@@ -46,7 +47,7 @@ struct HttpFacts {
 
 pub async fn collect(context: &Context) -> Result<Collected, Failure> {
     let mut survey = Survey::new(context);
-    survey.wants_hashes = true;
+    survey.is_thorough = true;
     let collected = collect_with(context, &mut survey).await?;
     if !doctor::relies_on_connections(&collected.facts) {
         return Ok(collected);
@@ -64,7 +65,7 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
         responding(&found.found).filter(|member| !member.status.is_learner && member.status.leader != 0);
     let mut revisions: Vec<_> =
         voting.filter_map(|member| Some((member.status.header?.revision, member.endpoint.clone()))).collect();
-    if !survey.wants_hashes || revisions.len() < 2 {
+    if !survey.is_thorough || revisions.len() < 2 {
         revisions.clear();
     }
     revisions.sort_unstable();
@@ -89,7 +90,9 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
     let examine = async |found: FoundMember| {
         let endpoint = found.found.as_ref().ok().map(|server| &server.endpoint);
         let compared = revisions.iter().map(|(_, it)| it).find(|it| Some(*it) == endpoint);
+        let probes = quorum_probes(context, survey, &found).await;
         let (mut member, http) = member(context, survey, found, authorization.as_deref()).await;
+        member.probes = probes;
         if let Some(endpoint) = compared {
             member.missing_revisions = missing.get(endpoint).copied().unwrap_or(0);
             match survey.hash_of(endpoint, revisions[0].0).await {
@@ -125,8 +128,18 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
     Ok(collected)
 }
 
+/// Runs the probes of `member ok-to-stop`, if the survey wants them.
+async fn quorum_probes(context: &Context, survey: &Survey<'_>, found: &FoundMember) -> Probes {
+    let (Some(client), Ok(responding)) = (survey.client().filter(|_| survey.is_thorough), &found.found)
+    else {
+        return Probes::default();
+    };
+    let endpoint = probes::direct_endpoint(client, &found.member, responding).await;
+    probes::probe(context, client, responding, &endpoint).await
+}
+
 /// Returns the alarms that the member with the highest applied index reports.
-fn alarms(members: &[FoundMember]) -> Vec<Alarm> {
+pub fn alarms(members: &[FoundMember]) -> Vec<Alarm> {
     let errors = responding(members)
         .max_by_key(|member| member.status.raft_applied_index)
         .into_iter()
@@ -216,7 +229,7 @@ async fn unlisted(survey: &Survey<'_>, server: Responding) -> MemberFacts {
     }
 }
 
-fn status(status: StatusResponse, notices: Vec<String>) -> StatusFacts {
+pub fn status(status: StatusResponse, notices: Vec<String>) -> StatusFacts {
     let unsigned = |value: i64| u64::try_from(value).unwrap_or_default();
     StatusFacts {
         version: status.version,

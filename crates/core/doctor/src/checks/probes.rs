@@ -1,0 +1,62 @@
+//! Checks of the members' [probes](crate::Probes). They find what makes `member ok-to-stop` refuse, unless
+//! another check has a more precise finding for it.
+
+use super::{about_cluster, are_enough_up, each_member};
+use crate::facts::{ClusterFacts, MemberFacts};
+use crate::finding::Gravity::Warning;
+use crate::finding::{Finding, Problem};
+use crate::stop::status_obstacle;
+
+/// Finds the running members to which another one can't open a new connection.
+pub(crate) fn links(facts: &ClusterFacts) -> Vec<Finding> {
+    each_member(facts, |member| {
+        let id = format!("{:x}", member.id);
+        let has_tls_finding = member.tls.urls_for_own_scheme.is_some()
+            || facts.members.iter().any(|caller| caller.tls.failed_handshakes.contains_key(&id));
+        if member.failure.is_some() || has_tls_finding {
+            return None;
+        }
+
+        let failures = facts.members.iter().filter_map(|caller| {
+            let error = caller.probes.report()?.link_to(member.id)?.error.clone()?;
+            Some((caller.label(), error))
+        });
+        let failures = Vec::from_iter(failures);
+        (!failures.is_empty()).then_some((Warning, Problem::LinkFails { failures }))
+    })
+}
+
+/// Finds the members that respond and have a leader, but would not count toward a quorum.
+pub(crate) fn reads_and_writes(facts: &ClusterFacts) -> Vec<Finding> {
+    // Without a quorum every probe fails, and other findings give the cause.
+    if !are_enough_up(facts) {
+        return Vec::new();
+    }
+    each_member(facts, |member| {
+        if status_obstacle(member).is_some() {
+            return None;
+        }
+        let problem = match member.probes.current_list.as_ref()? {
+            Err(why) => Problem::NotCaughtUp { why: why.clone() },
+            Ok(_) => Problem::CannotWrite { why: member.probes.report()?.write_error.clone()? },
+        };
+        Some((Warning, problem))
+    })
+}
+
+/// Finds a member whose certificate another one would refuse. Unlike a probe, this works while the members
+/// still call each other without TLS.
+pub(crate) fn secrets(facts: &ClusterFacts) -> Vec<Finding> {
+    let with_secret = facts.members.iter().filter_map(|member| {
+        let authorities = &member.probes.report()?.authorities;
+        Some((member, authorities.first()?, authorities))
+    });
+    let with_secret: Vec<(&MemberFacts, &String, &Vec<String>)> = with_secret.collect();
+    let is_trusted_by_all = |signer| with_secret.iter().all(|(_, _, trusted)| trusted.contains(signer));
+    if with_secret.iter().all(|(_, signer, _)| is_trusted_by_all(*signer)) {
+        return Vec::new();
+    }
+
+    let names = with_secret.iter().map(|(member, _, all)| (member.label(), format!("({})", all.join(", "))));
+    about_cluster(Warning, Some(Problem::SecretsDiffer { authorities: names.collect() }))
+}

@@ -1,0 +1,77 @@
+//! The results of the probes that show whether a member could be part of a quorum.
+
+use serde::{Deserialize, Serialize};
+
+/// The route of the client port at which a Keelson member returns its [`LinkReport`].
+pub const LINKS_PATH: &str = "/keelson/links";
+
+#[derive(Clone, Debug, Default)]
+pub struct Probes {
+    /// The result of a linearizable read of the member list. It succeeds only if the member has applied all
+    /// that was committed before. `None` if the member was not asked.
+    pub current_list: Option<Result<Vec<ListedMember>, String>>,
+    pub links: Links,
+}
+
+/// An entry of a member list.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ListedMember {
+    pub id: u64,
+    pub peer_urls: Vec<String>,
+    pub is_learner: bool,
+}
+
+/// The outcome of a request for a member's [`LinkReport`].
+#[derive(Clone, Debug, Default)]
+pub enum Links {
+    /// The member does not serve the route, as etcd and older releases don't.
+    #[default]
+    Unsupported,
+    /// The caller lacks the role `root`.
+    Denied,
+    Failed(String),
+    Reported(LinkReport),
+}
+
+/// What a member has found out by opening a new connection to each other member.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LinkReport {
+    /// The member's ID in hexadecimal.
+    pub id: String,
+    pub links: Vec<Link>,
+    /// Why the member could not take a write now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub write_error: Option<String>,
+    /// The names of the peer port's CAs, if they are derived from TLS secrets. The first has signed the
+    /// member's certificate.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub authorities: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Link {
+    /// The other member's ID in hexadecimal.
+    pub to: String,
+    /// Each listed URL with its error, if none of them works.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+impl Probes {
+    pub fn report(&self) -> Option<&LinkReport> {
+        match &self.links {
+            Links::Reported(report) => Some(report),
+            Links::Unsupported | Links::Denied | Links::Failed(_) => None,
+        }
+    }
+}
+
+impl LinkReport {
+    /// The link to member `id`. `None` if the reporting member does not list that one.
+    pub(crate) fn link_to(&self, id: u64) -> Option<&Link> {
+        let id = format!("{id:x}");
+        self.links.iter().find(|link| link.to == id)
+    }
+}

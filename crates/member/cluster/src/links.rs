@@ -1,0 +1,140 @@
+//! Probes whether this member could form a quorum with the others, for `etcdctl member ok-to-stop` and
+//! `doctor`. No decision of a member depends on the result.
+//!
+//! The probes go only to the peer URLs in this member's own list. A caller can't name a target.
+
+use std::time::{Duration, Instant};
+
+use doctor::{Link, LinkReport};
+use futures_util::future::BoxFuture;
+use http::StatusCode;
+use replica::Replica;
+use serde::Deserialize;
+use settings::PeerMismatch;
+use state_machine::Member;
+use tasks::join_all;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+use types::print::without_user;
+use types::{ErrorKind, MemberId, go};
+
+use crate::member_client::MemberClient;
+use crate::reports::CONTACTS_PATH;
+
+/// The timeout of one request. Two attempts fit into the default timeout of etcdctl.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// A round trip within this time is accepted whatever the election timeout is, because unlike a heartbeat, a
+/// probe includes a handshake.
+const ROUND_TRIP_ACCEPTED: Duration = Duration::from_millis(500);
+/// The time within which the writes in progress must finish.
+const WRITES_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Runs one round of probes at a time, however many callers ask. It holds the last report, and the time at
+/// which that round began.
+#[derive(Default)]
+pub struct LinkProber(Mutex<Option<(Instant, LinkReport)>>);
+
+impl LinkProber {
+    /// Returns the report of a round that has begun after this call.
+    pub fn report<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, LinkReport> {
+        Box::pin(async move {
+            let asked = Instant::now();
+            let mut last = self.0.lock().await;
+            if let Some((_, report)) = last.as_ref().filter(|(began, _)| *began > asked) {
+                return report.clone();
+            }
+
+            let began = Instant::now();
+            let report = probe_all(replica).await;
+            *last = Some((began, report.clone()));
+            report
+        })
+    }
+}
+
+async fn probe_all(replica: &Replica) -> LinkReport {
+    let members = replica.members();
+    let others = members.iter().filter(|member| member.id != replica.id);
+    let links = join_all(others.map(|member| probe_member(replica, member)));
+    let (links, write_error) = tokio::join!(links, write_error(replica));
+
+    let derived = replica.config.peer_tls.derived.as_ref();
+    let authorities = derived.map(|derived| derived.authority_names()).unwrap_or_default();
+    LinkReport { id: replica.id.to_string(), links, write_error, authorities }
+}
+
+async fn write_error(replica: &Replica) -> Option<String> {
+    if replica.status.is_disk_full() {
+        return Some("its disk is full".to_owned());
+    }
+    if replica.leader().is_none() {
+        return Some(ErrorKind::NoLeader.to_string());
+    }
+    match timeout(WRITES_TIMEOUT, replica.reads().probe(true)).await {
+        Ok(result) => result.err().map(|error| error.to_string()),
+        Err(_) => Some(format!("the writes in progress take more than {}", go::duration(WRITES_TIMEOUT))),
+    }
+}
+
+/// One URL that works is enough, because raft tries them in turn.
+async fn probe_member(replica: &Replica, member: &Member) -> Link {
+    let results = join_all(member.peer_urls.iter().map(|url| probe_url(replica, member.id, url))).await;
+    let to = member.id.to_string();
+    if results.iter().any(Result::is_ok) {
+        return Link { to, error: None };
+    }
+
+    let errors = member.peer_urls.iter().zip(results).filter_map(|(url, result)| {
+        let shown = without_user(url);
+        Some(format!("{shown}: {}", result.err()?.replace(url.as_str(), &shown)))
+    });
+    let mut error = Vec::from_iter(errors).join("; ");
+    if let Some(mismatch) = PeerMismatch::from_description(&error) {
+        error = format!("{error} ({})", mismatch.cure());
+    }
+    Link { to, error: Some(error) }
+}
+
+/// Checks that a new connection to `url` leads to member `id`, and is fast enough for an election.
+async fn probe_url(replica: &Replica, id: MemberId, url: &str) -> Result<(), String> {
+    let client = MemberClient::of(replica).with_new_connections();
+    let urls = [url.to_owned()];
+    let round_trip_max = replica.election_timeout().max(ROUND_TRIP_ACCEPTED);
+
+    // A single failure may be a hiccup. If the first attempt was only slow, the second needs no handshake.
+    if check_cluster(&client, &urls, round_trip_max).await.is_err() {
+        check_cluster(&client, &urls, round_trip_max).await?;
+    }
+    check_id(&client, &urls, id).await
+}
+
+/// Requests the member list, because with it every release of etcd sends the cluster ID, which `client`
+/// compares.
+async fn check_cluster(
+    client: &MemberClient,
+    urls: &[String],
+    round_trip_max: Duration,
+) -> Result<(), String> {
+    let began = Instant::now();
+    let (status, _) = client.get_within(urls, "/members", REQUEST_TIMEOUT).await?;
+    if status != StatusCode::OK {
+        return Err(format!("it responds with status {status}"));
+    }
+    if began.elapsed() > round_trip_max {
+        return Err("a round trip takes longer than the election timeout".to_owned());
+    }
+    Ok(())
+}
+
+/// etcd and early releases do not tell their ID, and pass.
+async fn check_id(client: &MemberClient, urls: &[String], expected: MemberId) -> Result<(), String> {
+    #[derive(Deserialize)]
+    struct Contacts {
+        id: u64,
+    }
+    let (_, body) = client.get_within(urls, CONTACTS_PATH, REQUEST_TIMEOUT).await?;
+    match serde_json::from_slice(&body) {
+        Ok(Contacts { id }) if id != expected.0 => Err(format!("it leads to another member, {id:x}")),
+        _ => Ok(()),
+    }
+}

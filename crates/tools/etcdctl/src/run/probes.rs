@@ -1,0 +1,71 @@
+//! Asks a member whether it could be part of a quorum, for `member ok-to-stop` and `doctor`.
+
+use client::Client;
+use doctor::{LINKS_PATH, LinkReport, Links, ListedMember, Probes};
+use hyper::StatusCode;
+use proto::etcdserverpb::{Member, MemberListRequest};
+use types::print::without_user;
+
+use super::context::Context;
+use super::http::{self, GetError};
+use super::members::{self, Responding};
+use crate::failure::Failure;
+
+/// Returns the endpoint at which to probe `member`. Its own client URL comes first, because a given endpoint
+/// may be a proxy or a load balancer, which passes each request to any member.
+pub async fn direct_endpoint(client: &Client, member: &Member, found: &Responding) -> String {
+    if member.client_ur_ls.contains(&found.endpoint) {
+        return found.endpoint.clone();
+    }
+    match members::find_one(client, found.cluster_id(), member).await {
+        Ok(direct) => direct.endpoint,
+        Err(_) => found.endpoint.clone(),
+    }
+}
+
+/// Probes the member that has responded as `found`, at `endpoint`.
+pub async fn probe(context: &Context, client: &Client, found: &Responding, endpoint: &str) -> Probes {
+    let links = links(context, endpoint, found.id(), client.current_token().as_deref()).await;
+
+    // The read comes last, so that it also fails for a member that has stopped in the meantime, and only for
+    // that reason seems to lack the route. A learner serves no such read.
+    let can_read = !found.status.is_learner && found.status.leader != 0;
+    let current_list = if can_read { current_list(client, endpoint, found.id()).await } else { None };
+    Probes { current_list, links }
+}
+
+async fn links(context: &Context, endpoint: &str, id: u64, token: Option<&str>) -> Links {
+    let response = match http::try_get(context, endpoint, LINKS_PATH, token).await {
+        Ok(response) => response,
+        Err(GetError::Unreachable(why)) => return Links::Failed(why),
+        // The endpoint is a Unix socket, or serves only gRPC.
+        Err(GetError::Other(_)) => return Links::Unsupported,
+    };
+    match response.status {
+        StatusCode::OK => match serde_json::from_str::<LinkReport>(&response.body) {
+            Ok(report) if report.id == format!("{id:x}") => Links::Reported(report),
+            Ok(_) => Links::Failed(format!("{} leads to several members", without_user(endpoint))),
+            Err(error) => Links::Failed(error.to_string()),
+        },
+        StatusCode::NOT_FOUND => Links::Unsupported,
+        StatusCode::FORBIDDEN => Links::Denied,
+        // etcd and older releases apply `--host-whitelist` before they look at the path.
+        StatusCode::MISDIRECTED_REQUEST => Links::Unsupported,
+        status => Links::Failed(format!("status {status}")),
+    }
+}
+
+/// Returns `None` if another member than `id` has responded.
+async fn current_list(client: &Client, endpoint: &str, id: u64) -> Option<Result<Vec<ListedMember>, String>> {
+    let request = MemberListRequest { linearizable: true };
+    let list = match client.at(endpoint).ok()?.member_list(request).await {
+        Ok(list) => list,
+        Err(error) => return Some(Err(Failure::from(error).text)),
+    };
+    let entries = list.members.iter().map(|member| ListedMember {
+        id: member.id,
+        peer_urls: member.peer_ur_ls.iter().map(|url| without_user(url)).collect(),
+        is_learner: member.is_learner,
+    });
+    (list.header?.member_id == id).then(|| Ok(entries.collect()))
+}

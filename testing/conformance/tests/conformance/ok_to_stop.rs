@@ -1,0 +1,178 @@
+//! `etcdctl member ok-to-stop`, and the findings of `doctor` for the same obstacles.
+
+mod faults;
+mod members;
+
+use conformance::command::etcdctl;
+use conformance::load::Load;
+use conformance::trial::{Trial, TrialResult};
+use serde_json::json;
+use testkit::ports::Ports;
+use testkit::server::Server;
+use testkit::tools::Tools;
+
+use members::{Members, REFUSED, SECRETS, WAIT, run};
+
+pub(crate) fn trials() -> Vec<Trial> {
+    vec![
+        Trial::new("healthy_cluster_under_load_gets_a_yes", healthy_cluster),
+        Trial::new("wait_lasts_until_a_member_is_back", restart),
+        Trial::new("wrong_name_or_user_is_an_error_at_once", wrong_arguments),
+        Trial::new("skipped_restart_in_a_change_of_the_secret_is_refused", skipped_restart),
+        Trial::new("skipped_member_update_is_refused", skipped_member_update),
+        Trial::new("other_secret_behind_open_streams_is_refused", hidden_secret),
+        Trial::new("wrong_url_behind_open_streams_is_refused", hidden_url),
+        Trial::new("etcd_member_is_judged_by_what_it_tells", with_etcd).with_etcd(),
+        Trial::new("writes_go_on_after_each_yes", faults::run_seeds),
+    ]
+}
+
+async fn healthy_cluster(tools: &Tools) -> TrialResult {
+    // With the long timeout, a busy machine causes no election.
+    let mut members = Members::new(tools, 3, "https", &["--election-timeout=5000"])?;
+    members.start().await?;
+    let load = Load::start(&Vec::from_iter(members.servers.iter().map(Server::address)), 1);
+
+    for number in [0, 1, 2, 0, 1, 2] {
+        load.wait_for_writes(10).await?;
+        let verdict = members.verdict(number, &["--command-timeout=60s"]).await?;
+        let others = (0..3).filter(|other| *other != number).map(|other| format!("m{other}"));
+        let expected = json!({
+            "member": format!("m{number}"), "ok": true, "remaining": Vec::from_iter(others),
+            "obstacles": [], "warnings": [], "unchecked": [],
+        });
+        assert_eq!(verdict, expected);
+    }
+    load.finish().await?;
+    Ok(())
+}
+
+async fn restart(tools: &Tools) -> TrialResult {
+    let mut members = Members::new(tools, 3, "http", &[])?;
+    members.start().await?;
+    members.stop(2).await?;
+    assert_eq!(members.verdict(2, &[WAIT]).await?["remaining"], json!(["m0", "m1"]));
+
+    let endpoint = members.servers[0].address();
+    let refusal = run(tools, endpoint, &["member", "ok-to-stop", "m1", "--wait=1ms"]).await?;
+    assert_eq!(refusal.status, Some(REFUSED));
+    assert!(refusal.text.starts_with("m1 cannot be stopped"), "{refusal:?}");
+    assert!(refusal.text.contains("m2 does not respond"), "{refusal:?}");
+
+    // The endpoint itself is down when the wait begins.
+    let endpoint = members.servers[2].address();
+    let waiting = run(tools, endpoint, &["member", "ok-to-stop", "m1", WAIT]);
+    let (consent, started) = tokio::join!(waiting, members.spawn(2));
+    started?;
+    let consent = consent?;
+    assert_eq!(consent.status, Some(0));
+    assert!(consent.text.starts_with("m1 can be stopped: writes go on with m0, m2\n"), "{consent:?}");
+    Ok(())
+}
+
+/// A command that waited would make this trial time out.
+async fn wrong_arguments(tools: &Tools) -> TrialResult {
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+    let endpoint = server.address();
+    for command in ["user add root:pw", "user add ann:pw", "user grant-role root root", "auth enable"] {
+        etcdctl(&tools.with_our_tools(), endpoint, &Vec::from_iter(command.split(' '))).await?;
+    }
+
+    let name = server.name();
+    for (arguments, status, text) in [
+        ([name, "--user=root:pw"], REFUSED, "it is the only voting member"),
+        (["nobody", "--user=root:pw"], 128, "The members are"),
+        (["abc", "--user=root:pw"], 128, "abc is not a member"),
+        ([name, "--user=ann:pw"], 1, "role root"),
+        ([name, "--user=root:no"], 2, "authentication failed"),
+        ([name, "--user="], 1, "user name is empty"),
+        ([name, "--write-out=table"], 4, "table"),
+    ] {
+        let command = ["member", "ok-to-stop", "--wait=1h", "--dial-timeout=60s"];
+        let output = run(tools, endpoint, &[&command[..], &arguments].concat()).await?;
+        assert!(output.status == Some(status) && output.text.contains(text), "{arguments:?}: {output:?}");
+    }
+    Ok(())
+}
+
+/// m2 has missed the first step, and m0 has done the second. All three serve, because m1 leads.
+async fn skipped_restart(tools: &Tools) -> TrialResult {
+    let [old, new, ..] = SECRETS;
+    let mut members = Members::new(tools, 3, "https", &[])?;
+    members.set_secrets(0, &format!("{old},{new}"));
+    members.set_secrets(1, &format!("{old},{new}"));
+    members.start().await?;
+    members.lead(1).await?;
+
+    members.stop(0).await?;
+    members.set_secrets(0, &format!("{new},{old}"));
+    members.launch(0).await?;
+
+    members.wait_for_refusal(1, &["m2 cannot open a new connection to m0", "secrets or CAs differ"]).await?;
+    assert_eq!(members.verdict(2, &[WAIT]).await?["ok"], true, "the restart that cures it is allowed");
+    Ok(())
+}
+
+async fn skipped_member_update(tools: &Tools) -> TrialResult {
+    let mut members = Members::new(tools, 3, "http", &[])?;
+    members.start().await?;
+
+    members.stop(0).await?;
+    let server = &mut members.servers[0];
+    server.add_flag(format!("--listen-peer-urls=https://{}", server.ports.at(server.ports.peer)));
+    members.launch(0).await?;
+
+    members.wait_for_refusal(1, &["m2 cannot open a new connection to m0: http://"]).await
+}
+
+async fn hidden_secret(tools: &Tools) -> TrialResult {
+    let mut members = Members::new(tools, 3, "http", &[])?;
+    members.set_secrets(2, SECRETS[1]);
+    members.start().await?;
+
+    // No handshake has been tried yet, but the names of the CAs differ.
+    assert_eq!(members.verdict(0, &[WAIT]).await?["warnings"][0]["id"], "tls-secrets-differ");
+    members.wait_for_finding("tls-secrets-differ").await?;
+
+    members.list_https().await?;
+    members.wait_for_refusal(0, &["m1 cannot open a new connection to m2", "secrets or CAs differ"]).await?;
+    members.wait_for_finding("peer-tls-fails").await?;
+    assert!(members.servers.iter().any(|server| server.has_logged("TLS fails between")));
+    Ok(())
+}
+
+async fn hidden_url(tools: &Tools) -> TrialResult {
+    let mut members = Members::new(tools, 3, "http", &[])?;
+    members.start().await?;
+
+    let closed = format!("http://127.0.0.1:{}", Ports::next());
+    let of_m0 = format!("http://{}", members.servers[0].ports.at(members.servers[0].ports.peer));
+    for (url, cause) in [(closed, "connection refused"), (of_m0, "it leads to another member")] {
+        members.list_url(2, &url).await?;
+        let link = format!("m1 cannot open a new connection to m2: {url}: {cause}");
+        members.wait_for_refusal(0, &[&link]).await?;
+        members.wait_for_finding("link-fails").await?;
+    }
+    Ok(())
+}
+
+async fn with_etcd(tools: &Tools) -> TrialResult {
+    let mut members = Members::new(tools, 3, "http", &[])?;
+    members.use_etcd(2)?;
+    members.start().await?;
+
+    let verdict = members.verdict(0, &[WAIT]).await?;
+    assert_eq!(verdict["remaining"], json!(["m1", "m2"]));
+    assert!(verdict["unchecked"][0].as_str().is_some_and(|text| text.contains("m2")), "{verdict}");
+    assert_eq!(members.verdict(2, &[WAIT]).await?["unchecked"], json!([]));
+
+    // etcd does not notice that a connection is silent, so only the probe of m1 shows this.
+    members.lead(0).await?;
+    members.cut(1, 2);
+    members.cut(2, 1);
+    members.wait_for_refusal(0, &["m1 cannot open a new connection to m2"]).await?;
+
+    members.relays.heal();
+    assert_eq!(members.verdict(0, &[WAIT]).await?["ok"], true);
+    Ok(())
+}
