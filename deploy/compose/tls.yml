@@ -10,6 +10,7 @@
 #   1. Add http://0.0.0.0:2380 to ETCD_LISTEN_PEER_URLS below, and run `up -d etcdN` for one member at a time.
 #   2. For each member, run `etcdctl member update ID --peer-urls=https://etcdN:2380`.
 #   3. Remove the added URL, and run `up -d etcdN` for one member at a time again.
+# Before each `up -d etcdN`, run `etcdctl member ok-to-stop --wait=2m etcdN`.
 #
 # The members have no capability to read another user's file, so the directory protects the secret, not its mode.
 x-settings: &settings
