@@ -15,6 +15,61 @@ pub fn without_user(urls: &str) -> String {
     shown
 }
 
+/// Whether `character` controls a terminal, reorders text, shows as nothing, or looks like a space.
+///
+/// Apart from controls and spaces, these are Unicode's default ignorable code points. The list is fixed, so
+/// that exported files do not change with Rust's version of Unicode. The ideographic space is missing,
+/// because it is twice as wide as a space, and ordinary in Chinese text.
+pub fn is_invisible(character: char) -> bool {
+    matches!(
+        u32::from(character),
+        0..=0x1f
+            | 0x7f..=0xa0
+            | 0xad
+            | 0x34f
+            | 0x61c
+            | 0x115f..=0x1160
+            | 0x1680
+            | 0x17b4..=0x17b5
+            | 0x180b..=0x180f
+            | 0x2000..=0x200f
+            | 0x2028..=0x202f
+            | 0x205f..=0x206f
+            | 0x3164
+            | 0xfe00..=0xfe0f
+            | 0xfeff
+            | 0xffa0
+            | 0xfff0..=0xfffb
+            | 0xfffe..=0xffff
+            | 0x1bca0..=0x1bca3
+            | 0x1d173..=0x1d17a
+            | 0xe0000..=0xe0fff
+    )
+}
+
+/// Formats a key or another name. It is [`quoted`] if it is not UTF-8, or has an invisible character.
+pub fn name(bytes: &[u8]) -> String {
+    match str::from_utf8(bytes) {
+        Ok(text) if !text.contains(is_invisible) => text.to_owned(),
+        _ => quoted(bytes),
+    }
+}
+
+/// Replaces the invisible characters in running text by escapes such as `\u{1b}`, except those in `kept`.
+pub fn escaped(text: &str, kept: &[char]) -> String {
+    let mut out = String::with_capacity(text.len());
+    for character in text.chars() {
+        if !is_invisible(character) || kept.contains(&character) {
+            out.push(character);
+        } else if character.is_control() {
+            out.extend(character.escape_debug());
+        } else {
+            out.extend(character.escape_unicode());
+        }
+    }
+    out
+}
+
 /// Quotes and escapes `bytes` as Go's `%q` does.
 pub fn quoted(bytes: &[u8]) -> String {
     let mut text = String::from("\"");
@@ -71,6 +126,18 @@ mod tests {
         assert_eq!(quoted("ü€\u{1F600}".as_bytes()), "\"ü€\u{1F600}\"");
         assert_eq!(quoted(b"\xff\xc3"), r#""\xff\xc3""#);
         assert_eq!(quoted("\u{200b}\u{e0001}".as_bytes()), r#""\u200b\U000e0001""#);
+    }
+
+    #[test]
+    fn names_with_invisible_characters_are_quoted() {
+        for plain in ["ü/a b", "e\u{301}", "鍵\u{3000}鍵", r#"a"\"#] {
+            assert_eq!(name(plain.as_bytes()), plain);
+        }
+        for code in [0x85, 0xa0, 0xad, 0x200b, 0x202e, 0x2060, 0xfe0f, 0xfeff] {
+            let text = format!("a{}", char::from_u32(code).unwrap());
+            assert_eq!(name(text.as_bytes()), format!("\"a\\u{code:04x}\""));
+            assert_eq!(escaped(&text, &[]), format!("a\\u{{{code:x}}}"));
+        }
     }
 
     #[test]

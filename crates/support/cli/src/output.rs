@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use types::go;
 
+use crate::terminal::{display_width, pad_left};
+
 /// Output formats that `--write-out` selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -60,11 +62,10 @@ pub fn took(duration: Duration) -> String {
 /// A table with borders, centered headers, and cells aligned to the right. Each row needs as many cells as
 /// there are headers.
 pub fn table(header: &[&str], rows: &[Vec<String>]) -> String {
-    let width = |text: &str| text.chars().count();
-    let mut widths: Vec<_> = header.iter().map(|name| width(name)).collect();
+    let mut widths: Vec<_> = header.iter().map(|name| display_width(name)).collect();
     for row in rows {
         for (widest, cell) in widths.iter_mut().zip(row) {
-            *widest = width(cell).max(*widest);
+            *widest = display_width(cell).max(*widest);
         }
     }
     let border = |left: &str, middle: &str, right: &str| {
@@ -79,7 +80,7 @@ pub fn table(header: &[&str], rows: &[Vec<String>]) -> String {
     }
     for row in rows {
         let cells = row.iter().zip(&widths);
-        out += &line(cells.map(|(cell, width)| format!(" {cell:>width$} ")).collect());
+        out += &line(cells.map(|(cell, width)| format!(" {} ", pad_left(cell, *width))).collect());
     }
     out + &border("└", "┴", "┘")
 }
@@ -96,5 +97,14 @@ mod tests {
             "┌──────┬──────┐\n│ NAME │  X   │\n├──────┼──────┤\n│    1 │ long │\n└──────┴──────┘\n"
         );
         assert_eq!(table(&["A"], &[]), "┌───┐\n│ A │\n└───┘\n");
+    }
+
+    #[test]
+    fn table_borders_line_up_with_wide_characters() {
+        let rows = ["鍵鍵", "e\u{301}"].map(|cell| vec![cell.to_owned()]);
+        assert_eq!(
+            table(&["A"], &rows),
+            "┌──────┐\n│  A   │\n├──────┤\n│ 鍵鍵 │\n│    e\u{301} │\n└──────┘\n"
+        );
     }
 }

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use cli::output::hex;
-use types::print::quoted;
 
 use crate::plural::count;
 
@@ -155,14 +154,9 @@ fn draw(node: &Node, indent: &str, depth: usize, in_hex: bool, out: &mut String)
     }
 }
 
-/// Formats a key for display. A key that is not UTF-8, or has control characters that could garble the
-/// terminal, is quoted.
+/// Formats a key for display, as `--hex` asks.
 pub fn printable(key: &[u8], in_hex: bool) -> String {
-    match std::str::from_utf8(key) {
-        _ if in_hex => hex(key),
-        Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
-        _ => quoted(key),
-    }
+    if in_hex { hex(key) } else { types::print::name(key) }
 }
 
 #[cfg(test)]

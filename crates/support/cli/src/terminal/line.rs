@@ -98,19 +98,7 @@ pub fn pad_left(text: &str, width: usize) -> String {
 
 /// Replaces characters that control the terminal or are invisible by their escapes, such as `\u{1b}`.
 pub fn escape(text: &str) -> String {
-    let mut out = String::new();
-    for character in text.chars() {
-        match character {
-            '"' | '\'' | '\\' => out.push(character),
-            _ if character.escape_debug().len() == 1 => out.push(character),
-            // Keep combining marks such as accents, which attach to the preceding character.
-            _ if !character.is_control() && character.width() == Some(0) && character.is_alphanumeric() => {
-                out.push(character);
-            }
-            _ => out.extend(character.escape_debug()),
-        }
-    }
-    out
+    types::print::escaped(text, &[])
 }
 
 #[cfg(test)]
