@@ -5,16 +5,12 @@ use proto::etcdserverpb::{RangeRequest, TxnRequest, WatchCreateRequest};
 use proto::mvccpb::KeyValue;
 
 use crate::keys::{self, copied, prefix_range};
+use crate::pager::Pager;
 use crate::session::ranges;
 use crate::{Client, Error, Watcher, txn};
 
-/// The number of keys in the first page of a list, when their size is not known yet.
-const FIRST_PAGE_KEYS: i64 = 128;
-/// The size that later pages aim at. Small pages are slow, because a server counts all remaining keys for
-/// each page.
+/// The size that the pages of a list aim at.
 const PAGE_BYTES: usize = 4 << 20;
-/// A page has at most this many times the keys of the previous one, because later values may be larger.
-const PAGE_GROWTH_MAX: i64 = 4;
 
 /// Reads and writes keys with one short call each; see [`Client::kv`]. Cheap to clone.
 ///
@@ -115,31 +111,18 @@ impl Kv {
     /// the last page.
     pub async fn list(&self, prefix: impl AsRef<[u8]>) -> Result<Listing, Error> {
         let (key, range_end) = prefix_range(prefix.as_ref());
-        let mut request = RangeRequest { key, range_end, limit: FIRST_PAGE_KEYS, ..RangeRequest::default() };
         let page_bytes = PAGE_BYTES.min(self.client.core.config.max_receive_bytes / 2);
+        let mut pager = Pager::new(RangeRequest { key, range_end, ..RangeRequest::default() }, page_bytes);
         let mut kvs = Vec::new();
-        loop {
-            let page = match self.client.range(request.clone()).await {
-                Err(error) if error.is_message_too_large() && request.limit > 1 => {
-                    request.limit /= 2;
-                    continue;
-                }
+        while let Some(request) = pager.request() {
+            let page = match self.client.range(request).await {
+                Err(error) if pager.shrink(&error) => continue,
                 page => page?,
             };
-            // The headers of later pages have the store's current revision, not that of the read.
-            if request.revision == 0 {
-                request.revision = page.header.unwrap_or_default().revision;
-            }
-
-            let Some(last) = page.kvs.last().filter(|_| page.more) else {
-                kvs.extend(page.kvs);
-                return Ok(Listing { revision: request.revision, kvs });
-            };
-            let fitting = page_bytes / page.encoded_len().div_ceil(page.kvs.len());
-            request.key = [&last.key[..], b"\0"].concat().into();
-            request.limit = (fitting as i64).clamp(1, request.limit * PAGE_GROWTH_MAX);
+            pager.advance(&page, page.encoded_len());
             kvs.extend(page.kvs);
         }
+        Ok(Listing { revision: pager.revision(), kvs })
     }
 
     /// Watches all keys with `prefix`, from `start_revision` on. With 0, it begins with the next change.

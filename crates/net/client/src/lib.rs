@@ -52,6 +52,7 @@ mod local_copy;
 mod lock;
 mod login;
 mod namespace;
+mod pager;
 mod pings;
 mod queue_keys;
 mod queue_position;
@@ -89,6 +90,8 @@ pub use kv::{Conflict, Kv, Listing};
 pub use lease::KeepAlive;
 pub use local_copy::{KeyChange, LocalCopy};
 pub use lock::Lock;
+#[doc(hidden)]
+pub use pager::Pager;
 pub use session::Session;
 pub use stm::{Isolation, Stm};
 pub use tunnel::HttpProxy;

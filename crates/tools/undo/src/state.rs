@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use archive::RestoredHistory;
 use bytes::Bytes;
-use client::Client;
+use client::{Client, Pager};
 use human_time::timeline::Mark;
 use mvcc::Mvcc;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
@@ -13,12 +13,8 @@ use proto::mvccpb::KeyValue;
 use crate::archived::{self, Archived};
 use crate::{Error, Moment, Selection, Source, cluster, local};
 
-/// Pages should have about this size. The number of keys to request is estimated from the previous page.
+/// Pages should have about this size.
 const PAGE_BYTES: usize = 2 << 20;
-const FIRST_PAGE_KEYS: usize = 32;
-/// The most keys per page. The limit is high because a server counts the rest of the range for each page, so
-/// small pages make a large range slow.
-const PAGE_KEYS_MAX: usize = 4096;
 
 /// Each run of adjacent selected keys costs one request for its values. With more runs in a page than this,
 /// one request reads all values of the page instead.
@@ -66,15 +62,6 @@ pub(crate) struct SourceIds {
 
 impl KeyState {
     pub async fn open(source: &Source, selection: &Selection, moment: Moment) -> Result<KeyState, Error> {
-        let state = |keys, revision, origin| KeyState {
-            keys,
-            selection: selection.clone(),
-            revision,
-            origin,
-            warning: None,
-            ids: SourceIds::default(),
-            mark: None,
-        };
         let mut archived = match source {
             Source::Path(path) => {
                 let copy = local::open_path(path, moment).await?;
@@ -84,19 +71,33 @@ impl KeyState {
                 Archived::at(location, archived::request(selection, moment, 0)).await?
             }
             Source::Cluster(client) => match locate(client, selection, moment, 0).await? {
-                Located::Cluster(revision) => {
-                    return Ok(state(Keys::Cluster(client.clone()), revision, StateOrigin::Cluster));
-                }
+                Located::Cluster(revision) => return Ok(KeyState::in_cluster(client, selection, revision)),
                 Located::Archive(archived) => archived,
             },
         };
         let (mvcc, mark) = local::load(&mut archived, selection).await?;
-        let revision = mvcc.current();
         Ok(KeyState {
+            revision: mvcc.current(),
+            keys: Keys::Local(mvcc),
+            selection: selection.clone(),
+            origin: StateOrigin::Archive,
+            warning: None,
             ids: archived.source,
             mark,
-            ..state(Keys::Local(mvcc), revision, StateOrigin::Archive)
         })
+    }
+
+    /// The state at a revision that the cluster has. Reading it fails once that revision is compacted.
+    pub fn in_cluster(client: &Client, selection: &Selection, revision: i64) -> KeyState {
+        KeyState {
+            keys: Keys::Cluster(client.clone()),
+            selection: selection.clone(),
+            revision,
+            origin: StateOrigin::Cluster,
+            warning: None,
+            ids: SourceIds::default(),
+            mark: None,
+        }
     }
 
     pub(crate) fn of_copy(copy: &local::Copy, selection: &Selection, revision: i64) -> KeyState {
@@ -149,12 +150,11 @@ impl KeyState {
 
     /// All selected keys, in key order.
     pub fn pages(&self, keys_only: bool) -> Pages {
-        Pages {
-            state: self.clone(),
-            keys_only,
-            next_key: Some(self.selection.key.clone()),
-            limit: FIRST_PAGE_KEYS,
-        }
+        // With a filter, read the keys first and the values later, because most values of the range may not
+        // be needed.
+        let reads_values_later = !keys_only && !self.selection.is_whole_range();
+        let range = RangeRequest { keys_only: keys_only || reads_values_later, ..self.selection.request() };
+        Pages { state: self.clone(), reads_values_later, pager: Pager::new(range, PAGE_BYTES) }
     }
 }
 
@@ -193,36 +193,34 @@ pub(crate) async fn locate(
 
 pub struct Pages {
     state: KeyState,
-    keys_only: bool,
-    next_key: Option<Bytes>,
-    limit: usize,
+    reads_values_later: bool,
+    pager: Pager,
 }
 
 impl Pages {
     /// The next page, which may be empty, or `None` after the last one.
     pub async fn next(&mut self) -> Result<Option<RangeResponse>, Error> {
-        let Some(key) = self.next_key.take() else {
-            return Ok(None);
-        };
-        let selection = &self.state.selection;
-        // With a filter, read the keys first and the values later, because most values of the range may not
-        // be needed.
-        let reads_values_later = !self.keys_only && !selection.is_whole_range();
-        let request = RangeRequest {
-            key,
-            limit: self.limit as i64,
-            keys_only: self.keys_only || reads_values_later,
-            ..selection.request()
-        };
-        let mut page = self.state.range(request).await?;
-        self.next_key = page.kvs.last().filter(|_| page.more).map(after);
-        if reads_values_later {
-            page.kvs = self.with_values(&page.kvs).await?;
+        while let Some(request) = self.pager.request() {
+            match self.read(request).await {
+                Err(Error::Client(error)) if self.pager.shrink(&error) => {}
+                page => return page.map(Some),
+            }
         }
-        let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-        self.limit = (self.limit * PAGE_BYTES / bytes.max(1)).clamp(1, PAGE_KEYS_MAX.min(2 * self.limit));
-        page.kvs.retain(|kv| selection.contains(&kv.key));
-        Ok(Some(page))
+        Ok(None)
+    }
+
+    /// Reads a page, and moves past it unless that fails.
+    async fn read(&mut self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        let mut page = self.state.range(request).await?;
+        let values = if self.reads_values_later { self.with_values(&page.kvs).await? } else { Vec::new() };
+        let bytes = page.kvs.iter().chain(&values).map(|kv| kv.key.len() + kv.value.len()).sum();
+        self.pager.advance(&page, bytes);
+
+        if self.reads_values_later {
+            page.kvs = values;
+        }
+        page.kvs.retain(|kv| self.state.selection.contains(&kv.key));
+        Ok(page)
     }
 
     /// Reads the values of those `keys` that are selected. `keys` must be adjacent. The result may include

@@ -1,0 +1,169 @@
+//! Splits a range request into pages of one revision. The caller sends the requests.
+//!
+//! For each page, a server counts all keys up to the end of the requested range. Asking for the rest of a
+//! large range each time would take quadratic time. So a request then ends where the keys end that share
+//! their first bytes with its first key. The number of those bytes adapts to the keys that are found.
+
+use bytes::Bytes;
+use proto::etcdserverpb::{RangeRequest, RangeResponse};
+use types::KeyRange;
+
+use crate::Error;
+use crate::keys::prefix_end;
+
+/// The number of keys in the first page, when their size is not known yet.
+const FIRST_PAGE_KEYS: usize = 32;
+/// Later values may be larger than those seen so far. These two limits bound the harm of that.
+const PAGE_KEYS_MAX: usize = 4096;
+const PAGE_GROWTH_MAX: usize = 4;
+/// If the server has counted more keys than this for a page, the next request covers fewer keys.
+const COUNTED_KEYS_MAX: i64 = 8 * PAGE_KEYS_MAX as i64;
+
+/// The position in a range that is read page by page. Keelson's tools share it with `Kv::list`.
+#[derive(Debug)]
+pub struct Pager {
+    /// The part of the range that has not been read.
+    rest: RangeRequest,
+    is_done: bool,
+    page_bytes: usize,
+    limit: usize,
+    /// A request covers only keys that have this many bytes in common with its first key.
+    shared_bytes: usize,
+    /// The amount by which `shared_bytes` falls if the next request finds few keys.
+    widening: usize,
+}
+
+impl Pager {
+    /// Pages have about `page_bytes`. If `range` has no revision, the first page determines it.
+    pub fn new(range: RangeRequest, page_bytes: usize) -> Pager {
+        Pager {
+            rest: range,
+            is_done: false,
+            page_bytes,
+            limit: FIRST_PAGE_KEYS,
+            shared_bytes: 0,
+            widening: 1,
+        }
+    }
+
+    /// The revision of all pages.
+    pub fn revision(&self) -> i64 {
+        self.rest.revision
+    }
+
+    /// The request for the next page, or `None` after the last one.
+    pub fn request(&self) -> Option<RangeRequest> {
+        let range_end = self.early_end().unwrap_or_else(|| self.rest.range_end.clone());
+        (!self.is_done).then(|| RangeRequest { range_end, limit: self.limit as i64, ..self.rest.clone() })
+    }
+
+    /// Makes the next request smaller if `error` says that the response was too large. Returns whether it
+    /// did.
+    pub fn shrink(&mut self, error: &Error) -> bool {
+        let can_shrink = error.is_message_too_large() && self.limit > 1;
+        if can_shrink {
+            self.limit = self.limit.div_ceil(PAGE_GROWTH_MAX);
+        }
+        can_shrink
+    }
+
+    /// Moves past `page`, the response to the last request. `bytes` were read for its keys.
+    pub fn advance(&mut self, page: &RangeResponse, bytes: usize) {
+        // The headers of later pages have the store's current revision, not that of the read.
+        if self.rest.revision == 0 {
+            self.rest.revision = page.header.unwrap_or_default().revision;
+        }
+
+        let Some((first, last)) = page.kvs.first().zip(page.kvs.last()).filter(|_| page.more) else {
+            match self.early_end() {
+                Some(end) => self.continue_at(end, page.kvs.len()),
+                None => self.is_done = true,
+            }
+            return;
+        };
+        self.rest.key = [&last.key[..], b"\0"].concat().into();
+        self.widening = 1;
+        if page.count > COUNTED_KEYS_MAX {
+            self.shared_bytes = first.key.iter().zip(&last.key).take_while(|(a, b)| a == b).count();
+        }
+
+        let fitting = self.page_bytes / bytes.div_ceil(page.kvs.len()).max(1);
+        self.limit = fitting.clamp(1, PAGE_KEYS_MAX.min(self.limit * PAGE_GROWTH_MAX));
+    }
+
+    /// Continues after a request that has reached its early `end`, and has found `keys` keys.
+    fn continue_at(&mut self, end: Bytes, keys: usize) {
+        self.shared_bytes = self.shared_bytes.min(end.len());
+        self.rest.key = end;
+        if keys * PAGE_GROWTH_MAX < self.limit {
+            self.shared_bytes = self.shared_bytes.saturating_sub(self.widening);
+            self.widening *= 2;
+        } else {
+            self.widening = 1;
+        }
+    }
+
+    /// The end of the next request, if that is before the end of the range.
+    fn early_end(&self) -> Option<Bytes> {
+        let RangeRequest { key, range_end, .. } = &self.rest;
+        let end = prefix_end(&key[..self.shared_bytes.min(key.len())]);
+        let is_unbounded = end[..] == [0];
+        let rest = KeyRange::from_wire(key.clone(), range_end.clone());
+        (!is_unbounded && rest.contains(&end)).then_some(end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::mvccpb::KeyValue;
+
+    use super::*;
+
+    /// Reads `range` from a model of a server that has the sorted `keys`. Returns the keys that were read,
+    /// the number of requests, and the number of keys that the server has counted.
+    fn read(keys: &[Bytes], range: [&'static [u8]; 2]) -> (Vec<Bytes>, usize, usize) {
+        let request = RangeRequest { key: range[0].into(), range_end: range[1].into(), ..Default::default() };
+        let mut pager = Pager::new(request, 1 << 20);
+        let (mut found, mut requests, mut counted) = (Vec::new(), 0, 0);
+        while let Some(request) = pager.request() {
+            let rest = &keys[keys.partition_point(|key| *key < request.key)..];
+            let range = KeyRange::from_wire(request.key, request.range_end);
+            let count = rest.partition_point(|key| range.contains(key));
+            let page = &rest[..count.min(request.limit as usize)];
+            let kvs = page.iter().map(|key| KeyValue { key: key.clone(), ..Default::default() }).collect();
+            let more = page.len() < count;
+            pager.advance(&RangeResponse { kvs, more, count: count as i64, header: None }, 100 * page.len());
+            found.extend_from_slice(page);
+            requests += 1;
+            counted += count;
+        }
+        (found, requests, counted)
+    }
+
+    #[test]
+    fn pages_of_a_large_range_make_the_server_count_each_key_a_few_times() {
+        let keys = Vec::from_iter((0..400_000).map(|number| Bytes::from(format!("/a/{number:07}/name"))));
+        let (found, requests, counted) = read(&keys, [b"/a/", b"/a0"]);
+        assert!(found == keys);
+        // Requests for the whole rest would count each key 50 times on average.
+        assert!(counted < 12 * keys.len() && requests < 250, "{counted} {requests}");
+    }
+
+    #[test]
+    fn pages_have_each_key_of_the_range_once() {
+        // All strings of up to eight of these bytes, which are special in the ends of ranges.
+        let mut keys = vec![Bytes::new()];
+        for parent in 0..(4_usize.pow(8) - 1) / 3 {
+            let children = [0, 1, 0xfe, 0xff].map(|byte| Bytes::from([&keys[parent][..], &[byte]].concat()));
+            keys.extend(children);
+        }
+        keys.remove(0);
+        keys.sort();
+
+        for range in [[&b"\0"[..], b"\0"], [b"\x01\xff", b"\0"], [b"\0\x01", b"\xff\0\xfe"], [b"\x01", b""]] {
+            let wanted = KeyRange::from_wire(range[0].into(), range[1].into());
+            let expected = keys.iter().filter(|key| wanted.contains(key));
+            assert!(read(&keys, range).0.iter().eq(expected), "{range:?}");
+        }
+    }
+}
