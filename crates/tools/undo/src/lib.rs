@@ -42,6 +42,7 @@ mod error;
 mod execution;
 mod harm;
 mod history;
+pub mod json;
 pub mod kubernetes;
 mod local;
 mod note;

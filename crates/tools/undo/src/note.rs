@@ -1,7 +1,5 @@
 //! The notes shown with a plan: warnings, remaining work, and alternative commands.
 
-use types::print::quoted;
-
 use crate::{Scope, Selection};
 
 /// A warning, or something that is left to do after the undo.
@@ -60,12 +58,7 @@ impl Alternative {
     }
 }
 
-/// Quotes a name that could control a terminal, or reorder the text around it.
+/// Quotes a name that could control a terminal, or be mistaken for another.
 pub fn harmless(name: &str) -> String {
-    if name.contains(is_obeyed) { quoted(name.as_bytes()) } else { name.to_owned() }
-}
-
-pub(crate) fn is_obeyed(character: char) -> bool {
-    character.is_control()
-        || matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    types::print::name(name.as_bytes())
 }

@@ -1,20 +1,15 @@
 //! The difference between two values as text.
 
-use std::time::Duration;
-
 use kube_object::Secrets;
 use similar::TextDiff;
-use types::print::size;
+use types::print::{escaped, size};
 
+use crate::json::{self, SEARCH_TIMEOUT};
 use crate::kubernetes::is_secret;
-use crate::note::is_obeyed;
-
-/// The search for the shortest diff gives up after this time, and settles for a longer diff.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the hunks of a unified diff, or a one-line explanation if no text diff can be shown. Returns an
-/// empty string for equal values. Control characters other than tabs and line ends are escaped. Kubernetes
-/// objects are compared as YAML.
+/// empty string for equal values. Invisible characters other than tabs and line ends are escaped. Kubernetes
+/// objects are compared as YAML, and JSON on one line is indented first.
 pub fn unified_diff(key: &[u8], before: &[u8], after: &[u8], secrets: Secrets) -> String {
     if before == after {
         return String::new();
@@ -34,30 +29,29 @@ pub fn unified_diff(key: &[u8], before: &[u8], after: &[u8], secrets: Secrets) -
     if old == new {
         return "Only managed fields, masked data or the encoding differ\n".to_owned();
     }
+    let [old, new] = both_indented(&old, &new).unwrap_or([old, new]);
+    if old == new {
+        return "Only the white space in the JSON differs\n".to_owned();
+    }
+
     // Most values do not end with a newline. Show the diff's remark about a missing newline only if just one
     // of the two values lacks it.
     let has_remark = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
     let [old, new] = [old, new].map(|text| {
-        if has_remark || text.is_empty() || text.ends_with('\n') {
-            escaped(&text)
-        } else {
-            escaped(&text) + "\n"
-        }
+        let lacks_newline = !has_remark && !text.is_empty() && !text.ends_with('\n');
+        escaped(&text, &['\n', '\t']) + if lacks_newline { "\n" } else { "" }
     });
     let diff = TextDiff::configure().timeout(SEARCH_TIMEOUT).diff_lines(&old, &new);
     diff.unified_diff().to_string()
 }
 
-fn escaped(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for character in text.chars() {
-        if is_obeyed(character) && !matches!(character, '\n' | '\t') {
-            escaped.extend(character.escape_default());
-        } else {
-            escaped.push(character);
-        }
+/// Indents two JSON values, unless both have lines already. An empty value stands for a missing key.
+fn both_indented(old: &str, new: &str) -> Option<[String; 2]> {
+    if ![old, new].iter().any(|text| !text.is_empty() && json::is_one_line(text)) {
+        return None;
     }
-    escaped
+    let indented = |text: &str| if text.is_empty() { Some(String::new()) } else { json::indented(text) };
+    Some([indented(old)?, indented(new)?])
 }
 
 #[cfg(test)]
@@ -72,5 +66,17 @@ mod tests {
         assert_eq!(diff(b"a\n", b"a"), "@@ -1 +1 @@\n-a\n+a\n\\ No newline at end of file\n");
         assert_eq!(diff(b"\xff", b"ab"), "Binary values differ: 1 B before, 2 B after\n");
         assert_eq!(diff(b"\xff", b"\xff"), "");
+        assert_eq!(diff(b"a", "a\u{200b}".as_bytes()), "@@ -1 +1 @@\n-a\n+a\\u{200b}\n");
+    }
+
+    #[test]
+    fn change_in_json_shows_as_its_changed_lines() {
+        let diff = |old: &str, new: &str| unified_diff(b"k", old.as_bytes(), new.as_bytes(), Secrets::Masked);
+        let changed = "@@ -1,4 +1,4 @@\n {\n-  \"ttl\": 30,\n+  \"ttl\": 30.0,\n   \"a\": 1\n }\n";
+        assert_eq!(diff(r#"{"ttl":30,"a":1}"#, r#"{"ttl": 30.0, "a": 1}"#), changed);
+        assert_eq!(diff("", "[1]"), "@@ -0,0 +1,3 @@\n+[\n+  1\n+]\n");
+        assert_eq!(diff("[1]", "[\n1]"), "Only the white space in the JSON differs\n");
+        assert_eq!(diff("[1]", "[1,]"), "@@ -1 +1 @@\n-[1]\n+[1,]\n");
+        assert_eq!(diff("[1,\n2]", "[1,\n3]"), "@@ -1,2 +1,2 @@\n [1,\n-2]\n+3]\n");
     }
 }
