@@ -7,6 +7,8 @@
 // The doc comments of commands are the texts that `--help` prints, not markup for rustdoc.
 #![allow(rustdoc::invalid_html_tags, rustdoc::broken_intra_doc_links)]
 
+mod key_files;
+
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,6 +17,8 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Arg, Args, Parser, Subcommand};
 use types::go;
 use undo::Allow;
+
+pub use key_files::{Apply, Edit, Export};
 
 /// A command line client for etcd. Commands and options marked (Keelson) are additions to etcd's etcdctl.
 #[derive(Debug, Parser)]
@@ -116,12 +120,18 @@ pub enum Command {
     Compaction(Compaction),
     /// Manages leases, which delete their keys when they expire
     Lease(Group<Lease>),
-    /// Lists the keys under a prefix, one per line (Keelson)
+    /// Lists keys, or finds them by name or value (Keelson)
     Ls(Ls),
     /// Shows the keys under a prefix as a tree (Keelson)
     Tree(Tree),
     /// Shows the number and size of the keys under each prefix (Keelson)
     Du(Du),
+    /// Changes a value in an editor (Keelson)
+    Edit(Edit),
+    /// Prints the keys under a prefix as YAML (Keelson)
+    Export(Export),
+    /// Makes the keys under a prefix equal to an exported file (Keelson)
+    Apply(Apply),
     /// Shows the changes of keys, with their times (Keelson)
     History(History),
     /// Shows how keys differ between two times or revisions (Keelson)
@@ -380,10 +390,17 @@ pub enum Lease {
 }
 
 #[derive(Args, Debug)]
-#[command(override_usage = "etcdctl ls [options] [prefix]")]
+#[command(
+    override_usage = "etcdctl ls [options] [prefix]",
+    after_help = "The argument is a prefix even without --prefix. Only keys that the user may read are \
+                  listed."
+)]
 pub struct Ls {
-    #[arg(hide = true)]
-    pub words: Vec<OsString>,
+    #[command(flatten)]
+    pub keys: Keys,
+    /// List only the keys whose value contains this text, in the same upper and lower case.
+    #[arg(long, value_name = "TEXT")]
+    pub contains: Option<OsString>,
     /// Include the revisions, size and lease of each key.
     #[arg(long, short)]
     pub long: bool,
@@ -505,17 +522,27 @@ pub struct Undo {
     /// Only restore deleted keys, and leave existing ones as they are.
     #[arg(long)]
     pub deleted_only: bool,
-    /// Also make these risky changes, separated by commas. The plan, which undo prints before it writes,
+    /// Show the changed lines of values in the plan.
+    #[arg(long)]
+    pub diff: bool,
+    #[command(flatten)]
+    pub plan: PlanFlags,
+}
+
+// The flags with which `undo` and `apply` control their plan.
+#[derive(Args, Debug)]
+pub struct PlanFlags {
+    /// Also make these risky changes, separated by commas. The plan, which is printed before any write,
     /// names those that apply.
     #[arg(long, value_name = "KINDS", value_delimiter = ',', value_parser = allowance())]
     pub allow: Vec<Allow>,
     /// Save the plan to this new file, also with --dry-run. By default it is in ~/.local/state/keelson.
     #[arg(long, value_name = "FILE")]
     pub plan_file: Option<PathBuf>,
-    /// Resume the interrupted undo whose plan is in this file.
+    /// Resume the interrupted plan that is in this file.
     #[arg(long = "continue", value_name = "FILE")]
     pub continued: Option<PathBuf>,
-    /// Revert the undo whose plan is in this file.
+    /// Revert the writes of the plan that is in this file.
     #[arg(long, value_name = "FILE")]
     pub take_back: Option<PathBuf>,
     /// Print the whole plan, and write nothing.
@@ -524,6 +551,12 @@ pub struct Undo {
     /// Write without a prompt.
     #[arg(long, short)]
     pub yes: bool,
+}
+
+impl PlanFlags {
+    pub fn names_saved_plan(&self) -> bool {
+        self.continued.is_some() || self.take_back.is_some()
+    }
 }
 
 /// Rewords the help of `--at` for `undo`. The default help says "Read", because read-only commands share the
@@ -545,7 +578,7 @@ fn allowance() -> impl TypedValueParser<Value = Allow> {
     names.try_map(|name| Allow::parse(&name).ok_or("unknown kind"))
 }
 
-// The arguments and flags with which `history`, `diff` and `undo` select keys.
+// The arguments and flags with which `ls`, `history`, `diff` and `undo` select keys.
 #[derive(Args, Clone, Debug)]
 pub struct Keys {
     #[arg(hide = true)]

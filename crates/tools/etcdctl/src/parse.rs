@@ -22,9 +22,20 @@ const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL
 pub const HELP: &str = "etcdctl --help lists commands, and etcdctl <command> --help their options.";
 
 /// Commands that etcd's etcdctl lacks.
-const ADDED: [&str; 14] = [
-    "archive", "ls", "tree", "du", "history", "diff", "undo", "top", "doctor", "console", "man", "status",
-    "restore", "replace",
+const ADDED: [&str; 17] = [
+    "archive", "ls", "tree", "du", "edit", "export", "apply", "history", "diff", "undo", "top", "doctor",
+    "console", "man", "status", "restore", "replace",
+];
+
+/// Words that other tools or earlier versions use for a command, with that command.
+const OTHER_NAMES: [(&str, &str); 7] = [
+    ("set", "put"),
+    ("delete", "del"),
+    ("rm", "del"),
+    ("import", "apply"),
+    ("find", "ls --match"),
+    ("search", "ls --contains"),
+    ("restore", "etcdutl snapshot restore"),
 ];
 
 #[derive(Debug)]
@@ -318,8 +329,10 @@ fn explain(error: &clap::Error, words: &[OsString]) -> (String, Option<String>) 
 /// Suggests commands that resemble the unknown command `word`. `group` holds the preceding words, beginning
 /// with `etcdctl`.
 fn suggest_command(group: &[&str], word: &str) -> Option<String> {
-    if group.len() == 1 && word == "restore" {
-        return Some("Did you mean etcdutl snapshot restore?".to_owned());
+    if group.len() == 1
+        && let Some((_, meant)) = OTHER_NAMES.iter().find(|(name, _)| *name == word)
+    {
+        return Some(format!("Did you mean {meant}?"));
     }
     let tree = CommandLine::command();
     let parent = group.iter().skip(1).try_fold(&tree, |parent, name| parent.find_subcommand(*name))?;
@@ -564,6 +577,8 @@ mod tests {
         );
         assert!(text("etcdctl health").ends_with("Did you mean endpoint health?\n"));
         assert!(text("etcdctl restore").ends_with("Did you mean etcdutl snapshot restore?\n"));
+        assert!(text("etcdctl set a b").ends_with("Did you mean put?\n"));
+        assert!(text("etcdctl delete a").ends_with("Did you mean del?\n"));
         assert!(!text("etcdctl nothing").contains("Did you mean"));
         assert_eq!(
             text("etcdctl lease --hex grnt 5"),

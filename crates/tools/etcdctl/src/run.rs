@@ -1,5 +1,6 @@
 //! Runs commands: [`run`] dispatches each command to the module that implements it.
 
+mod apply;
 mod archive;
 mod browse;
 mod check;
@@ -10,6 +11,8 @@ pub mod context;
 mod diff;
 mod doctor;
 mod document;
+mod edit;
+mod export;
 mod history;
 mod http;
 mod ids;
@@ -24,7 +27,8 @@ mod mirror;
 mod moments;
 mod moved;
 mod ok_to_stop;
-mod pages;
+mod permissions;
+mod plans;
 mod probes;
 mod progress;
 mod prompt;
@@ -64,6 +68,9 @@ pub async fn run(line: CommandLine, given: GivenFlags) -> Result<(), Failure> {
         Command::Ls(ref ls) => browse::ls(&context, ls).boxed_local(),
         Command::Tree(ref tree) => browse::tree(&context, tree).boxed_local(),
         Command::Du(ref du) => browse::du(&context, du).boxed_local(),
+        Command::Edit(ref edit) => edit::run(&context, edit).boxed_local(),
+        Command::Export(ref export) => export::run(&context, export).boxed_local(),
+        Command::Apply(ref apply) => apply::run(&context, apply).boxed_local(),
         Command::History(ref history) => history::run(&context, history).boxed_local(),
         Command::Diff(ref diff) => diff::run(&context, diff).boxed_local(),
         Command::Undo(ref undo) => undo::run(&context, undo).boxed_local(),

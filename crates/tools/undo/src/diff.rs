@@ -43,6 +43,15 @@ impl Diff {
         }
     }
 
+    /// Compares a list of keys, which must be in key order, with a state.
+    pub(crate) fn of_list(
+        before: impl Iterator<Item = KeyValue> + Send + Sync + 'static,
+        after: &KeyState,
+    ) -> Diff {
+        let before = Side { rest: Rest::List(Box::new(before)), page: VecDeque::new() };
+        Diff { before, after: Side::of(after), namespace: None, recreated: 0 }
+    }
+
     /// The next difference in key order, or `None` after the last one.
     pub async fn next(&mut self) -> Result<Option<Difference>, Error> {
         loop {
@@ -80,21 +89,29 @@ fn content(kv: &Option<KeyValue>) -> Option<(&Bytes, i64)> {
 }
 
 struct Side {
-    pages: Pages,
     page: VecDeque<KeyValue>,
+    rest: Rest,
+}
+
+enum Rest {
+    Pages(Box<Pages>),
+    List(Box<dyn Iterator<Item = KeyValue> + Send + Sync>),
 }
 
 impl Side {
     fn of(state: &KeyState) -> Self {
-        Side { pages: state.pages(false), page: VecDeque::new() }
+        Side { rest: Rest::Pages(Box::new(state.pages(false))), page: VecDeque::new() }
     }
 
     /// Returns the next key without consuming it.
     async fn peek(&mut self) -> Result<Option<&Bytes>, Error> {
-        while self.page.is_empty()
-            && let Some(page) = self.pages.next().await?
-        {
-            self.page = page.kvs.into();
+        while self.page.is_empty() {
+            let page = match &mut self.rest {
+                Rest::Pages(pages) => pages.next().await?.map(|page| page.kvs),
+                Rest::List(list) => list.next().map(|kv| vec![kv]),
+            };
+            let Some(page) = page else { break };
+            self.page = page.into();
         }
         Ok(self.page.front().map(|kv| &kv.key))
     }

@@ -58,6 +58,8 @@ pub enum Error {
     OtherCluster(String),
     #[error("{0} has none of the selected keys, so the undo would only delete")]
     OnlyDeletes(String),
+    #[error("the file has no keys, so --prune would only delete")]
+    FileWithoutKeys,
     /// The user gave no time or revision to go back to, and several are plausible. `readings` lists them.
     #[error("the moment is not clear: {why}")]
     Rivals { why: String, readings: Vec<Alternative> },

@@ -5,6 +5,7 @@
 //!           └─ KeyState::open ──► KeyState       the keys of a Selection at a Moment
 //!   KeyState, KeyState ──► Diff ──► Difference   in key order
 //!   propose() ──► UndoPlan ──► Execution         guarded writes that restore a state
+//!   KeyFile ──► propose_file() ──► UndoPlan     the same for the state in an exported file
 //!   UndoPlan ──► PlanFile ──► UndoPlan           to continue it, or to take it back
 //! ```
 //!
@@ -16,8 +17,8 @@
 //! ([`Statement`]). [`propose`] refuses a request that may be a mistake. A step that can do new harm is left
 //! out with its [`Reason`], unless the caller [allows](Allow) it.
 //!
-//! States are read page by page, changes are streamed, and a plan is kept in a file, so values are never all
-//! in memory.
+//! States are read page by page, changes are streamed, and a plan is kept in a file, so only the values of a
+//! key file are all in memory.
 //!
 //! ```no_run
 //! use undo::{Moment, Options, Selection, Source};
@@ -34,6 +35,7 @@
 //! # }
 //! ```
 
+mod application;
 mod archived;
 mod backlog;
 mod cluster;
@@ -43,6 +45,7 @@ mod execution;
 mod harm;
 mod history;
 pub mod json;
+pub mod key_file;
 pub mod kubernetes;
 mod local;
 mod note;
@@ -62,6 +65,7 @@ use std::path::PathBuf;
 
 use client::Client;
 
+pub use application::{Unlisted, propose_file};
 pub use archive::{Target as Moment, is_secret_key};
 pub use data_dir::temporary;
 pub use diff::{Diff, Difference};

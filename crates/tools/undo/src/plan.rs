@@ -77,6 +77,9 @@ pub(crate) struct Header {
     pub kubernetes_prefix: String,
     #[prost(bool, tag = "7")]
     pub is_namespace: bool,
+    /// Whether the plan applies a key file, or takes that back.
+    #[prost(bool, tag = "8")]
+    pub is_apply: bool,
 }
 
 impl Header {
@@ -95,7 +98,13 @@ impl Header {
             allowed: options.allowed.iter().map(|it| it.name().to_owned()).collect(),
             kubernetes_prefix: kubernetes::with_slashes(prefix.unwrap_or(kubernetes::DEFAULT_PREFIX)),
             is_namespace: selection.namespace().is_some(),
+            is_apply: false,
         }
+    }
+
+    /// The command that has made the plan.
+    pub(crate) fn command(&self) -> &'static str {
+        if self.is_apply { "apply" } else { "undo" }
     }
 
     pub(crate) fn allows(&self, allow: Allow) -> bool {
@@ -131,6 +140,11 @@ pub struct UndoPlan {
 impl UndoPlan {
     pub fn statement(&self) -> &Statement {
         &self.header.statement
+    }
+
+    /// The command that has made the plan, or the plan that this one takes back: `undo` or `apply`.
+    pub fn command(&self) -> &'static str {
+        self.header.command()
     }
 
     /// The cluster's revision when the plan was made. The earlier state was compared with this revision.

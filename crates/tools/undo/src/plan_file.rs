@@ -91,8 +91,8 @@ impl PlanFile {
         let now = SystemTime::now();
         let time = human_time::format(human_time::secs(now)).replace(['-', ':'], "");
         let nanos = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().subsec_nanos();
-        let name =
-            format!("undo-{}-{nanos:08x}.plan", time.get(.."20261226T140500".len()).unwrap_or_default());
+        let time = time.get(.."20261226T140500".len()).unwrap_or_default();
+        let name = format!("{}-{time}-{nanos:08x}.plan", plan.command());
         state_directory()
             .and_then(|directory| write(directory.join(&name)).ok())
             .map_or_else(|| write(temporary::directory().join(name)), Ok)
@@ -165,7 +165,8 @@ impl PlanFile {
         let header = Header {
             statement: Statement {
                 selection: format!(
-                    "the keys that an undo has written, of {}",
+                    "the keys that an {} has written, of {}",
+                    saved.header.command(),
                     saved.header.statement.selection
                 ),
                 revision: saved.header.revision,
@@ -368,9 +369,12 @@ impl Saved {
         while let Some((step, _, now)) = steps.try_next().await? {
             changed += u64::from(!has_wanted_value(&step, now.as_ref()));
         }
-        let text = "Keys that this undo has written, and that have changed since, as by a take-back or a \
-                    restore: {}. Only a new undo writes them again.";
-        Ok((changed > 0).then(|| Note::new("changed_writes", text, &[&changed.to_string()])))
+        let command = self.header.command();
+        let text = format!(
+            "Keys that this {command} has written, and that have changed since, as by a take-back or a \
+             restore: {{}}. Only a new {command} writes them again."
+        );
+        Ok((changed > 0).then(|| Note::new("changed_writes", &text, &[&changed.to_string()])))
     }
 
     /// Returns the deletions since the plan was made. The first call reads them from the cluster, and keeps

@@ -109,6 +109,33 @@ impl Selection {
         }
     }
 
+    /// Whether `other` is read from the same range of keys.
+    pub fn has_range_of(&self, other: &Selection) -> bool {
+        self.key == other.key && self.range_end == other.range_end
+    }
+
+    /// A prefix that all selected keys have. It may be empty.
+    pub fn common_prefix(&self) -> &[u8] {
+        let is_prefix = self.range_end.is_empty() || self.range_end == client::prefix_end(&self.key);
+        if is_prefix { &self.key } else { &[] }
+    }
+
+    /// The selected keys that are in `range`, or `None` if there can be none.
+    pub fn within(&self, range: &KeyRange) -> Option<Selection> {
+        let own = KeyRange::from_wire(self.key.clone(), self.range_end.clone());
+        let key = Bytes::copy_from_slice(own.start().max(range.start()).max(&[0]));
+        if !own.contains(&key) || !range.contains(&key) {
+            return None;
+        }
+        let range_end = match (&own, range) {
+            (KeyRange::One(_), _) | (_, KeyRange::One(_)) => Bytes::new(),
+            (KeyRange::Span(_, first), KeyRange::Span(_, second)) => first.min(second).clone(),
+            (_, KeyRange::Span(_, end)) => end.clone(),
+            _ => self.range_end.clone(),
+        };
+        Some(Selection { key, range_end, filter: self.filter.clone() })
+    }
+
     pub fn is_single_key(&self) -> bool {
         self.range_end.is_empty()
     }
@@ -217,6 +244,21 @@ mod tests {
         ] {
             let selection = Selection::matching(pattern.as_bytes());
             assert_eq!(selection.contains(key.as_bytes()), expected, "{pattern} {key}");
+        }
+    }
+
+    #[test]
+    fn selection_within_a_range_has_the_keys_of_both() {
+        let ends = [("a", ""), ("b", ""), ("a", "b"), ("a", "c"), ("ab", "bb"), ("b", "\0"), ("\0", "\0")];
+        let selections = ends.map(|(key, end)| Selection::range(key, end));
+        for selection in selections.into_iter().chain([Selection::matching(b"*b")]) {
+            for range in ends.map(|(key, end)| KeyRange::from_wire(key.into(), end.into())) {
+                let part = selection.within(&range);
+                for key in ["\0", "a", "aa", "ab", "b", "bb", "c"].map(str::as_bytes) {
+                    let expected = selection.contains(key) && range.contains(key);
+                    assert_eq!(part.iter().any(|it| it.contains(key)), expected, "{selection} {range:?}");
+                }
+            }
         }
     }
 

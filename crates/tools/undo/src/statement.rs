@@ -15,6 +15,7 @@ use crate::{KeyState, Moment, Source, StateOrigin, cluster, harmless, local};
 pub struct Statement {
     #[prost(string, tag = "1")]
     pub selection: String,
+    /// It is 0 if the keys come from a key file.
     #[prost(int64, tag = "2")]
     pub revision: i64,
     /// `revision` was the newest at some time between `earliest` and `latest`, in seconds since 1970. An
@@ -47,6 +48,10 @@ impl Statement {
         }
     }
 
+    pub fn is_of_key_file(&self) -> bool {
+        self.revision == 0
+    }
+
     /// Returns the lines to show, each as a label and its text.
     pub fn lines(&self, zone: &Zone, now: i64) -> [(&'static str, String); 3] {
         let (time, age) = (|secs| zone.format(secs), |secs| human_time::age(secs, now));
@@ -59,11 +64,12 @@ impl Statement {
             (None, Some(last)) => format!("as of {} ({}) or earlier", time(last), age(last)),
             (None, None) => "whose time is not known".to_owned(),
         };
-        [
-            ("Selection", self.selection.clone()),
-            ("Target", format!("revision {}, {when}", self.revision)),
-            ("Source", self.source.clone()),
-        ]
+        let target = if self.is_of_key_file() {
+            "the keys of the file".to_owned()
+        } else {
+            format!("revision {}, {when}", self.revision)
+        };
+        [("Selection", self.selection.clone()), ("Target", target), ("Source", self.source.clone())]
     }
 }
 

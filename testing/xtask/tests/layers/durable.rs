@@ -24,7 +24,7 @@ const NAMING: [&str; 10] = [
 ];
 
 /// The modules that may do so, each with the reason.
-const EXCEPTIONS: [(&str, &str); 17] = [
+const EXCEPTIONS: [(&str, &str); 18] = [
     ("archiver::times", "a crash may lose the last times"),
     ("bucket", "`object_store` syncs objects, and this module their directories"),
     ("data_dir::removal", "`NewDir` is temporary, or holds a log that syncs it"),
@@ -34,6 +34,7 @@ const EXCEPTIONS: [(&str, &str); 17] = [
     ("disk", "it has these functions"),
     ("etcd::flags::page", "it is a test that updates the manual"),
     ("etcdctl::run::doctor::bundle", "a report can be made again"),
+    ("etcdctl::run::edit", "the draft is temporary, and the editor replaces it"),
     ("etcdctl::run::shell", "manual pages can be made again"),
     ("etcdutl::database", "the copy of standard input is temporary"),
     ("etcdutl", "its root only writes manual pages"),

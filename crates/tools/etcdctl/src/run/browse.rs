@@ -2,35 +2,109 @@
 
 mod quotas;
 
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+
+use bytes::Bytes;
+use memchr::memmem::Finder;
 use proto::etcdserverpb::RangeResponse;
 use proto::mvccpb::KeyValue;
-use undo::Selection;
+use undo::{Form, KeyState, Moment, Selection, Source};
 
 use super::context::{self, Context, bytes, one_argument};
-use super::moments;
-use super::pages::Pages;
-use crate::arguments::{Du, Ls, Tree};
+use super::moments::{self, Responses};
+use super::{permissions, split_time};
+use crate::arguments::{Du, Ls, Past, Tree};
 use crate::failure::Failure;
 use crate::key_tree::{KeyTree, printable};
 use crate::output::{Output, size};
-use crate::ranges;
 use quotas::Quotas;
 
 pub async fn ls(context: &Context, ls: &Ls) -> Result<(), Failure> {
-    let selection = Selection::prefix(&prefix(&ls.words)?);
-    let mut pages = moments::state(context, &selection, &ls.past, ls.rev).await?.pages(!ls.long);
+    let selection = listed(ls)?;
+    let text = ls.contains.as_ref().map(bytes);
+    let finder = text.as_ref().map(Finder::new);
+    let responses = if finder.is_some() { Responses::Pages } else { Responses::AnySize };
     let mut whole = RangeResponse::default();
-    while let Some(page) = pages.next().await? {
-        if context.is_simple() {
-            let lines = page.kvs.iter().map(|pair| line(pair, ls.long, context.style.hex));
-            context::print(lines.collect::<String>())?;
-        } else {
+    for state in readable_states(context, &selection, &ls.past, ls.rev, responses).await? {
+        let mut pages = state.pages(!ls.long && finder.is_none());
+        while let Some(mut page) = pages.next().await? {
+            page.kvs.retain(|pair| finder.as_ref().is_none_or(|it| it.find(&pair.value).is_some()));
             whole.header = page.header;
             whole.count += page.kvs.len() as i64;
-            whole.kvs.extend(page.kvs);
+            if context.is_simple() {
+                let lines = page.kvs.iter().map(|pair| line(pair, ls.long, context.style.hex));
+                context::print(lines.collect::<String>())?;
+            } else {
+                whole.kvs.extend(page.kvs.into_iter().map(|pair| detached(pair, ls.long)));
+            }
         }
     }
+
+    if whole.count == 0 {
+        explain_no_keys(ls, &selection);
+    }
     if context.is_simple() { Ok(()) } else { context.show(&Output::Get(whole)) }
+}
+
+/// Selects keys as `history` does, except that the argument is a prefix by default, and may be missing.
+fn listed(ls: &Ls) -> Result<Selection, Failure> {
+    split_time::refuse(&[("at", &ls.past.at)], &ls.keys.words, false)?;
+    let mut keys = ls.keys.clone();
+    if keys.need_words() {
+        keys.words = vec![OsString::from_vec(prefix(&keys.words)?)];
+        keys.prefix |= !keys.from_key;
+    }
+    moments::selection("ls", &keys)
+}
+
+/// Opens the parts of `selection` that the user may read, all at one revision.
+async fn readable_states(
+    context: &Context,
+    selection: &Selection,
+    past: &Past,
+    revision: i64,
+    responses: Responses,
+) -> Result<Vec<KeyState>, Failure> {
+    let (source, mut moment) = moments::source_and_moment(context, past, revision, responses).await?;
+    let mut parts = vec![selection.clone()];
+    if let Source::Cluster(client) = &source {
+        let user = permissions::user_name(context);
+        parts = permissions::readable_parts(client, user.as_deref(), selection).await?;
+    }
+    if !parts.iter().any(|part| part.has_range_of(selection)) {
+        eprintln!("Only the keys that the user may read are listed.");
+    }
+
+    let mut states = Vec::new();
+    for part in parts {
+        let state = moments::announced(&source, &part, moment).await?;
+        moment = Moment::Revision(state.revision);
+        states.push(state);
+    }
+    Ok(states)
+}
+
+/// Copies what is printed of `pair`. The original shares the memory of its whole page.
+fn detached(pair: KeyValue, with_value: bool) -> KeyValue {
+    let value = if with_value { Bytes::copy_from_slice(&pair.value) } else { Bytes::new() };
+    KeyValue { key: Bytes::copy_from_slice(&pair.key), value, ..pair }
+}
+
+/// Points out a likely misunderstanding of patterns.
+fn explain_no_keys(ls: &Ls, selection: &Selection) {
+    match selection.form() {
+        _ if ls.contains.is_some() => {}
+        _ if ls.keys.pattern.is_some() => {
+            eprintln!(
+                "No key matches. A pattern covers the whole key, so '*text*' finds text anywhere in it."
+            );
+        }
+        Form::Prefix(prefix) if prefix.contains(&b'*') => {
+            eprintln!("No key has this prefix.{}", moments::other_selection(selection));
+        }
+        _ => {}
+    }
 }
 
 fn line(pair: &KeyValue, long: bool, in_hex: bool) -> String {
@@ -48,7 +122,7 @@ fn line(pair: &KeyValue, long: bool, in_hex: bool) -> String {
 }
 
 /// Returns the prefix argument. Without one, returns the empty prefix, which selects all keys.
-fn prefix(words: &[std::ffi::OsString]) -> Result<Vec<u8>, Failure> {
+fn prefix(words: &[OsString]) -> Result<Vec<u8>, Failure> {
     match words {
         [] => Ok(Vec::new()),
         words => Ok(bytes(one_argument(words, "at most one argument is taken, a prefix")?)),
@@ -57,12 +131,14 @@ fn prefix(words: &[std::ffi::OsString]) -> Result<Vec<u8>, Failure> {
 
 pub async fn tree(context: &Context, tree: &Tree) -> Result<(), Failure> {
     let prefix = prefix(&tree.words)?;
-    let state = moments::state(context, &Selection::prefix(&prefix), &tree.past, tree.rev).await?;
     let mut root = KeyTree::new(&prefix, tree.depth.max(0) as usize);
-    let mut pages = state.pages(true);
-    while let Some(page) = pages.next().await? {
-        for pair in page.kvs {
-            root.add(&pair.key, tree.separator.as_bytes(), pair.key.len() as u64);
+    let selection = Selection::prefix(&prefix);
+    for state in readable_states(context, &selection, &tree.past, tree.rev, Responses::AnySize).await? {
+        let mut pages = state.pages(true);
+        while let Some(page) = pages.next().await? {
+            for pair in page.kvs {
+                root.add(&pair.key, tree.separator.as_bytes(), pair.key.len() as u64);
+            }
         }
     }
     context.show(&Output::Tree(root))
@@ -74,7 +150,8 @@ pub async fn du(context: &Context, du: &Du) -> Result<(), Failure> {
     let mut root = KeyTree::new(&prefix, du.depth.max(1) as usize);
     let mut quotas = Quotas::request(context, &client, &prefix).await;
 
-    let mut pages = Pages::new(&client, ranges::under(&prefix), 0, false);
+    let state = KeyState::open(&Source::Cluster(client), &Selection::prefix(&prefix), Moment::Latest).await?;
+    let mut pages = state.pages(false);
     while let Some(page) = pages.next().await? {
         for pair in page.kvs {
             let bytes = (pair.key.len() + pair.value.len()) as u64;

@@ -9,7 +9,6 @@ mod history;
 mod keys;
 mod lost;
 mod overview;
-mod permissions;
 mod undo;
 
 use std::convert::Infallible;
@@ -36,6 +35,7 @@ use tokio::sync::{Mutex, OnceCell};
 
 use super::context::{self, Context, no_arguments};
 use super::interrupt::Signals;
+use super::permissions;
 use crate::arguments;
 use crate::failure::{ExitReason, Failure};
 use entrance::Entrance;

@@ -15,6 +15,9 @@ use crate::parse::{GivenFlags, HELP, variable_of};
 use crate::run::connection::{self, Wait};
 use crate::run::{prompt, shell, srv};
 
+/// Twice the largest value that etcd recommends to allow with `--max-request-bytes`.
+const PAGE_BYTES_MAX: usize = 20 << 20;
+
 pub struct Context {
     pub global: Global,
     pub style: Style,
@@ -104,11 +107,25 @@ impl Context {
     /// Like [`connect`](Self::connect), but only the server limits the size of requests, unless
     /// `--max-request-bytes` is given.
     pub async fn connect_for_any_size(&self) -> Result<Client, Failure> {
+        Ok(self.open(self.config_for_any_size().await?, Duration::ZERO).await?.requiring_leader())
+    }
+
+    /// Like [`connect_for_any_size`](Self::connect_for_any_size), for a command that reads only in pages. A
+    /// page that turns out too large is refused before it takes memory, and is then read in smaller ones.
+    pub async fn connect_for_pages(&self) -> Result<Client, Failure> {
+        let mut config = self.config_for_any_size().await?;
+        if self.global.max_recv_bytes <= 0 {
+            config.max_receive_bytes = PAGE_BYTES_MAX;
+        }
+        Ok(self.open(config, Duration::ZERO).await?.requiring_leader())
+    }
+
+    async fn config_for_any_size(&self) -> Result<Config, Failure> {
         let mut config = self.config(self.endpoints().await?, true, &self.credentials())?;
         if self.global.max_request_bytes <= 0 {
             config.max_send_bytes = i32::MAX as usize;
         }
-        Ok(self.open(config, Duration::ZERO).await?.requiring_leader())
+        Ok(config)
     }
 
     /// Like [`connect`](Self::connect), but for calls that need no leader or can wait for one.
@@ -247,6 +264,12 @@ impl Context {
 
     pub fn user(&self) -> Result<Option<User>, Failure> {
         self.credentials().user()
+    }
+
+    /// Whether `--user` lacks a password, so that connecting prompts for one.
+    pub fn needs_password(&self) -> bool {
+        let Global { auth_jwt_token, user, password, .. } = &self.global;
+        auth_jwt_token.is_empty() && !user.is_empty() && !user.contains(':') && password.is_empty()
     }
 
     /// Reads the password now if it has to come from a pipe, and omits the prompt, which would go to standard

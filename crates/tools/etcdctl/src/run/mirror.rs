@@ -15,9 +15,9 @@ use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
 use tokio::time::{Instant, interval_at};
 use types::ErrorKind;
+use undo::{KeyState, Selection};
 
 use super::context::{self, Context, Credentials, one_argument, text};
-use super::pages::Pages;
 use crate::advice;
 use crate::arguments::MakeMirror;
 use crate::failure::Failure;
@@ -104,12 +104,12 @@ impl Mirror {
     /// Copies all current keys, and returns the revision at which they were read.
     async fn copy_current_keys(&mut self) -> Result<i64, Failure> {
         let range = ranges::under(&self.prefix);
-        let count = RangeRequest { count_only: true, ..range.clone().into() };
+        let count = RangeRequest { count_only: true, ..range.into() };
         let counted = self.source.range(count).await?;
         let revision = counted.header.unwrap_or_default().revision;
         let mut progress = Progress::new("copying", Unit::Keys, counted.count.max(0) as u64);
-        let source = self.source.clone();
-        let mut pages = Pages::new(&source, range, revision, false);
+        let mut pages =
+            KeyState::in_cluster(&self.source, &Selection::prefix(&self.prefix), revision).pages(false);
         while let Some(page) = pages.next().await? {
             let ops: Vec<_> = page.kvs.into_iter().map(|pair| self.put(pair)).collect();
             for group in split_into_txns(ops, self.ops_max) {

@@ -1,4 +1,4 @@
-//! Shared code of `history`, `diff` and `undo`: parses their flags, and formats the names of keys.
+//! Shared code of the commands that read earlier keys: parses their flags, and formats the names of keys.
 
 use std::time::SystemTime;
 
@@ -116,19 +116,47 @@ pub fn check_archive_flags(past: &Past, other_place: Option<&str>) -> Result<(),
     }
 }
 
-/// Opens the state of the keys that `get`, `ls` or `tree` reads, as selected by `--at`, `--rev` and `--from`.
+/// Opens the state of the keys that `get` reads, as selected by `--at`, `--rev` and `--from`.
 pub async fn state(
     context: &Context,
     selection: &Selection,
     past: &Past,
     revision: i64,
 ) -> Result<KeyState, Failure> {
+    let (source, moment) = source_and_moment(context, past, revision, Responses::AnySize).await?;
+    announced(&source, selection, moment).await
+}
+
+/// How large the responses of a cluster may be.
+#[derive(Clone, Copy)]
+pub enum Responses {
+    AnySize,
+    /// See [`Context::connect_for_pages`].
+    Pages,
+}
+
+/// Returns what `--at`, `--rev` and `--from` select.
+pub async fn source_and_moment(
+    context: &Context,
+    past: &Past,
+    revision: i64,
+    responses: Responses,
+) -> Result<(Source, Moment), Failure> {
     check_archive_flags(past, None)?;
     let moment = moment("", past.at.as_deref(), revision)?.unwrap_or_default();
-    let source = source(context, past.from.as_deref(), past).await?;
-    let state = open(&source, selection, moment).await?;
+    use_temp_dir(past);
+    let source = match (past.from.as_deref(), responses) {
+        (None, Responses::Pages) => Source::Cluster(context.connect_for_pages().await?),
+        (place, _) => source(context, place, past).await?,
+    };
+    Ok((source, moment))
+}
+
+/// Like [`open`], but also says which revision a time stands for.
+pub async fn announced(source: &Source, selection: &Selection, moment: Moment) -> Result<KeyState, Failure> {
+    let state = open(source, selection, moment).await?;
     if let Moment::Time(_) = moment {
-        eprintln!("Reading {}.", describe(&state, &source, moment));
+        eprintln!("Reading {}.", describe(&state, source, moment));
     }
     Ok(state)
 }
@@ -192,7 +220,7 @@ pub fn describe(state: &KeyState, source: &Source, moment: Moment) -> String {
 
 /// Formats a key for display. A Kubernetes object is shown by its kind and name instead.
 pub fn label(key: &[u8], object: Option<&str>, in_hex: bool) -> String {
-    undo::harmless(&printable(object.filter(|_| !in_hex).map_or(key, str::as_bytes), in_hex))
+    printable(object.filter(|_| !in_hex).map_or(key, str::as_bytes), in_hex)
 }
 
 /// For a selection that matches no keys, returns a hint about what the user may have meant. The hint begins
@@ -235,6 +263,9 @@ impl From<Error> for Failure {
             Error::OnlyDeletes(_) => "Check that --from is of this cluster. `etcdctl del` deletes \
                 keys."
                 .into(),
+            Error::FileWithoutKeys => {
+                "Check the prefix that was exported. `etcdctl del --prefix` deletes keys.".into()
+            }
             Error::UnclearRange { .. } => "If that is meant, add --range.".into(),
             Error::Denied(_) => "Select only keys that the user may write, or use another --user.".into(),
             Error::NoSpace => "The store is full. A compaction destroys the history that an undo reads, so \

@@ -1,7 +1,7 @@
 //! Prompts for passwords and confirmations.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufRead, ErrorKind, IsTerminal, Read, Write};
+use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 
 use rustix::process::{Signal, getpid, kill_process};
@@ -72,9 +72,31 @@ fn read_line(terminal: &mut File) -> io::Result<Vec<u8>> {
 
 /// Prints a question to standard error, and returns whether the user answers `y` or `yes`.
 pub fn confirm(question: &str) -> io::Result<bool> {
+    ask(question, io::stdin().lock())
+}
+
+/// Like [`confirm`], for a command whose standard input has other data.
+pub fn confirm_at_terminal(question: &str) -> io::Result<bool> {
+    ask(question, BufReader::new(terminal()?))
+}
+
+/// Runs `confirm` on another thread, so that this thread can keep the connection alive.
+pub async fn confirm_in_background(
+    question: String,
+    confirm: fn(&str) -> io::Result<bool>,
+) -> io::Result<bool> {
+    tasks::run_blocking(move || confirm(&question)).await.unwrap_or(Ok(false))
+}
+
+/// Opens the controlling terminal for reading.
+pub fn terminal() -> io::Result<File> {
+    File::open("/dev/tty")
+}
+
+fn ask(question: &str, mut input: impl BufRead) -> io::Result<bool> {
     eprint!("{question} [y/N] ");
     io::stderr().flush()?;
     let mut line = String::new();
-    io::stdin().lock().read_line(&mut line)?;
+    input.read_line(&mut line)?;
     Ok(matches!(line.trim().to_lowercase().as_str(), "y" | "yes"))
 }

@@ -2,6 +2,7 @@
 
 mod connection;
 mod doctor;
+mod key_files;
 mod kubernetes;
 mod member_set;
 mod moments;

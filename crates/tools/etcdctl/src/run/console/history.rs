@@ -13,15 +13,13 @@
 use std::time::SystemTime;
 
 use client::Client;
-use console_page::{Query, base64, ranges_under};
+use console_page::{Query, base64};
 use human_time::Zone;
 use serde_json::{Value, json};
-use types::ErrorKind;
 use undo::kubernetes::{self, Namespace, object_name};
 use undo::{Change, Diff, Form, KeyState, Moment, Period, Secrets, Selection, Source, unified_diff};
 
-use super::keys::on_wire;
-use super::permissions::readable;
+use super::permissions;
 use crate::failure::Failure;
 use crate::run::moments::present;
 
@@ -59,14 +57,10 @@ pub async fn readable_parts(
     user: Option<&str>,
     selection: Selection,
 ) -> Result<Vec<Selection>, Failure> {
-    let Form::Prefix(prefix) = selection.form() else {
-        return Ok(vec![selection]);
-    };
-    let ranges = ranges_under(prefix, &readable(client, user, prefix).await?);
-    if ranges.is_empty() {
-        return Err(ErrorKind::PermissionDenied.into());
+    match selection.form() {
+        Form::Prefix(_) => permissions::readable_parts(client, user, &selection).await,
+        _ => Ok(vec![selection]),
     }
-    Ok(ranges.iter().map(on_wire).map(|range| Selection::range(range.key, range.range_end)).collect())
 }
 
 pub fn zone(query: &Query) -> Result<Zone, Failure> {

@@ -119,7 +119,7 @@ impl Undo {
         let (id, last) = &mut *self.plans.borrow_mut();
         let plan = last.take_if(|_| *id == query.number("plan")).ok_or_else(outdated)?;
         if plan.is_refused {
-            return Err(crate::run::undo::refused_take_back());
+            return Err(crate::run::plans::refused_take_back(&plan));
         }
         let file = plan.save(None)?;
         self.report.replace(UndoState {

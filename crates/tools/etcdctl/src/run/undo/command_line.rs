@@ -1,4 +1,4 @@
-//! Builds the follow-up commands that `undo` prints, quoted for a shell.
+//! Builds the follow-up commands that `undo` and `apply` print, quoted for a shell.
 //!
 //! The commands use revisions, because a relative time such as `10m ago` changes its meaning. They omit
 //! `--yes`, so that each command shows its plan before writing.
@@ -6,7 +6,7 @@
 use std::os::unix::ffi::OsStrExt;
 use std::time::SystemTime;
 
-use types::print::without_user;
+use types::print::{is_invisible, without_user};
 use undo::{Alternative, Form, PlanFile, Scope, Selection};
 
 use crate::arguments::Undo;
@@ -63,8 +63,8 @@ impl Commands<'_> {
     }
 
     fn with_selection(&self, selection: &Selection, mut words: Vec<String>) -> String {
-        let Undo { keys, allow, .. } = self.undo;
-        words.extend(allow.iter().map(|allow| flag("allow", allow.name())));
+        let Undo { keys, plan, .. } = self.undo;
+        words.extend(plan.allow.iter().map(|allow| flag("allow", allow.name())));
         if keys.kubernetes_prefix != undo::kubernetes::DEFAULT_PREFIX {
             words.push(flag("kubernetes-prefix", &keys.kubernetes_prefix));
         }
@@ -82,22 +82,27 @@ impl Commands<'_> {
             words.push("--".into());
         }
         words.extend(keys.into_iter().map(quote));
-        command(self.context, words)
+        command(self.context, "undo", words)
     }
 }
 
 pub fn continued(context: &Context, file: &PlanFile) -> String {
-    command(context, vec![flag("continue", file.path().as_os_str().as_bytes())])
+    with_plan(context, "undo", "continue", file)
 }
 
 pub fn taken_back(context: &Context, file: &PlanFile) -> String {
-    command(context, vec![flag("take-back", file.path().as_os_str().as_bytes())])
+    with_plan(context, "undo", "take-back", file)
 }
 
-fn command(context: &Context, arguments: Vec<String>) -> String {
+/// Returns the command `name`, with `file` as the value of its flag `action`.
+pub fn with_plan(context: &Context, name: &str, action: &str, file: &PlanFile) -> String {
+    command(context, name, vec![flag(action, file.path().as_os_str().as_bytes())])
+}
+
+fn command(context: &Context, name: &str, arguments: Vec<String>) -> String {
     let mut words = vec!["etcdctl".to_owned()];
     words.extend(context.connection_flags().iter().map(|flag| quote(flag.as_bytes())));
-    words.push("undo".into());
+    words.push(name.into());
     words.extend(arguments);
     words.join(" ")
 }
@@ -111,7 +116,7 @@ fn quote(word: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/._-=:,+@".contains(byte);
     match str::from_utf8(word) {
         Ok(text) if !word.is_empty() && word.iter().all(is_plain) => text.to_owned(),
-        Ok(text) if !text.chars().any(char::is_control) => format!("'{}'", text.replace('\'', r"'\''")),
+        Ok(text) if !text.contains(is_invisible) => format!("'{}'", text.replace('\'', r"'\''")),
         _ => {
             let escaped = word.iter().map(|byte| {
                 if is_plain(byte) { char::from(*byte).to_string() } else { format!("\\{byte:03o}") }

@@ -1,33 +1,42 @@
-//! Prints the plan of an undo and its result.
+//! Prints a plan and its result.
 
 use std::time::SystemTime;
 
 use human_time::Zone;
-use undo::{Action, Note, PlanFile, PlanSummary, Reason, Selection, Step, UndoPlan};
+use undo::{Action, Note, PlanFile, PlanSummary, Reason, Secrets, Selection, Step, UndoPlan};
 
-use super::command_line::{self, Commands};
 use crate::failure::Failure;
 use crate::output::{Value, count, int, map, text, uint};
+use crate::run::context::Context;
+use crate::run::diff;
 use crate::run::document::{Buffered, Document};
 use crate::run::moments::label;
+use crate::run::undo::command_line::{Commands, with_plan};
 
-/// The maximum number of writes that are listed before the confirmation prompt. `--dry-run` lists all.
+/// The maximum number of writes that are listed before the confirmation prompt, and of lines that are shown
+/// for one of them. `--dry-run` lists all.
 const LISTED_WRITES_MAX: u64 = 200;
+const LISTED_LINES_MAX: usize = 40;
 
-pub struct UndoReport<'a> {
+pub struct Report<'a> {
+    context: &'a Context,
     /// `None` for the format `simple`.
     document: Option<Document>,
     out: Buffered,
-    commands: &'a Commands<'a>,
+    shows_changed_lines: bool,
+    /// For a new undo, its keys, and the means to suggest related undos.
+    undo: Option<(&'a Commands<'a>, &'a Selection)>,
 }
 
-impl<'a> UndoReport<'a> {
-    pub fn new(commands: &'a Commands<'a>) -> Result<Self, Failure> {
-        Ok(UndoReport {
-            document: Document::new(commands.context.style, "steps")?,
-            out: Buffered::default(),
-            commands,
-        })
+impl<'a> Report<'a> {
+    /// Prints nothing yet.
+    pub fn new(
+        context: &'a Context,
+        shows_changed_lines: bool,
+        undo: Option<(&'a Commands<'a>, &'a Selection)>,
+    ) -> Result<Self, Failure> {
+        let document = Document::new(context.style, "steps")?;
+        Ok(Report { context, document, out: Buffered::default(), shows_changed_lines, undo })
     }
 
     /// Prints the plan. The description and summary come after the steps, so that both are still on the
@@ -39,7 +48,8 @@ impl<'a> UndoReport<'a> {
             let step = step?;
             writes += u64::from(step.reason.is_none());
             if lists_all || step.reason.is_some() || writes <= LISTED_WRITES_MAX {
-                self.step(&step)?;
+                self.step(plan, &step)?;
+                self.changed_lines(&step, if lists_all { usize::MAX } else { LISTED_LINES_MAX })?;
             }
         }
         if self.document.is_some() {
@@ -54,13 +64,30 @@ impl<'a> UndoReport<'a> {
         }
         self.out.write(summary(plan))?;
         for note in &plan.notes {
-            let offer = note.alternative.as_ref().map(|it| format!("  {}\n", self.commands.offer(it)));
+            let offer = note.alternative.as_ref().zip(self.undo);
+            let offer = offer.map(|(other, (commands, _))| format!("  {}\n", commands.offer(other)));
             self.out.write(format!("Note: {}\n{}", note.text, offer.unwrap_or_default()))?;
         }
         self.out.flush()
     }
 
-    pub fn step(&mut self, step: &Step) -> Result<(), Failure> {
+    /// Shows how an update changes the value.
+    fn changed_lines(&mut self, step: &Step, lines_max: usize) -> Result<(), Failure> {
+        let is_shown = self.shows_changed_lines && self.document.is_none() && step.reason.is_none();
+        let Some((old, new)) = step.found.as_ref().zip(step.wanted.as_ref()).filter(|_| is_shown) else {
+            return Ok(());
+        };
+        let text =
+            diff::of_values(&step.key, [&old.value, &new.value], Secrets::Masked, self.context.style.hex);
+        let mut lines = text.split_inclusive('\n');
+        self.out.write(String::from_iter(lines.by_ref().take(lines_max)))?;
+        match lines.count() as u64 {
+            0 => Ok(()),
+            rest => self.out.write(format!("... and {}, which --dry-run shows\n", count(rest, "more line"))),
+        }
+    }
+
+    pub fn step(&mut self, plan: &UndoPlan, step: &Step) -> Result<(), Failure> {
         let action = match step.action() {
             Action::Create => "create",
             Action::Update => "update",
@@ -72,11 +99,11 @@ impl<'a> UndoReport<'a> {
                 Some(reason @ Reason::SharedLease) => {
                     format!(" ({}; lease {:x})", reason.text(), step.lease())
                 }
-                Some(reason) => format!(" ({})", reason.text()),
+                Some(reason) => format!(" ({})", worded(reason.text(), plan)),
                 None if step.lease() != 0 => format!(" (lease {:x})", step.lease()),
                 None => String::new(),
             };
-            let label = label(&step.key, step.object().as_deref(), self.commands.context.style.hex);
+            let label = label(&step.key, step.object().as_deref(), self.context.style.hex);
             return self.out.write(format!("{action:<7} {label}{remark}\n"));
         };
         let mut fields = vec![text("action", action), ("key", Value::Bytes(step.key.clone()))];
@@ -89,20 +116,21 @@ impl<'a> UndoReport<'a> {
     pub fn finish(
         mut self,
         plan: &UndoPlan,
-        selection: Option<&Selection>,
         done: undo::UndoProgress,
         file: Option<&PlanFile>,
     ) -> Result<(), Failure> {
         let written = file.filter(|_| done.written > 0 || done.is_in_doubt);
-        let reverse = written.map(|file| command_line::taken_back(self.commands.context, file));
+        let reverse = written.map(|file| with_plan(self.context, plan.command(), "take-back", file));
         if let Some(document) = self.document {
             let note = |note: &Note| {
                 let mut fields = vec![text("kind", note.kind), text("text", &note.text)];
-                fields.extend(note.alternative.as_ref().map(|it| text("command", self.commands.of(it))));
+                let offer = note.alternative.as_ref().zip(self.undo);
+                fields.extend(offer.map(|(other, (commands, _))| text("command", commands.of(other))));
                 map(fields)
             };
-            let mut fields = vec![
-                int("target_revision", plan.statement().revision),
+            let target = Some(plan.statement()).filter(|it| !it.is_of_key_file());
+            let mut fields = Vec::from_iter(target.map(|it| int("target_revision", it.revision)));
+            fields.extend([
                 int("plan_revision", plan.revision()),
                 uint("create", plan.summary.create),
                 uint("update", plan.summary.update),
@@ -110,9 +138,9 @@ impl<'a> UndoReport<'a> {
                 uint("skip", plan.summary.left_out() + done.left_out),
                 ("atomic", Value::Bool(plan.is_atomic && done.transactions <= 1)),
                 uint("written", done.written),
-            ];
+            ]);
             let before = done.revision_before.unwrap_or(plan.revision());
-            let reverted = written.and(selection).map(|it| self.commands.reverted(it, before));
+            let reverted = written.and(self.undo).map(|(commands, keys)| commands.reverted(keys, before));
             fields.extend(reverted.map(|command| text("undo_command", command)));
             let texts = statement(plan).map(|(_, line)| Value::Text(line));
             fields.extend(["selection", "target", "source"].into_iter().zip(texts));
@@ -135,21 +163,27 @@ fn statement(plan: &UndoPlan) -> [(&'static str, String); 3] {
     plan.statement().lines(&Zone::local(), human_time::secs(SystemTime::now()))
 }
 
+/// Makes the text of a reason or an allowance name the command that has made the plan.
+fn worded(text: &str, plan: &UndoPlan) -> String {
+    text.replace("the undo", &format!("the {}", plan.command()))
+}
+
 fn summary(plan: &UndoPlan) -> String {
     let PlanSummary { create, update, delete, reasons, recreated } = &plan.summary;
     let revision = plan.statement().revision;
-    let mut text = match plan.summary.writes() {
-        0 => format!("Nothing to write to go back to revision {revision}"),
-        _ => {
-            format!("Back to revision {revision}: {create} to create, {update} to update, {delete} to delete")
-        }
+    let counts = format!("{create} to create, {update} to update, {delete} to delete");
+    let mut text = match (plan.summary.writes(), plan.statement().is_of_key_file()) {
+        (0, true) => "Nothing to write".to_owned(),
+        (0, false) => format!("Nothing to write to go back to revision {revision}"),
+        (_, true) => counts,
+        (_, false) => format!("Back to revision {revision}: {counts}"),
     };
     if !reasons.is_empty() {
         text += &format!(", {} skipped", plan.summary.left_out());
     }
     text += ".\n";
     for allow in reasons.keys().filter_map(|reason| reason.overridden_by()) {
-        text += &format!("--allow={} {}.\n", allow.name(), allow.text());
+        text += &format!("--allow={} {}.\n", allow.name(), worded(allow.text(), plan));
     }
     if *recreated > 0 {
         let objects = count(*recreated, "object");

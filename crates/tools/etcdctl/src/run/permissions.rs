@@ -2,11 +2,13 @@
 //! checks the permissions of each call.
 
 use client::{Client, User};
+use console_page::ranges_under;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb::{AuthRoleGetRequest, AuthUserGetRequest, RangeRequest};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use types::{ErrorKind, KeyRange};
+use undo::Selection;
 
 use crate::failure::Failure;
 use crate::ranges;
@@ -37,6 +39,10 @@ pub async fn readable(client: &Client, user: Option<&str>, prefix: &[u8]) -> Res
     };
     let denied = match client.range(probe).await {
         Err(error) if error.kind() == Some(ErrorKind::PermissionDenied) => error,
+        // The next call would only wait for its timeout again.
+        Err(error) if error.is_transient() || matches!(error, client::Error::Deadline(_)) => {
+            return Err(error.into());
+        }
         _ => return Ok(vec![KeyRange::All]),
     };
     let Some(name) = user else {
@@ -51,4 +57,19 @@ pub async fn readable(client: &Client, user: Option<&str>, prefix: &[u8]) -> Res
         readable.extend(to_read.map(|permission| KeyRange::from_wire(permission.key, permission.range_end)));
     }
     Ok(readable)
+}
+
+/// Returns the parts of `selection` that the user may read, in key order. Fails if there are none.
+pub async fn readable_parts(
+    client: &Client,
+    user: Option<&str>,
+    selection: &Selection,
+) -> Result<Vec<Selection>, Failure> {
+    let prefix = selection.common_prefix();
+    let ranges = ranges_under(prefix, &readable(client, user, prefix).await?);
+    let parts = Vec::from_iter(ranges.iter().filter_map(|range| selection.within(range)));
+    if parts.is_empty() {
+        return Err(ErrorKind::PermissionDenied.into());
+    }
+    Ok(parts)
 }

@@ -1,0 +1,183 @@
+//! What `undo` and `apply` do with a plan: they show it, ask for confirmation, save it, and execute it.
+
+mod report;
+
+use cli::progress::{Progress, Unit};
+use client::Client;
+use undo::{Allow, Execution, PlanFile, Reason, Selection, UndoPlan, UndoProgress};
+
+use super::context::Context;
+use super::interrupt::interruptible;
+use super::undo::command_line::{Commands, with_plan};
+use super::{moments, prompt};
+use crate::arguments::PlanFlags;
+use crate::failure::{ExitReason, Failure};
+use crate::output::count;
+use report::Report;
+
+/// How a command wants its plan to be handled.
+pub struct Job<'a> {
+    pub context: &'a Context,
+    /// `undo` or `apply`.
+    pub command: &'static str,
+    pub flags: &'a PlanFlags,
+    pub is_dry_run: bool,
+    /// Whether the command has succeeded if nobody reads the rest of its output.
+    pub may_stop_early: bool,
+    pub shows_changed_lines: bool,
+    /// Whether standard input has other data, so that the answer must come from the terminal.
+    pub is_input_used: bool,
+    /// For a new undo, its keys, and the means to suggest related undos.
+    pub undo: Option<(&'a Commands<'a>, &'a Selection)>,
+}
+
+impl Job<'_> {
+    /// Rejects an output format that can't show the plan, or can't be combined with a question.
+    pub fn check_format(&self) -> Result<(), Failure> {
+        self.report()?;
+        if !(self.context.is_simple() || self.is_dry_run || self.flags.yes) {
+            return Err(Failure::arguments("this output format needs --dry-run or --yes"));
+        }
+        Ok(())
+    }
+
+    pub async fn carry_out(&self, client: &Client, plan: &UndoPlan) -> Result<(), Failure> {
+        moments::warn(plan.warning.as_deref());
+        let mut report = self.report()?;
+        report.plan(plan, self.is_dry_run).map_err(|failure| self.unfinished(failure))?;
+
+        if self.is_dry_run || plan.summary.writes() == 0 || plan.is_refused {
+            let file = self.flags.plan_file.as_deref().map(|path| plan.save(Some(path))).transpose()?;
+            let finished = report.finish(plan, UndoProgress::default(), file.as_ref());
+            finished.map_err(|failure| self.unfinished(failure))?;
+            return match plan.summary.conflicts() {
+                _ if self.is_dry_run => Ok(()),
+                0 => Ok(()),
+                _ if plan.is_refused => Err(refused_take_back(plan)),
+                conflicts => Err(not_written(conflicts)),
+            };
+        }
+
+        let confirm = if self.is_input_used { prompt::confirm_at_terminal } else { prompt::confirm };
+        if !self.flags.yes && !prompt::confirm_in_background("Continue?".into(), confirm).await? {
+            let declined = Failure::new(ExitReason::Interrupted, "nothing was changed");
+            return Err(declined.advice("--yes skips the question."));
+        }
+        self.write(client, plan, report).await
+    }
+
+    async fn write(&self, client: &Client, plan: &UndoPlan, mut report: Report<'_>) -> Result<(), Failure> {
+        let file = plan.save(self.flags.plan_file.as_deref())?;
+        // Print the plan file's path before writing any key, so that the user has the path even if the
+        // process is killed.
+        eprintln!("The plan, with the old and the new values, is kept in {}", file.path().display());
+
+        let mut execution = plan.execute(client, file.clone());
+        let mut reasons = Vec::new();
+        let done = interruptible(execute(&mut execution, plan, &mut report, &mut reasons)).await;
+        let progress = execution.progress();
+        let reported = report.finish(plan, progress, Some(&file));
+
+        let continued = with_plan(self.context, plan.command(), "continue", &file);
+        if let Err(failure) = done {
+            let state = if progress.written > 0 || progress.is_in_doubt {
+                format!("The {} is not complete. To continue it:", plan.command())
+            } else {
+                "Nothing was written. To try again:".to_owned()
+            };
+            let advice = Vec::from_iter(failure.advice.iter().cloned().chain([state, continued]));
+            return Err(self.unfinished(failure).advice(advice.join("\n  ")));
+        }
+        match reasons.len() as u64 + plan.summary.conflicts() {
+            0 => reported,
+            missing => {
+                Err(Failure { advice: self.advice(plan, &reasons, continued), ..not_written(missing) })
+            }
+        }
+    }
+
+    /// Says how to write the keys that were left out for `reasons`. `continued` continues the plan.
+    fn advice(&self, plan: &UndoPlan, reasons: &[Reason], continued: String) -> Option<String> {
+        let mut advice = Vec::new();
+        if reasons.contains(&Reason::TooLarge) {
+            advice.push(
+                "The server's --max-request-bytes limits a request, and so does etcdctl's if it is set. \
+                 Raise it, and continue:"
+                    .into(),
+            );
+            advice.push(continued);
+            advice.push(format!("--allow={} {}.", Allow::Unguarded.name(), Allow::Unguarded.text()));
+        }
+        if reasons.iter().any(|it| *it != Reason::TooLarge) {
+            if let Some((commands, selection)) = self.undo {
+                advice.push("For a new plan:".into());
+                advice.push(commands.repeated(selection, plan.statement().revision));
+            } else if plan.statement().is_of_key_file() {
+                advice.push("For a new plan, apply the file again.".into());
+            }
+        }
+        (!advice.is_empty()).then(|| advice.join("\n  "))
+    }
+
+    fn report(&self) -> Result<Report<'_>, Failure> {
+        Report::new(self.context, self.shows_changed_lines, self.undo)
+    }
+
+    /// Turns the exit status 0, which `print` returns for a closed standard output, into an error. Other
+    /// commands may simply end then, but these still have writes to make, or a check to pass.
+    fn unfinished(&self, failure: Failure) -> Failure {
+        if failure.status != 0 || self.may_stop_early {
+            return failure;
+        }
+        let text = format!("the {} has stopped because standard output is closed", self.command);
+        Failure::new(ExitReason::Interrupted, text)
+    }
+}
+
+/// Makes the plan that `--continue` or `--take-back` asks for.
+pub async fn saved(context: &Context, flags: &PlanFlags) -> Result<(Client, UndoPlan), Failure> {
+    if flags.continued.is_some() && (flags.take_back.is_some() || flags.plan_file.is_some()) {
+        return Err(Failure::arguments("--continue cannot be set with --take-back or --plan-file"));
+    }
+    let client = context.connect_for_any_size().await?;
+    let plan = match (&flags.continued, &flags.take_back) {
+        (Some(path), _) => PlanFile::continued(path, &client, &flags.allow).await?,
+        (None, path) => {
+            PlanFile::taken_back(&path.clone().unwrap_or_default(), &client, &flags.allow).await?
+        }
+    };
+    Ok((client, plan))
+}
+
+pub fn refused_take_back(plan: &UndoPlan) -> Failure {
+    let command = plan.command();
+    let text = format!("nothing was written, because keys have or may have changed since the {command}");
+    Failure::new(ExitReason::Interrupted, text).advice(format!(
+        "--allow=changed overwrites them. To write only the others, add --plan-file=FILE, and then run \
+         {command} --continue=FILE."
+    ))
+}
+
+fn not_written(keys: u64) -> Failure {
+    let text = format!("{} of the plan could not be written", count(keys, "key"));
+    Failure::new(ExitReason::Interrupted, text)
+}
+
+/// Executes the plan, and adds the reason for each failed write to `reasons`. A write that is skipped because
+/// a Kubernetes controller has recreated the object is not a failure.
+async fn execute(
+    execution: &mut Execution,
+    plan: &UndoPlan,
+    report: &mut Report<'_>,
+    reasons: &mut Vec<Reason>,
+) -> Result<(), Failure> {
+    let mut shown = Progress::new(format!("{}ing", plan.command()), Unit::Keys, plan.summary.writes());
+    while let Some(left_out) = execution.next().await? {
+        for step in left_out {
+            report.step(plan, &step)?;
+            reasons.extend(step.reason.filter(|reason| *reason != Reason::Recreated));
+        }
+        shown.set_done(execution.progress().written + execution.progress().left_out);
+    }
+    Ok(())
+}

@@ -1,0 +1,292 @@
+//! Reads and checks a key file. It takes YAML's events and not its values, so that no text becomes a number.
+//!
+//! Messages name lines and keys, but never values, which may be secrets.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use granit_parser::{Event, Parser, ScalarStyle, Span, StrInput};
+use types::print::{is_invisible, quoted};
+
+use super::VERSION;
+
+/// The limits of a file. It is held in memory, because its keys may be in any order.
+pub const BYTES_MAX: u64 = 256_000_000;
+pub const KEYS_MAX: usize = 2_000_000;
+
+/// What `!!` stands for.
+const YAML_TAGS: &str = "tag:yaml.org,2002:";
+
+const LAYOUT: &str = "A file has the fields version: 1, prefix, keys and end: true. The keys are indented \
+                      below their field. `etcdctl export PREFIX` prints such a file.";
+const QUOTE: &str = "Put single quotes around text that begins with punctuation, or contains ': ' or ' #'.";
+
+/// Why a file is refused.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Problem {
+    /// The line, counted from 1, unless the problem is about the whole file.
+    pub line: Option<usize>,
+    pub text: String,
+    pub advice: &'static str,
+}
+
+impl Problem {
+    fn at(line: usize, text: impl Into<String>, advice: &'static str) -> Problem {
+        Problem { line: Some(line), text: text.into(), advice }
+    }
+
+    /// Names an invisible character in `file` that may be the cause, such as a no-break space from a web
+    /// page. YAML often notices that only on the next line.
+    fn with_hidden_cause(mut self, file: &str) -> Problem {
+        let Some(line) = self.line else { return self };
+        let mut near = (1..=line).zip(file.lines()).skip(line.saturating_sub(2));
+        let hidden = |text: &str| text.chars().find(|it| is_invisible(*it) && !matches!(it, '\t' | '\r'));
+        if let Some((line, character)) = near.find_map(|(line, text)| Some((line, hidden(text)?))) {
+            self.text += &format!("; line {line} has the invisible character U+{:04X}", u32::from(character));
+        }
+        self
+    }
+}
+
+/// A complete file, in which each key is unique and begins with the prefix.
+#[derive(Debug)]
+pub struct KeyFile {
+    prefix: Vec<u8>,
+    /// The length of the prefix that the keys of `entries` have. A renaming does not change them.
+    written_prefix_bytes: usize,
+    /// Sorted by key.
+    entries: Vec<Entry>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    key: Box<[u8]>,
+    value: Box<[u8]>,
+    line: usize,
+}
+
+impl KeyFile {
+    pub fn parse(text: &str) -> Result<KeyFile, Problem> {
+        let options = granit_parser::options! { emit_comments: false };
+        let reader = Reader { text, parser: Parser::new_from_str_with_options(text, options) };
+        let (prefix, mut entries) = reader.document().map_err(|problem| problem.with_hidden_cause(text))?;
+
+        if let Some(entry) = entries.iter().find(|entry| !entry.key.starts_with(&prefix)) {
+            let text = format!("the key {} is outside the prefix {}", quoted(&entry.key), quoted(&prefix));
+            return Err(Problem::at(entry.line, text, "Write each key in full, with the prefix."));
+        }
+        entries.sort_unstable_by(|a, b| (&a.key, a.line).cmp(&(&b.key, b.line)));
+        if let Some([first, second]) = entries.windows(2).find(|pair| pair[0].key == pair[1].key) {
+            let text = format!("the key {} is already on line {}", quoted(&first.key), first.line);
+            return Err(Problem::at(second.line, text, "Remove one of the two."));
+        }
+        let file = KeyFile { written_prefix_bytes: prefix.len(), prefix, entries };
+        file.without_empty_key()
+    }
+
+    /// Replaces the prefix in all keys.
+    pub fn renamed(self, prefix: Vec<u8>) -> Result<KeyFile, Problem> {
+        KeyFile { prefix, ..self }.without_empty_key()
+    }
+
+    fn without_empty_key(self) -> Result<KeyFile, Problem> {
+        match self.entries.first() {
+            Some(first) if self.prefix.is_empty() && first.key.len() == self.written_prefix_bytes => {
+                Err(Problem::at(first.line, "the key would be empty", "A key has at least one byte."))
+            }
+            _ => Ok(self),
+        }
+    }
+
+    pub fn prefix(&self) -> &[u8] {
+        &self.prefix
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// The keys with their values, in key order.
+    pub fn into_pairs(self) -> impl Iterator<Item = (Bytes, Bytes)> + Send + Sync {
+        let KeyFile { prefix, written_prefix_bytes, entries } = self;
+        entries.into_iter().map(move |Entry { key, value, .. }| {
+            ([&prefix[..], &key[written_prefix_bytes..]].concat().into(), value.into())
+        })
+    }
+}
+
+/// What is found where a name, a key or a value is expected.
+enum Node {
+    Scalar(Vec<u8>),
+    /// Nothing is written there, as after `name:`.
+    Nothing,
+    MapStart,
+    MapEnd,
+    List,
+}
+
+struct Reader<'a> {
+    text: &'a str,
+    parser: Parser<'a, StrInput<'a>>,
+}
+
+impl<'a> Reader<'a> {
+    /// Returns the prefix and the entries.
+    fn document(mut self) -> Result<(Vec<u8>, Vec<Entry>), Problem> {
+        self.event()?;
+        if let (Event::StreamEnd, _) = self.event()? {
+            let advice = "If it comes from a pipe, the command before it has probably failed.";
+            return Err(Problem { line: None, text: "it is empty".into(), advice });
+        }
+        match self.node()? {
+            (Node::MapStart, _) => {}
+            (_, line) => return Err(Problem::at(line, "this is not a file of keys", LAYOUT)),
+        }
+
+        let (mut version, mut prefix, mut entries) = (None, None, None);
+        loop {
+            let (name, line) = match self.node()? {
+                (Node::Scalar(name), line) => (name, line),
+                (Node::MapEnd, _) => return Err(cut_short()),
+                (_, line) => return Err(Problem::at(line, "the name of a field is expected", LAYOUT)),
+            };
+            let is_repeated = match &name[..] {
+                b"version" => version.replace(self.version(line)?).is_some(),
+                b"prefix" => prefix.replace(self.value(b"prefix", line)?).is_some(),
+                b"keys" => entries.replace(self.entries()?).is_some(),
+                b"end" => break self.end(line)?,
+                _ => return Err(Problem::at(line, format!("{} is not a field", quoted(&name)), LAYOUT)),
+            };
+            if is_repeated {
+                return Err(Problem::at(line, format!("the field {} is repeated", quoted(&name)), LAYOUT));
+            }
+        }
+
+        let missing = |name| Problem { line: None, text: format!("it has no field {name}"), advice: LAYOUT };
+        version.ok_or_else(|| missing("version"))?;
+        Ok((prefix.ok_or_else(|| missing("prefix"))?, entries.ok_or_else(|| missing("keys"))?))
+    }
+
+    fn version(&mut self, line: usize) -> Result<Vec<u8>, Problem> {
+        let version = self.value(b"version", line)?;
+        if version != VERSION.as_bytes() {
+            let text = format!("this etcdctl reads only version {VERSION} of the format");
+            return Err(Problem::at(
+                line,
+                text,
+                "Use the release that has written the file, or a later one.",
+            ));
+        }
+        Ok(version)
+    }
+
+    fn entries(&mut self) -> Result<Vec<Entry>, Problem> {
+        let mut entries = Vec::new();
+        match self.node()? {
+            (Node::MapStart, _) => {}
+            (Node::Nothing, _) => return Ok(entries),
+            (_, line) => {
+                let advice = "Write each key as KEY: VALUE, with a space after the colon and no dash.";
+                return Err(Problem::at(line, "the field keys is not a map", advice));
+            }
+        }
+        loop {
+            let (key, line) = match self.node()? {
+                (Node::Scalar(key), line) => (key, line),
+                (Node::MapEnd, _) => return Ok(entries),
+                (_, line) => return Err(Problem::at(line, "a key must be text", QUOTE)),
+            };
+            if entries.len() == KEYS_MAX {
+                let text = format!("a file may have at most {KEYS_MAX} keys");
+                return Err(Problem::at(line, text, "Export and apply longer prefixes, one at a time."));
+            }
+            let value = self.value(&key, line)?;
+            entries.push(Entry { key: key.into(), value: value.into(), line });
+        }
+    }
+
+    /// Reads the value of the field `end`, after which nothing may follow.
+    fn end(&mut self, line: usize) -> Result<(), Problem> {
+        if !matches!(self.node()?, (Node::Scalar(value), _) if value.eq_ignore_ascii_case(b"true")) {
+            return Err(Problem { line: Some(line), ..cut_short() });
+        }
+        loop {
+            match self.event()? {
+                (Event::MappingEnd | Event::DocumentEnd, _) => {}
+                (Event::StreamEnd, _) => return Ok(()),
+                (_, span) => {
+                    let advice = "Make end: true the last line. A file has one prefix.";
+                    return Err(Problem::at(span.start.line(), "the file continues after its end", advice));
+                }
+            }
+        }
+    }
+
+    /// Reads the value of the key or field `name`, which is on `line`.
+    fn value(&mut self, name: &[u8], line: usize) -> Result<Vec<u8>, Problem> {
+        let (what, advice) = match self.node()?.0 {
+            Node::Scalar(value) => return Ok(value),
+            // This is not taken for an empty value, because `color: #fff` looks the same to YAML.
+            Node::Nothing | Node::MapEnd => {
+                ("has no value", "Write \"\" for an empty value. Put quotes around one that begins with #.")
+            }
+            Node::MapStart => (
+                "has a nested map as its value",
+                "Write each key in full, on a line of its own. Put single quotes around JSON.",
+            ),
+            Node::List => ("has a list as its value", "A value is text. Put single quotes around JSON."),
+        };
+        Err(Problem::at(line, format!("{} {what}", quoted(name)), advice))
+    }
+
+    /// Returns the next node with its line.
+    fn node(&mut self) -> Result<(Node, usize), Problem> {
+        let (event, span) = self.event()?;
+        let line = span.start.line();
+        // Aliases could make a small file huge, and an anchor would swallow the start of `&a b`.
+        if event.is_alias() || event.anchor_id().is_some() {
+            return Err(Problem::at(line, "anchors and aliases (& and *) are not supported", QUOTE));
+        }
+        let node = match event {
+            // The parser gives a missing node the text `~`.
+            Event::Scalar(text, ScalarStyle::Plain, _, None)
+                if text == "~" && span.slice(self.text) != Some("~") =>
+            {
+                Node::Nothing
+            }
+            Event::Scalar(text, _, _, None) => Node::Scalar(text.into_owned().into_bytes()),
+            Event::Scalar(text, _, _, Some(tag)) => match tag.suffix_in_namespace(YAML_TAGS).as_deref() {
+                Some("str") => Node::Scalar(text.into_owned().into_bytes()),
+                Some("binary") => Node::Scalar(binary(&text, line)?),
+                _ => return Err(Problem::at(line, "the only tags (!) are !!binary and !!str", QUOTE)),
+            },
+            Event::MappingStart(..) => Node::MapStart,
+            Event::SequenceStart(..) => Node::List,
+            _ => Node::MapEnd,
+        };
+        Ok((node, line))
+    }
+
+    fn event(&mut self) -> Result<(Event<'a>, Span), Problem> {
+        self.parser.next().ok_or_else(cut_short)?.map_err(|error| {
+            let advice = "Check that the file is complete, and indented evenly with spaces. Put single \
+                          quotes around text that begins with punctuation, or contains ': '.";
+            Problem::at(error.marker().line(), format!("invalid YAML: {}", error.info()), advice)
+        })
+    }
+}
+
+fn binary(text: &str, line: usize) -> Result<Vec<u8>, Problem> {
+    let advice = "Encode the bytes with `base64`, or remove !!binary if they are text.";
+    BASE64_STANDARD
+        .decode(String::from_iter(text.split_ascii_whitespace()))
+        .map_err(|_| Problem::at(line, "the text after !!binary is not Base64", advice))
+}
+
+fn cut_short() -> Problem {
+    Problem {
+        line: None,
+        text: "it does not close with end: true, so it may be cut short".into(),
+        advice: "If the file is complete, add that as its last line, without indentation.",
+    }
+}

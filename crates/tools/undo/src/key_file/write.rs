@@ -1,0 +1,91 @@
+//! Writes a key file piece by piece: [`start`], each [`entry`] in the order of the keys, and [`END`].
+//!
+//! People keep these files in git, so a change of the chosen styles shows up as a difference in all of them.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use types::print::is_invisible;
+
+use super::VERSION;
+
+pub const END: &str = "end: true\n";
+
+/// YAML needs `?` before a key of more than 1024 characters.
+const SIMPLE_KEY_BYTES_MAX: usize = 1000;
+
+/// The words that other programs would not read as text.
+const WORDS: [&str; 9] = ["true", "false", "yes", "no", "on", "off", "y", "n", "null"];
+
+pub fn start(prefix: &[u8]) -> String {
+    format!("version: {VERSION}\nprefix: {}\nkeys:\n", scalar(prefix))
+}
+
+pub fn entry(key: &[u8], value: &[u8]) -> String {
+    let key = scalar(key);
+    let value = str::from_utf8(value).ok().and_then(block).unwrap_or_else(|| scalar(value));
+    if key.len() > SIMPLE_KEY_BYTES_MAX {
+        format!("  ? {key}\n  : {value}\n")
+    } else {
+        format!("  {key}: {value}\n")
+    }
+}
+
+/// Writes text of several lines as a literal block, if that shows all of it. White space at the end of a line
+/// does not show, and many editors remove it.
+fn block(text: &str) -> Option<String> {
+    let (indicator, lines) = text.strip_suffix('\n').map_or(("|-", text), |lines| ("|", lines));
+    let fits = text.contains('\n')
+        && !text.starts_with(char::is_whitespace)
+        && !lines.ends_with('\n')
+        && !lines.split('\n').any(|line| line.ends_with(char::is_whitespace))
+        && !text.contains(|it| is_invisible(it) && !matches!(it, '\n' | '\t'));
+    if !fits {
+        return None;
+    }
+
+    let mut out = indicator.to_owned();
+    for line in lines.split('\n') {
+        out += if line.is_empty() { "\n" } else { "\n    " };
+        out += line;
+    }
+    Some(out)
+}
+
+/// Writes any bytes on one line.
+fn scalar(bytes: &[u8]) -> String {
+    let Ok(text) = str::from_utf8(bytes) else {
+        return format!("!!binary {}", BASE64_STANDARD.encode(bytes));
+    };
+    if text.contains(is_invisible) {
+        double_quoted(text)
+    } else if is_plain(text) {
+        text.to_owned()
+    } else if text.contains(['"', '\\']) {
+        format!("'{}'", text.replace('\'', "''"))
+    } else {
+        format!("\"{text}\"")
+    }
+}
+
+/// Whether every YAML reader takes `text` for that string, even without quotes.
+fn is_plain(text: &str) -> bool {
+    text.starts_with(|it: char| it.is_ascii_alphabetic() || matches!(it, '/' | '_') || !it.is_ascii())
+        && text.trim() == text
+        && !text.ends_with(':')
+        && !text.contains(": ")
+        && !text.contains(" #")
+        && !WORDS.iter().any(|word| word.eq_ignore_ascii_case(text))
+}
+
+fn double_quoted(text: &str) -> String {
+    let mut out = String::from('"');
+    for character in text.chars() {
+        match character {
+            '"' | '\\' | '\n' | '\r' | '\t' => out.extend(character.escape_default()),
+            _ if !is_invisible(character) => out.push(character),
+            ..='\u{ffff}' => out += &format!("\\u{:04x}", u32::from(character)),
+            _ => out += &format!("\\U{:08x}", u32::from(character)),
+        }
+    }
+    out + "\""
+}
