@@ -148,6 +148,9 @@ pub enum Cause {
 /// The text of [`Cause::Io`] for a server that accepts the connection but does not complete the handshake.
 pub(crate) const SILENT_SERVER: &str = "the port accepts connections, but the server does not respond";
 
+/// The text of [`Cause::NotGrpc`] for a server whose first byte is not HTTP/2.
+pub(crate) const OTHER_PROTOCOL: &str = "it uses another protocol";
+
 /// The start of the text of [`Cause::Io`] for a failure of the HTTP proxy.
 pub(crate) const PROXY_FAILURE: &str = "no connection through the proxy ";
 
@@ -164,6 +167,23 @@ impl Cause {
     /// happens while a server is starting, or when it hangs.
     pub fn is_silent_server(&self) -> bool {
         matches!(self, Cause::Io(why) if why == SILENT_SERVER)
+    }
+
+    /// Whether the failure may end without a change to the configuration of the client or the server.
+    fn may_pass(&self) -> bool {
+        match self {
+            Cause::Refused | Cause::UnknownName { .. } | Cause::Timeout | Cause::Io(_) => true,
+            // A forwarded port closes connections while its server is down.
+            Cause::NotGrpc(why) => why != OTHER_PROTOCOL,
+            Cause::PlainServer
+            | Cause::TlsServer
+            | Cause::NotTrusted(_)
+            | Cause::NotValidNow(_)
+            | Cause::WrongName(_)
+            | Cause::CertificateRequired(_)
+            | Cause::CertificateRefused(_)
+            | Cause::Handshake(_) => false,
+        }
     }
 }
 
@@ -281,12 +301,36 @@ impl Error {
     }
 
     /// Whether the call may succeed later or at another member, because no member was reached or the cluster
-    /// has no leader at the moment. A write that failed with a transient error may still have taken effect.
+    /// has no leader at the moment. A wrong TLS setting, such as an untrusted certificate, is not transient.
+    ///
+    /// Before you repeat a write, see [`Error::may_have_taken_effect`].
     pub fn is_transient(&self) -> bool {
         match self {
             Error::Server { code, .. } => matches!(code, Code::Unavailable | Code::Internal),
             Error::Lost { .. } => true,
-            _ => self.is_unsent(),
+            Error::Unreachable(why) | Error::Deadline(Some(why)) => why.cause.may_pass(),
+            _ => false,
+        }
+    }
+
+    /// Whether the outcome of a put, a deletion or a transaction is unknown: it may have been carried out, or
+    /// still be. Otherwise it has had no effect, and can be sent again.
+    pub fn may_have_taken_effect(&self) -> bool {
+        use ErrorKind::{ContextCanceled, ContextDeadlineExceeded, NoSpace};
+
+        let Error::Server { code, .. } = self else {
+            return matches!(self, Error::Lost { .. } | Error::Deadline(None));
+        };
+        match (self.kind(), code) {
+            // Members that run etcd return these also for writes that they carry out.
+            (Some(ContextCanceled | ContextDeadlineExceeded | NoSpace), _) => true,
+            (Some(kind), _) => ErrorKind::UNKNOWN_OUTCOME.contains(&kind),
+            // The client has refused the response.
+            (None, Code::OutOfRange) => self.is_message_too_large(),
+            (None, code) => matches!(
+                code,
+                Code::Unavailable | Code::Internal | Code::Unknown | Code::DeadlineExceeded | Code::Cancelled
+            ),
         }
     }
 
@@ -300,10 +344,38 @@ impl Error {
     /// Whether the call was rejected, as opposed to being interrupted by a fault or a timeout.
     pub(crate) fn is_refusal(&self) -> bool {
         match self {
-            Error::Deadline(_) => false,
+            Error::Deadline(_) | Error::Unreachable(_) => false,
             // etcd reports some timeouts with the code `Unknown`.
             Error::Server { code: Code::DeadlineExceeded | Code::Cancelled | Code::Unknown, .. } => false,
             _ => !self.is_transient(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_may_have_taken_effect_unless_it_was_refused_or_unsent() {
+        let server = |code, message: &str| Error::Server { code, message: message.into() };
+        let refused = Unreachable { endpoint: "a:1".into(), cause: Cause::Refused };
+        for (error, may_have) in [
+            (Error::Deadline(None), true),
+            (Error::Lost { endpoint: "a:1".into(), cause: "reset".into() }, true),
+            (server(Code::Unavailable, "etcdserver: request timed out"), true),
+            (server(Code::Unavailable, "etcdserver: server stopped"), true),
+            (server(Code::Unavailable, "upstream connect error"), true),
+            (server(Code::Unknown, "context deadline exceeded"), true),
+            (server(Code::OutOfRange, "grpc: received message larger than max (9 vs. 8)"), true),
+            (server(Code::ResourceExhausted, "grpc: received message larger than max (9 vs. 8)"), false),
+            (server(Code::Unavailable, "etcdserver: no leader"), false),
+            (server(Code::Unknown, "etcdserver: too many requests"), false),
+            (server(Code::PermissionDenied, "etcdserver: permission denied"), false),
+            (Error::Deadline(Some(refused)), false),
+            (Error::TooLarge { size: 9, max: 8 }, false),
+        ] {
+            assert_eq!(error.may_have_taken_effect(), may_have, "{error:?}");
         }
     }
 }

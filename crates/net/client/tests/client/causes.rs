@@ -18,11 +18,15 @@ async fn cause(endpoint: &str, tls: Option<Settings>) -> Option<Cause> {
     let client = Client::connect(config).await.unwrap();
     let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
     // This is longer than the second connection may take that finds out the cause.
-    match client.with_timeout(Duration::from_secs(3)).range(range).await {
-        Ok(_) => None,
-        Err(Error::Deadline(Some(last)) | Error::Unreachable(last)) => Some(last.cause),
-        Err(error) => panic!("{error:?}"),
+    let error = client.with_timeout(Duration::from_secs(3)).range(range).await.err()?;
+    let (Error::Deadline(Some(last)) | Error::Unreachable(last)) = &error else { panic!("{error:?}") };
+
+    // A program that repeats transient failures must not hang on a wrong TLS setting.
+    if !matches!(last.cause, Cause::NotGrpc(_)) {
+        let may_pass = matches!(last.cause, Cause::Refused | Cause::UnknownName { .. });
+        assert_eq!(error.is_transient(), may_pass, "{error:?}");
     }
+    Some(last.cause.clone())
 }
 
 fn identity(directory: &Path, name: &str) -> Identity {

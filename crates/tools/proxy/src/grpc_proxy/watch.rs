@@ -227,7 +227,7 @@ impl Watchers {
                 None
             }
             Err(Error::WatchCanceled { reason }) => Some(Ok(refused(reason))),
-            Err(error) if error.is_transient() => Some(Err(status(error))),
+            Err(error) if error.is_transient() || error.is_unsent() => Some(Err(status(error))),
             Err(error) => Some(Ok(refused(reason(error)))),
         }
     }
@@ -637,7 +637,7 @@ fn refused(cancel_reason: String) -> WatchResponse {
 /// Converts a watcher's error into its final cancel response, or into a status that ends the whole stream if
 /// a new stream may succeed.
 fn ended(id: i64, error: Error) -> Result<WatchResponse, Status> {
-    if error.is_transient() || needs_new_token(&error) {
+    if error.is_transient() || error.is_unsent() || needs_new_token(&error) {
         return Err(Status::unavailable(status(error).message()));
     }
     let mut ended = canceled(id);
