@@ -16,6 +16,7 @@ use crate::{Client, Error};
 
 /// The response to a call that returns a stream of messages. The request is sent when the first message is
 /// read.
+#[must_use = "nothing is sent until `next` is called"]
 pub struct Answers<Q, A> {
     client: Client,
     path: &'static str,
@@ -72,6 +73,7 @@ impl Client {
 }
 
 /// The keys of a range, in several parts; see [`Client::range_stream`].
+#[must_use = "nothing is sent until `next` is called"]
 pub struct RangeStream {
     answers: Answers<RangeRequest, RangeStreamResponse>,
     /// The error from adding the namespace prefix to the request, if any. The first call of `next` returns

@@ -8,12 +8,15 @@
 //!   have been carried out.
 //! * The member is a learner, or the endpoint is a web server that refuses the call: every call is repeated
 //!   if there is another endpoint.
-//! * The member knows no leader, and the client requires one: every call is repeated.
+//! * The member refuses the call because it knows no leader: every call is repeated. A call that needs a
+//!   leader asks for this refusal even if the client does not require one. It then waits for a leader only
+//!   when no connection has one.
 //! * The token is no longer valid: the call is repeated with a new one.
 //!
 //! Attempts are made in rounds, with a wait after each round. A round has as many attempts as a majority of
 //! the endpoints. All limits are those of etcd's own client.
 
+use std::any::Any;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +24,8 @@ use futures_util::future::BoxFuture;
 use grpc_encoding::EncodedCodec;
 use http::uri::PathAndQuery;
 use prost::Message;
+use proto::etcdserverpb::request_op::Request as Operation;
+use proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::client::Grpc;
 use tonic::metadata::MetadataValue;
@@ -29,7 +34,7 @@ use tonic_prost::ProstCodec;
 use tracing::warn;
 use types::ErrorKind;
 
-use crate::channel::{Channel, Route};
+use crate::channel::{Channel, HAS_LEADER, PrefersLeader, Route, is_no_leader};
 use crate::error::{Failure, Lost};
 use crate::{Client, Error};
 
@@ -41,6 +46,49 @@ pub(crate) enum Retry {
     /// Only if the failed attempt has certainly not been carried out.
     IfUnsent,
 }
+
+/// An encoded request, and how to send it.
+pub(crate) struct Call {
+    pub path: &'static str,
+    pub request: Bytes,
+    pub retry: Retry,
+    pub needs_leader: bool,
+}
+
+impl Call {
+    pub(crate) fn new<Q: Message + 'static>(path: &'static str, request: &Q, retry: Retry) -> Self {
+        Call {
+            path,
+            request: request.encode_to_vec().into(),
+            retry,
+            needs_leader: needs_leader(path, request),
+        }
+    }
+}
+
+/// Whether a call should avoid a member that has no leader. Calls about members work without one, and so do
+/// serializable reads. The server's locks are left out, because they may fail after their first write.
+fn needs_leader(path: &str, request: &dyn Any) -> bool {
+    if let Some(range) = request.downcast_ref::<RangeRequest>() {
+        return !range.serializable;
+    }
+    if let Some(txn) = request.downcast_ref::<TxnRequest>() {
+        let is_serializable = |op: &RequestOp| match &op.request {
+            Some(Operation::RequestRange(range)) => range.serializable,
+            _ => false,
+        };
+        return !txn.success.iter().chain(&txn.failure).all(is_serializable);
+    }
+    ["/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/etcdserverpb.Auth/"].iter().any(|it| path.starts_with(it))
+}
+
+/// How many more members without a leader a call may meet than there are endpoints. A gateway is one endpoint
+/// for several members.
+const EXTRA_DETOURS: usize = 2;
+/// How long a call waits for a new connection when all others lack a leader.
+const DETOUR_WAIT: Duration = Duration::from_millis(250);
+/// A server's timer may end this much before the client's, because a timeout is sent in whole milliseconds.
+const DEADLINE_SLACK: Duration = Duration::from_millis(2);
 
 /// The maximum number of attempts for a read that a learner refuses, if the client has no other endpoint. All
 /// attempts together take a fraction of a second.
@@ -61,40 +109,34 @@ impl Client {
     /// Makes a call and repeats it if necessary, within the client's timeout.
     pub(crate) async fn call<Q, A>(&self, path: &'static str, request: Q, retry: Retry) -> Result<A, Error>
     where
-        Q: Message,
+        Q: Message + 'static,
         A: Message + Default,
     {
         let (size, max) = (request.encoded_len(), self.core.config.max_send_bytes);
         if size > max {
             return Err(Error::TooLarge { size, max });
         }
-        let request = request.encode_to_vec().into();
-        decode(self.call_encoded(path, request, retry).await?.into_inner())
+        decode(self.call_encoded(Call::new(path, &request, retry)).await?.into_inner())
     }
 
     /// Makes a call with an encoded request. The future is boxed, so that its code is compiled only in this
     /// crate.
-    pub(crate) fn call_encoded(
-        &self,
-        path: &'static str,
-        request: Bytes,
-        retry: Retry,
-    ) -> BoxFuture<'_, Result<Response<Bytes>, Error>> {
-        Box::pin(self.call_before_deadline(path, request, retry))
+    pub(crate) fn call_encoded(&self, call: Call) -> BoxFuture<'_, Result<Response<Bytes>, Error>> {
+        Box::pin(self.call_before_deadline(call))
     }
 
-    async fn call_before_deadline(
-        &self,
-        path: &'static str,
-        request: Bytes,
-        retry: Retry,
-    ) -> Result<Response<Bytes>, Error> {
-        let Some(deadline) = self.deadline() else {
-            return self.call_with_retries(path, request, retry, None, None).await;
-        };
+    async fn call_before_deadline(&self, call: Call) -> Result<Response<Bytes>, Error> {
         let route = Route::default();
-        let work = self.call_with_retries(path, request, retry, Some(deadline), Some(&route));
-        match timeout_at(deadline, work).await {
+        let Some(deadline) = self.deadline() else {
+            return self.call_with_retries(&call, None, &route).await;
+        };
+        match timeout_at(deadline, self.call_with_retries(&call, Some(deadline), &route)).await {
+            // The server has the same deadline, and may be the first to report it.
+            Ok(Err(error))
+                if error.may_have_taken_effect() && Instant::now() + DEADLINE_SLACK >= deadline =>
+            {
+                Err(Error::Deadline(None))
+            }
             Ok(result) => result,
             Err(_) if route.is_sent() => Err(Error::Deadline(None)),
             Err(_) => Err(Error::Deadline(self.core.channel.why_unconnected())),
@@ -133,24 +175,20 @@ impl Client {
 
     async fn call_with_retries(
         &self,
-        path: &'static str,
-        request: Bytes,
-        retry: Retry,
+        call: &Call,
         deadline: Option<Instant>,
-        route: Option<&Route>,
+        route: &Route,
     ) -> Result<Response<Bytes>, Error> {
         let mut attempt = 0;
         loop {
             let token_generation = self.token_generation();
-            let failure = match self.attempt(path, request.clone(), deadline, route).await {
+            let failure = match self.attempt(call, deadline, route).await {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
-            if let Some(route) = route {
-                route.clear();
-            }
+            route.clear();
             attempt += 1;
-            self.recover(path, failure, retry, attempt, token_generation, deadline).await?;
+            self.recover(call.path, failure, call.retry, attempt, token_generation, deadline).await?;
         }
     }
 
@@ -184,22 +222,33 @@ impl Client {
         Ok(())
     }
 
-    async fn attempt(
+    /// Sends a call until a member takes it. Refusals that the caller has not asked for don't count.
+    pub(crate) async fn attempt(
         &self,
-        path: &'static str,
-        message: Bytes,
+        call: &Call,
         deadline: Option<Instant>,
-        route: Option<&Route>,
+        route: &Route,
     ) -> Result<Response<Bytes>, Failure> {
-        let mut request = self.request(message);
-        if let Some(route) = route {
+        let prefers_leader = call.needs_leader && !self.requires_leader;
+        let mut detours_left = if prefers_leader { self.core.channel.len() + EXTRA_DETOURS } else { 0 };
+        loop {
+            let mut request = self.request(call.request.clone());
             request.extensions_mut().insert(route.clone());
+            if detours_left > 0 {
+                request.extensions_mut().insert(PrefersLeader);
+            }
+            if let Some(deadline) = deadline {
+                request.set_timeout(deadline.saturating_duration_since(Instant::now()));
+            }
+            match self.grpc().unary(request, PathAndQuery::from_static(call.path), EncodedCodec).await {
+                Err(status) if is_no_leader(&status) && route.has_asked_for_leader() => route.clear(),
+                result => return Ok(result?),
+            }
+
+            detours_left -= 1;
+            // Without a new connection, the call goes to the last resort, and waits there.
+            let _ = timeout(DETOUR_WAIT, self.core.channel.wait_for_connection_in_use()).await;
         }
-        if let Some(deadline) = deadline {
-            request.set_timeout(deadline.saturating_duration_since(Instant::now()));
-        }
-        let response = self.grpc().unary(request, PathAndQuery::from_static(path), EncodedCodec).await;
-        Ok(response?)
     }
 
     fn next(&self, failure: &Failure, retry: Retry, attempt: u32) -> Next {
@@ -212,9 +261,7 @@ impl Client {
             Failure::Status(status) if self.may_renew(kind(status)) => Next::RenewToken,
             // The member refused the call without executing it, so a retry is safe. Another member may know a
             // leader, or this member may know one soon.
-            Failure::Status(status) if self.requires_leader && kind(status) == Some(ErrorKind::NoLeader) => {
-                Next::Retry
-            }
+            Failure::Status(status) if self.requires_leader && is_no_leader(status) => Next::Retry,
             // Retry at another member. With only one endpoint, retry reads briefly, because a learner that
             // was just promoted may not know that yet.
             Failure::Status(status) if kind(status) == Some(ErrorKind::NotSupportedForLearner) => retry_if(
@@ -229,7 +276,7 @@ impl Client {
 
     /// Waits if `attempt` was the last one of a round. A round has as many attempts as a majority of the
     /// endpoints.
-    async fn wait(&self, attempt: u32) {
+    pub(crate) async fn wait(&self, attempt: u32) {
         let majority = self.core.channel.len() as u32 / 2 + 1;
         if attempt.is_multiple_of(majority) {
             sleep(jittered(self.core.config.retry_wait)).await;
@@ -247,29 +294,6 @@ impl Client {
         self.core.login.generation()
     }
 
-    /// Authenticates again to get a new token, unless another task has renewed the token since
-    /// `token_generation` was read.
-    pub(crate) async fn renew_token(&self, token_generation: u64) -> Result<(), Error> {
-        let sign_in = async |request: proto::etcdserverpb::AuthenticateRequest| {
-            let request = Bytes::from(request.encode_to_vec());
-            let mut attempt = 0;
-            loop {
-                let response =
-                    self.attempt("/etcdserverpb.Auth/Authenticate", request.clone(), None, None).await;
-                let error = match response {
-                    Ok(response) => return decode(response.into_inner()),
-                    Err(failure) => Error::from(failure),
-                };
-                attempt += 1;
-                if !error.is_transient() || attempt >= self.core.config.max_attempts {
-                    return Err(error);
-                }
-                self.wait(attempt).await;
-            }
-        };
-        self.core.login.renew(token_generation, sign_in).await
-    }
-
     /// Wraps `message` in a request with the metadata that every call carries: the API version and, if set,
     /// the token and `hasleader`.
     pub(crate) fn request<T>(&self, message: T) -> Request<T> {
@@ -280,7 +304,7 @@ impl Client {
             metadata.insert("token", token);
         }
         if self.requires_leader {
-            metadata.insert("hasleader", MetadataValue::from_static("true"));
+            metadata.insert(HAS_LEADER, MetadataValue::from_static("true"));
         }
         request
     }

@@ -7,7 +7,7 @@ use proto::keelson::v1::*;
 use proto::v3electionpb::*;
 use proto::v3lockpb::*;
 
-use crate::call::{Retry, decode};
+use crate::call::{Call, Retry, decode};
 use crate::namespace::{AddPrefix, RemovePrefix};
 use crate::{Client, Error};
 
@@ -172,7 +172,7 @@ impl Client {
     /// errors, such as the progress of a transfer. Only members that run Keelson have any.
     pub async fn status_with_notices(&self) -> Result<(StatusResponse, Vec<String>), Error> {
         let path = "/etcdserverpb.Maintenance/Status";
-        let response = self.call_encoded(path, Default::default(), Retry::Always).await?;
+        let response = self.call_encoded(Call::new(path, &StatusRequest {}, Retry::Always)).await?;
         let notices = response
             .metadata()
             .get_all(NOTICE_KEY)

@@ -2,7 +2,8 @@
 //!
 //! Each endpoint has a [`Subchannel`], which connects to it, and reconnects when the connection breaks. Calls
 //! use the connected subchannels round-robin, and wait while none is connected. A call that has certainly not
-//! been sent moves to the next subchannel, without an error for the caller.
+//! been sent moves to the next subchannel, without an error for the caller. A connection on which any call
+//! ends with `no leader` is used only if there is no other.
 //!
 //! The round begins at a random member. Otherwise all instances of a program would have their watches and
 //! leases at the same one.
@@ -11,25 +12,25 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
 
-use fastrand::Rng;
 use futures_util::future::{BoxFuture, select_all};
 use http::header::CONTENT_TYPE;
-use http::uri::{Parts, PathAndQuery, Scheme};
-use http::{HeaderMap, Request, Response, StatusCode, Uri};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::body::Incoming;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tonic::Status;
 use tonic::body::Body;
 use tower_service::Service;
-use tracing::{debug, info};
+use types::ErrorKind;
 
-use crate::dial::{Connection, Dialer, SendRequest, last_source};
+use crate::dial::{Dialer, SendRequest, last_source};
 use crate::endpoint::Endpoint;
 use crate::error::{Cause, Lost, Unreachable};
+use crate::subchannel::{SHUTTING_DOWN, Standing, State, Subchannel};
+
+/// The header that makes a member without a leader refuse a call, before it has any effect.
+pub(crate) const HAS_LEADER: &str = "hasleader";
 
 /// The connections to all members. Cheap to clone.
 #[derive(Clone)]
@@ -41,15 +42,28 @@ struct Shared {
     next_index: AtomicUsize,
 }
 
+/// An extension of a request, which makes the channel add [`HAS_LEADER`] unless it has only a last resort.
+#[derive(Clone, Copy)]
+pub(crate) struct PrefersLeader;
+
 /// An extension of a request, in which the channel records the connection that carries the request.
 #[derive(Clone, Default)]
 pub(crate) struct Route(Arc<parking_lot::Mutex<Option<Carrier>>>);
 
-type Carrier = (Weak<Subchannel>, Weak<SendRequest>);
+struct Carrier {
+    subchannel: Weak<Subchannel>,
+    sender: Weak<SendRequest>,
+    has_asked_for_leader: bool,
+}
 
 impl Route {
     pub(crate) fn is_sent(&self) -> bool {
         self.0.lock().is_some()
+    }
+
+    /// Whether the channel has added [`HAS_LEADER`] to the request.
+    pub(crate) fn has_asked_for_leader(&self) -> bool {
+        self.0.lock().as_ref().is_some_and(|carrier| carrier.has_asked_for_leader)
     }
 
     pub(crate) fn clear(&self) {
@@ -59,12 +73,19 @@ impl Route {
     /// Stops sending new calls on the request's connection. Its member is used again once it has responded
     /// on a new connection.
     pub(crate) fn retire(&self) {
-        if let Some((subchannel, sender)) = &*self.0.lock()
+        if let Some(Carrier { subchannel, sender, .. }) = &*self.0.lock()
             && let (Some(subchannel), Some(sender)) = (subchannel.upgrade(), sender.upgrade())
         {
             subchannel.retire(&sender);
         }
     }
+}
+
+/// The connection that is chosen for a call.
+struct Chosen {
+    subchannel: Arc<Subchannel>,
+    sender: Arc<SendRequest>,
+    standing: Standing,
 }
 
 impl Channel {
@@ -120,7 +141,7 @@ impl Channel {
             let cause = match &*subchannel.state.borrow() {
                 State::Down(cause) => cause.clone()?,
                 State::Closed => Cause::Io(SHUTTING_DOWN.into()),
-                State::Up(_) => return None,
+                State::Up(..) => return None,
             };
             Some(Unreachable { endpoint: subchannel.endpoint.to_string(), cause })
         })
@@ -145,9 +166,9 @@ impl Channel {
             let mut down = 0;
             for state in &mut states {
                 match &*state.borrow_and_update() {
-                    State::Up(sender) if !sender.is_closed() => return Ok(()),
+                    State::Up(sender, _) if !sender.is_closed() => return Ok(()),
                     // The connection has closed. The subchannel's task will soon change the state to `Down`.
-                    State::Up(_) => {}
+                    State::Up(..) => {}
                     State::Down(cause) => down += usize::from(cause.is_some()),
                     State::Closed => down += 1,
                 }
@@ -160,18 +181,33 @@ impl Channel {
         }
     }
 
-    /// Returns the next connected member in round-robin order.
-    fn next_connected(&self) -> Option<(Arc<Subchannel>, Arc<SendRequest>)> {
+    /// Waits until there is a connection that is not merely a last resort.
+    pub(crate) async fn wait_for_connection_in_use(&self) {
+        // If the client is closed, the caller's next attempt says so.
+        let _ = self.wait_until(|| self.connected(Standing::InUse, 0)).await;
+    }
+
+    /// Returns the first connection with this standing, counting from the subchannel at `index`.
+    fn connected(&self, wanted: Standing, index: usize) -> Option<Chosen> {
         let subchannels = self.0.subchannels.borrow();
-        let next_index = self.0.next_index.fetch_add(1, Ordering::Relaxed);
-        let order = subchannels.iter().cycle().skip(next_index % subchannels.len().max(1));
-        order.take(subchannels.len()).find_map(|subchannel| Some((subchannel.clone(), subchannel.sender()?)))
+        let order = subchannels.iter().cycle().skip(index % subchannels.len().max(1));
+        order.take(subchannels.len()).find_map(|subchannel| {
+            let (sender, standing) = subchannel.sender().filter(|(_, standing)| *standing == wanted)?;
+            Some(Chosen { subchannel: subchannel.clone(), sender, standing })
+        })
     }
 
     /// Waits until a member is connected, and returns the next connected one in round-robin order. Fails if
     /// none will ever be.
-    async fn ready(&self) -> Result<(Arc<Subchannel>, Arc<SendRequest>), Lost> {
-        if let Some(ready) = self.next_connected() {
+    async fn ready(&self) -> Result<Chosen, Lost> {
+        let index = self.0.next_index.fetch_add(1, Ordering::Relaxed);
+        let last_resort = || self.connected(Standing::LastResort, index);
+        self.wait_until(|| self.connected(Standing::InUse, index).or_else(last_resort)).await
+    }
+
+    /// Calls `choose` after each change of the connections, until it returns one.
+    async fn wait_until(&self, choose: impl Fn() -> Option<Chosen>) -> Result<Chosen, Lost> {
+        if let Some(ready) = choose() {
             return Ok(ready);
         }
         loop {
@@ -180,7 +216,7 @@ impl Channel {
             let mut states: Vec<_> =
                 subchannels.iter().map(|subchannel| subchannel.state.subscribe()).collect();
             // Check again after subscribing, so that a connection made in between is not missed.
-            if let Some(ready) = self.next_connected() {
+            if let Some(ready) = choose() {
                 return Ok(ready);
             }
             if states.iter().all(|state| matches!(*state.borrow(), State::Closed)) {
@@ -196,17 +232,32 @@ impl Channel {
 
     async fn send(self, mut request: Request<Body>) -> Result<Response<ResponseBody>, Lost> {
         let route = request.extensions_mut().remove::<Route>();
+        let prefers_leader = request.extensions_mut().remove::<PrefersLeader>().is_some();
         loop {
-            let (subchannel, sender) = self.ready().await?;
-            if let Some(route) = &route {
-                *route.0.lock() = Some((Arc::downgrade(&subchannel), Arc::downgrade(&sender)));
+            let Chosen { subchannel, sender, standing } = self.ready().await?;
+            let has_asked_for_leader = prefers_leader && standing == Standing::InUse;
+            if has_asked_for_leader {
+                request.headers_mut().insert(HAS_LEADER, HeaderValue::from_static("true"));
+            } else if prefers_leader {
+                request.headers_mut().remove(HAS_LEADER);
             }
+            if let Some(route) = &route {
+                *route.0.lock() = Some(Carrier {
+                    subchannel: Arc::downgrade(&subchannel),
+                    sender: Arc::downgrade(&sender),
+                    has_asked_for_leader,
+                });
+            }
+
             subchannel.set_target(&mut request);
             match SendRequest::clone(&sender).try_send_request(request).await {
                 Ok(response) if !is_grpc(&response) => return Err(subchannel.not_grpc(response.status())),
                 Ok(response) => {
-                    let has_status = has_status(response.headers());
-                    return Ok(response.map(|body| ResponseBody { body, subchannel, has_status }));
+                    let (head, body) = response.into_parts();
+                    let sender = Arc::downgrade(&sender);
+                    let mut body = ResponseBody { body, subchannel, sender, has_status: false };
+                    body.note_status(&head.headers);
+                    return Ok(Response::from_parts(head, body));
                 }
                 Err(mut error) => match error.take_message() {
                     Some(unsent) => {
@@ -260,85 +311,7 @@ impl Service<Request<Body>> for Channel {
     }
 }
 
-/// One endpoint and the state of the connection to it.
-struct Subchannel {
-    endpoint: Endpoint,
-    state: watch::Sender<State>,
-    /// The task that keeps the endpoint connected. It is aborted when the subchannel is dropped.
-    task: parking_lot::Mutex<Option<JoinHandle<()>>>,
-}
-
-enum State {
-    /// Not connected, with the cause if an attempt has failed.
-    Down(Option<Cause>),
-    Up(Arc<SendRequest>),
-    /// The task that connects has ended with its runtime.
-    Closed,
-}
-
-/// Closes a subchannel when its task is dropped, so that calls from another runtime don't wait forever.
-struct CloseOnDrop(watch::Sender<State>);
-
-impl Drop for CloseOnDrop {
-    fn drop(&mut self) {
-        self.0.send_replace(State::Closed);
-    }
-}
-
-const SHUTTING_DOWN: &str = "the runtime is shutting down";
-
-/// The wait before reconnecting after the first failure. Each further failure multiplies the wait by 1.6, up
-/// to `PAUSE_MAX`.
-const PAUSE: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// A connection that closes sooner than this counts as a failure, since a server may accept connections only
-/// to drop them.
-const STABLE_AFTER: Duration = Duration::from_secs(1);
-
 impl Subchannel {
-    fn new(endpoint: Endpoint, dialer: Arc<Dialer>) -> Arc<Self> {
-        let subchannel = Arc::new(Subchannel {
-            endpoint,
-            state: watch::Sender::new(State::Down(None)),
-            task: parking_lot::Mutex::new(None),
-        });
-        let state = CloseOnDrop(subchannel.state.clone());
-        let task = tasks::spawn(keep_connected(subchannel.endpoint.clone(), state, dialer));
-        *subchannel.task.lock() = Some(task);
-        subchannel
-    }
-
-    fn sender(&self) -> Option<Arc<SendRequest>> {
-        match &*self.state.borrow() {
-            State::Up(sender) if !sender.is_closed() => Some(sender.clone()),
-            _ => None,
-        }
-    }
-
-    /// Stops sending new calls on the connection `failed`. Calls that are already on it may still get a
-    /// response.
-    fn retire(&self, failed: &Arc<SendRequest>) {
-        self.state.send_if_modified(|state| {
-            let is_it = matches!(state, State::Up(sender) if Arc::ptr_eq(sender, failed));
-            if is_it {
-                *state = State::Down(None);
-            }
-            is_it
-        });
-    }
-
-    /// Sets the scheme and the authority of a request to those of the endpoint.
-    fn set_target(&self, request: &mut Request<Body>) {
-        let path = request.uri().path_and_query().cloned();
-        let scheme = if self.endpoint.is_secure { Scheme::HTTPS } else { Scheme::HTTP };
-        let mut parts = Parts::default();
-        parts.scheme = Some(scheme);
-        parts.authority = Some(self.endpoint.authority.clone());
-        parts.path_and_query = path.or(Some(PathAndQuery::from_static("/")));
-        // `from_parts` can't fail, because all three parts are set.
-        *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
-    }
-
     /// Builds the error for a call that failed on this subchannel and may have been carried out.
     fn lost(&self, cause: String) -> Lost {
         Lost { endpoint: self.endpoint.to_string(), cause, ..Lost::default() }
@@ -356,14 +329,6 @@ impl Subchannel {
             is_unprocessed: !is_temporary && !status.is_success(),
             is_not_etcd: !is_temporary,
             ..self.lost(format!("it responded with {status}"))
-        }
-    }
-}
-
-impl Drop for Subchannel {
-    fn drop(&mut self) {
-        if let Some(task) = self.task.lock().take() {
-            task.abort();
         }
     }
 }
@@ -394,65 +359,32 @@ fn is_unprocessed(error: &hyper::Error) -> bool {
     false
 }
 
-/// Connects to `endpoint`, and reconnects whenever the connection is lost.
-async fn keep_connected(endpoint: Endpoint, state: CloseOnDrop, dialer: Arc<Dialer>) {
-    let state = &state.0;
-    let mut failures = 0;
-    loop {
-        let overdue = |cause| drop(state.send_replace(State::Down(Some(cause))));
-        match dialer.dial(&endpoint, overdue).await {
-            Ok(connection) => {
-                let begin = Instant::now();
-                debug!(%endpoint, "connected");
-                offer(&endpoint, connection, state).await;
-                failures = if begin.elapsed() < STABLE_AFTER { failures + 1 } else { 0 };
-            }
-            Err(cause) => {
-                info!(%endpoint, %cause, "cannot connect");
-                state.send_replace(State::Down(Some(cause)));
-                failures += 1;
-            }
-        }
-        let pause = pause(failures, &mut Rng::new());
-        sleep(pause).await;
-    }
-}
-
-/// Makes a connection available to calls until it breaks or is taken out of use.
-async fn offer(endpoint: &Endpoint, connection: Connection, state: &watch::Sender<State>) {
-    let sender = Arc::new(connection.sender);
-    state.send_replace(State::Up(sender.clone()));
-    let mut states = state.subscribe();
-    tokio::select! {
-        ended = connection.ended => {
-            let cause = ended.unwrap_or_else(|_| SHUTTING_DOWN.into());
-            info!(%endpoint, %cause, "connection lost");
-            state.send_replace(State::Down(Some(Cause::Io(cause))));
-        }
-        // Waiting can't fail, because the sender `state` outlives it.
-        _ = states.wait_for(|state| {
-            !matches!(state, State::Up(current) if Arc::ptr_eq(current, &sender))
-        }) => {}
-    }
-}
-
-/// Returns the wait before reconnecting after `failures` consecutive failures, with a random jitter of up to
-/// 20%.
-fn pause(failures: u32, chance: &mut Rng) -> Duration {
-    if failures == 0 {
-        return Duration::ZERO;
-    }
-    let growth = 1.6_f64.powi(failures.min(32) as i32 - 1);
-    PAUSE.mul_f64(growth).min(PAUSE_MAX).mul_f64(0.8 + 0.4 * chance.f64())
-}
-
 /// The body of a response, which keeps its subchannel alive. A body that ends without a gRPC status counts as
 /// a lost connection, because load balancers end idle streams that way.
 pub(crate) struct ResponseBody {
     body: Incoming,
     subchannel: Arc<Subchannel>,
+    sender: Weak<SendRequest>,
     /// Whether gRPC's status has arrived, in the headers or in the trailers.
     has_status: bool,
+}
+
+impl ResponseBody {
+    /// Looks for the status in the headers or the trailers, and demotes the connection after `no leader`.
+    fn note_status(&mut self, headers: &HeaderMap) {
+        self.has_status |= has_status(headers);
+        let has_failed = headers.get("grpc-status").is_some_and(|code| code != "0");
+        if has_failed
+            && Status::from_header_map(headers).as_ref().is_some_and(is_no_leader)
+            && let Some(sender) = self.sender.upgrade()
+        {
+            self.subchannel.demote(&sender);
+        }
+    }
+}
+
+pub(crate) fn is_no_leader(status: &Status) -> bool {
+    status.message() == ErrorKind::NoLeader.text()
 }
 
 impl HttpBody for ResponseBody {
@@ -467,7 +399,9 @@ impl HttpBody for ResponseBody {
         Poll::Ready(match ready!(Pin::new(&mut self.body).poll_frame(context)) {
             Some(Ok(frame)) if frame.is_data() => Some(Ok(frame)),
             Some(Ok(frame)) if frame.trailers_ref().is_some_and(has_status) => {
-                self.has_status = true;
+                if let Some(trailers) = frame.trailers_ref() {
+                    self.note_status(trailers);
+                }
                 Some(Ok(frame))
             }
             Some(Err(error)) => Some(Err(self.subchannel.lost(last_source(&error)))),
@@ -500,11 +434,11 @@ mod tests {
         let (here, _there) = tokio::io::duplex(1 << 10);
         let handshake = http2::Builder::new(TokioExecutor::new()).handshake(TokioIo::new(here));
         let (sender, connection) = handshake.await.unwrap();
-        let state = watch::Sender::new(State::Up(Arc::new(sender)));
+        let state = watch::Sender::new(State::Up(Arc::new(sender), Standing::InUse));
         let subchannel = Subchannel {
             endpoint: endpoints(["localhost:2379"], false).unwrap().remove(0),
             state: state.clone(),
-            task: parking_lot::Mutex::new(None),
+            task: tasks::spawn(async {}),
         };
         let channel = Channel(Arc::new(Shared {
             dialer: Arc::new(dialer(HttpProxy::default(), &Config::default(), &[]).unwrap()),
@@ -518,15 +452,5 @@ mod tests {
         assert_eq!(channel.reached().now_or_never(), None);
         state.send_replace(State::Down(Some(Cause::Timeout)));
         assert!(matches!(channel.reached().now_or_never(), Some(Err(_))));
-    }
-
-    #[test]
-    fn reconnect_wait_grows_up_to_ten_seconds() {
-        let mut chance = Rng::with_seed(7);
-        assert_eq!(pause(0, &mut chance), Duration::ZERO);
-        for (failures, millis) in [(1, 100.0), (2, 160.0), (3, 256.0), (12, 10_000.0), (u32::MAX, 10_000.0)] {
-            let wait = pause(failures, &mut chance).as_secs_f64() * 1000.0;
-            assert!((0.8 * millis..1.2 * millis + 1.0).contains(&wait), "{failures}: {wait}");
-        }
     }
 }

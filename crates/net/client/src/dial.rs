@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use grpc_encoding::OPERATOR_MARK;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -22,7 +23,8 @@ use tonic::body::Body;
 use crate::HttpProxy;
 use crate::config::KEEP_ALIVE_TIMEOUT;
 use crate::endpoint::{Address, Endpoint};
-use crate::error::{Cause, PROXY_FAILURE, SILENT_SERVER};
+use crate::error::{Cause, OTHER_PROTOCOL, PROXY_FAILURE, SILENT_SERVER};
+use crate::hedge::hedged;
 use crate::pings::{PingInterval, is_too_many_pings};
 
 pub(crate) type SendRequest = http2::SendRequest<Body>;
@@ -64,6 +66,10 @@ const CONNECTION_WINDOW: u32 = 8 << 20;
 /// with a short timeout, no attempt would ever succeed over a slow link. gRPC has the same minimum.
 const ATTEMPT_MIN: Duration = Duration::from_secs(20);
 
+/// The number of further connections that are opened while a handshake is silent. A gateway leads each to its
+/// next member.
+const SPARE_HANDSHAKES: usize = 4;
+
 /// The timeout of a diagnostic connection, which is opened only to find out why the first connection failed.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -85,13 +91,21 @@ impl Dialer {
         let mut attempt = pin!(async {
             let socket = self.open_socket(&endpoint.address).await?;
             is_accepted.store(true, Relaxed);
-            self.handshake(endpoint, socket).await
+            let spares = (0..SPARE_HANDSHAKES).map(|_| self.spare_connection(endpoint)).collect();
+            hedged(Box::pin(self.handshake(endpoint, socket)), spares).await
         });
         if let Some(connected) = within(self.timeout, &mut attempt).await {
             return connected;
         }
         overdue(cause());
         timeout(ATTEMPT_MIN.saturating_sub(self.timeout), attempt).await.unwrap_or_else(|_| Err(cause()))
+    }
+
+    fn spare_connection<'a>(&'a self, endpoint: &'a Endpoint) -> BoxFuture<'a, Result<Connection, Cause>> {
+        Box::pin(async move {
+            let socket = self.open_socket(&endpoint.address).await?;
+            self.handshake(endpoint, socket).await
+        })
     }
 
     async fn handshake(&self, endpoint: &Endpoint, socket: Box<dyn Socket>) -> Result<Connection, Cause> {
@@ -153,7 +167,7 @@ impl Dialer {
             // always small.
             Ok(Ok(0)) => {}
             Ok(Ok(TLS_ALERT)) => return Err(Cause::TlsServer),
-            Ok(Ok(_)) => return Err(Cause::NotGrpc("it uses another protocol".into())),
+            Ok(Ok(_)) => return Err(Cause::NotGrpc(OTHER_PROTOCOL.into())),
             Ok(Err(error)) if is_tls(&error) => return Err(self.tls_cause(&error)),
             Ok(Err(error)) => return Err(Cause::NotGrpc(error.to_string())),
             Err(_) => return Err(Cause::NotGrpc("it closed the connection".into())),

@@ -4,6 +4,7 @@
 //! The queue works like a lock's queue. The proclaimed value is the value of the leader's key.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use lock_queue::{Queue, is_created_at, proclaim};
@@ -14,17 +15,20 @@ use proto::mvccpb::{Event, KeyValue};
 
 use crate::queue_keys::QueueKey;
 use crate::queue_position::IfLocked;
-use crate::session::{Session, ignore_compacted};
+use crate::session::{Renewals, Session, ended, ignore_compacted};
+use crate::watch::AfterLoss;
 use crate::{Client, Error, Watcher};
 
-/// The leadership in an election, which a session holds until it resigns or ends. Dropping this value does
-/// not resign.
+/// The leadership in an election, which a session holds until it resigns or ends. This value keeps the
+/// session's lease alive, even if the [`Session`] is dropped. Dropping it does not resign.
 #[derive(Debug)]
+#[must_use = "without this value, the leader cannot resign until its session ends"]
 pub struct Office {
     queue_key: QueueKey,
     lease: i64,
     revision: i64,
     header: ResponseHeader,
+    renewals: Arc<Renewals>,
 }
 
 impl Session {
@@ -35,7 +39,13 @@ impl Session {
         let (_claim, grant) = self.enter_queue(name.as_ref(), value.into(), IfLocked::Wait).await?;
         let queue_key = self.queue_key(name.as_ref());
         queue_key.keep_elected(grant.created);
-        Ok(Office { queue_key, lease: self.lease(), revision: grant.created, header: grant.entered })
+        Ok(Office {
+            queue_key,
+            lease: self.lease(),
+            revision: grant.created,
+            header: grant.entered,
+            renewals: self.renewals(),
+        })
     }
 }
 
@@ -60,6 +70,11 @@ impl Office {
         is_created_at(self.key().clone(), self.revision)
     }
 
+    /// Like [`Session::ended`], for a caller that has only this value.
+    pub async fn session_ended(&self) -> Error {
+        ended(self.queue_key.session_end.clone()).await
+    }
+
     /// Proclaims another value, without a new election.
     pub async fn proclaim(&mut self, value: impl Into<Bytes>) -> Result<(), Error> {
         let proclaim = proclaim(self.key().clone(), self.revision, self.lease, value.into());
@@ -75,7 +90,12 @@ impl Office {
     /// the session keeps trying for as long as it lives.
     pub fn resign(self) -> impl Future<Output = Result<(), Error>> + Send {
         // An `async fn` would not resign if it were dropped before its first poll.
-        self.queue_key.resign(self.revision).release()
+        let claim = self.queue_key.resign(self.revision);
+        let renewals = self.renewals;
+        async move {
+            let _renewals = renewals;
+            claim.release().await
+        }
     }
 }
 
@@ -93,6 +113,9 @@ impl Client {
             queue: Queue::of(name.as_ref()),
             watched: None,
             unread: VecDeque::new(),
+            seen: 0,
+            has_resumed: false,
+            reported: None,
             is_over: false,
         }
     }
@@ -100,12 +123,19 @@ impl Client {
 
 /// Follows the leader of an election and the values that it proclaims; see `Client::follow_election`.
 #[derive(Debug)]
+#[must_use = "nothing is read until `next` is called"]
 pub struct Followed {
     client: Client,
     queue: Queue,
     watched: Option<Watched>,
     /// Events that have arrived and are not processed yet.
     unread: VecDeque<(ResponseHeader, Event)>,
+    /// The latest revision that the cluster has shown.
+    seen: i64,
+    /// Whether the watcher has resumed on a new stream, and that has not been checked yet.
+    has_resumed: bool,
+    /// The leader's key as it was last returned. Looking the leader up again may find the same.
+    reported: Option<KeyValue>,
     is_over: bool,
 }
 
@@ -124,9 +154,19 @@ impl Followed {
         if self.is_over {
             return None;
         }
-        let next = self.next_change().await;
-        self.is_over = next.is_err();
-        Some(next)
+        loop {
+            match self.next_change().await {
+                Ok(found) if found.kvs.first() == self.reported.as_ref() => {}
+                Ok(found) => {
+                    self.reported = found.kvs.first().cloned();
+                    return Some(Ok(found));
+                }
+                Err(error) => {
+                    self.is_over = true;
+                    return Some(Err(error));
+                }
+            }
+        }
     }
 
     async fn next_change(&mut self) -> Result<RangeResponse, Error> {
@@ -136,6 +176,11 @@ impl Followed {
                     return Ok(found);
                 }
             }
+            if self.has_resumed && !self.is_same_history().await? {
+                self.reset();
+            }
+            self.has_resumed = false;
+
             let Some(Watched::WholeQueue(watcher) | Watched::Leader(watcher)) = &mut self.watched else {
                 match self.look_up_leader().await? {
                     Some(found) => return Ok(found),
@@ -143,8 +188,10 @@ impl Followed {
                 }
             };
             match watcher.next().await.unwrap_or(Err(Error::Closed)) {
+                Ok(response) if response.created => self.has_resumed = true,
                 Ok(response) => {
                     let header = response.header.unwrap_or_default();
+                    self.seen = self.seen.max(header.revision);
                     let events = response.events.into_iter();
                     self.unread.extend(events.map(|event| (header, event)));
                 }
@@ -154,6 +201,22 @@ impl Followed {
                 }
             }
         }
+    }
+
+    /// Whether the watcher's next events lead to the current leader. They don't after a restore, because the
+    /// watcher skips all revisions up to `seen`.
+    async fn is_same_history(&self) -> Result<bool, Error> {
+        let found = self.client.range(self.queue.first()).await?;
+        if found.header.unwrap_or_default().revision < self.seen {
+            return Ok(false);
+        }
+        Ok(match (&self.watched, found.kvs.first(), &self.reported) {
+            (Some(Watched::WholeQueue(_)), now, _) => now.is_none_or(|now| now.create_revision > self.seen),
+            (Some(Watched::Leader(_)), Some(now), Some(reported)) => {
+                now == reported || now.key == reported.key && now.mod_revision > self.seen
+            }
+            _ => false,
+        })
     }
 
     /// Discards the current state, so that the leader is looked up again.
@@ -183,6 +246,7 @@ impl Followed {
     async fn look_up_leader(&mut self) -> Result<Option<RangeResponse>, Error> {
         let mut found = self.client.range(self.queue.first()).await?;
         let seen = found.header.unwrap_or_default().revision;
+        self.seen = seen;
         if let Some(kv) = found.kvs.pop() {
             self.watch_leader(kv.key.clone(), seen).await?;
             return Ok(Some(elected(found.header, kv)));
@@ -194,7 +258,7 @@ impl Followed {
             filters: vec![FilterType::Nodelete.into()],
             ..WatchCreateRequest::default()
         };
-        self.watched = Some(Watched::WholeQueue(self.client.watch(create).await?));
+        self.watched = Some(Watched::WholeQueue(self.watch(create).await?));
         Ok(None)
     }
 
@@ -202,8 +266,12 @@ impl Followed {
         let create = WatchCreateRequest { key, start_revision: seen + 1, ..WatchCreateRequest::default() };
         // If the caller is dropped during the await, its next call has to look up the leader again.
         self.reset();
-        self.watched = Some(Watched::Leader(self.client.watch(create).await?));
+        self.watched = Some(Watched::Leader(self.watch(create).await?));
         Ok(())
+    }
+
+    async fn watch(&self, create: WatchCreateRequest) -> Result<Watcher, Error> {
+        self.client.watch_at_member_with_leader(create, AfterLoss::ResumeAndTell).await
     }
 }
 

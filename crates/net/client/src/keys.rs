@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp};
+use proto::mvccpb::KeyValue;
 
 pub(crate) use lock_queue::is_created_at;
 
@@ -33,6 +34,11 @@ pub(crate) fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
 
 pub(crate) fn copied(bytes: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(bytes.as_ref())
+}
+
+/// Copies a key out of its response, whose whole buffer it would otherwise keep in memory.
+pub(crate) fn detached(kv: KeyValue) -> KeyValue {
+    KeyValue { key: copied(&kv.key), value: copied(&kv.value), ..kv }
 }
 
 pub(crate) fn get(key: Bytes) -> RangeRequest {

@@ -7,6 +7,9 @@
 //! If a member does not respond to a renewal, the leases move to a new stream long before they expire. Pings
 //! would notice a vanished member too late for that, and one that is cut off from its leader not at all.
 //!
+//! A refused renewal is repeated, because a permission may be granted again in time. Each refusal ends the
+//! stream for all leases, so the refused leases take turns, with a pause in between.
+//!
 //! If no renewal is confirmed for a whole TTL, for whatever reason, the lease counts as expired. Its
 //! [`KeepAlive`] then returns an error, because the holder of a lock must know when it may have lost the
 //! lock.
@@ -32,7 +35,7 @@ const UNREAD_MAX: usize = 16;
 /// The capacity of the queue that passes new leases to the task that renews them. Callers wait while the
 /// queue is full.
 const COMMANDS_MAX: usize = 64;
-/// The wait before a failed stream is reopened.
+/// The wait before a failed stream is reopened, and before the next refused lease is tried again.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The longest time between two renewals, for leases with a very long time to live.
 const RENEWAL_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -46,6 +49,7 @@ type Confirmation = Result<(LeaseKeepAliveResponse, Instant), Error>;
 
 /// Keeps a lease alive until this value is dropped.
 #[derive(Debug)]
+#[must_use = "the lease is renewed only until this value is dropped"]
 pub struct KeepAlive {
     lease: i64,
     confirmations: mpsc::Receiver<Confirmation>,
@@ -59,9 +63,9 @@ impl KeepAlive {
         self.lease
     }
 
-    /// Waits for the next confirmation that the lease is alive. Fails with [`Error::LeaseGone`] or
-    /// [`Error::LeaseSilent`] when the lease has ended, and returns `None` after an error. The lease is kept
-    /// alive even if `next` is never called.
+    /// Waits for the next confirmation that the lease is alive. When the lease has ended, fails with
+    /// [`Error::LeaseGone`], [`Error::LeaseSilent`], or the refusal of its last renewal. Returns `None` after
+    /// an error. The lease is kept alive even if `next` is never called.
     pub async fn next(&mut self) -> Option<Result<LeaseKeepAliveResponse, Error>> {
         if self.is_over {
             return None;
@@ -78,23 +82,40 @@ impl KeepAlive {
     }
 }
 
+/// A lease as the cluster has granted it.
+#[derive(Clone, Copy)]
+pub(crate) struct Granted {
+    pub ttl: Duration,
+    pub expires_at: Instant,
+}
+
 impl Client {
     /// Keeps a lease alive until the returned value is dropped.
     pub async fn keep_alive(&self, lease: i64) -> Result<KeepAlive, Error> {
-        // The last slot is reserved for the final error.
-        let (sender, confirmations) = mpsc::channel(UNREAD_MAX + 1);
-        let mut command = (lease, sender);
-        while let Err(mpsc::error::SendError(unsent)) = self.keeper().send(command).await {
-            // The task that renews leases has just ended. The next iteration starts a new one.
-            command = unsent;
-        }
-        Ok(KeepAlive { lease, confirmations, until: None, is_over: false })
+        Ok(self.renew(lease, None, OnRefusal::Repeat).await)
     }
 
     /// Renews a lease once.
     pub async fn keep_alive_once(&self, lease: i64) -> Result<LeaseKeepAliveResponse, Error> {
-        let mut kept = self.keep_alive(lease).await?;
+        let mut kept = self.renew(lease, None, OnRefusal::Fail).await;
         self.within_timeout(async { kept.next().await.unwrap_or(Err(Error::Closed)) }).await
+    }
+
+    /// Begins to renew a lease. If it has just been `granted`, that counts as its first confirmation.
+    pub(crate) async fn renew(
+        &self,
+        lease: i64,
+        granted: Option<Granted>,
+        on_refusal: OnRefusal,
+    ) -> KeepAlive {
+        // The last slot is reserved for the final error.
+        let (sender, confirmations) = mpsc::channel(UNREAD_MAX + 1);
+        let mut command = Command { lease, granted, reader: Reader { sender, on_refusal } };
+        while let Err(mpsc::error::SendError(unsent)) = self.keeper().send(command).await {
+            // The task that renews leases has just ended. The next iteration starts a new one.
+            command = unsent;
+        }
+        KeepAlive { lease, confirmations, until: granted.map(|granted| granted.expires_at), is_over: false }
     }
 
     fn keeper(&self) -> mpsc::Sender<Command> {
@@ -106,11 +127,33 @@ impl Client {
 }
 
 /// A lease to keep alive, and where to send its confirmations.
-pub(crate) type Command = (i64, mpsc::Sender<Confirmation>);
+pub(crate) struct Command {
+    lease: i64,
+    granted: Option<Granted>,
+    reader: Reader,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnRefusal {
+    Repeat,
+    Fail,
+}
+
+struct Reader {
+    sender: mpsc::Sender<Confirmation>,
+    on_refusal: OnRefusal,
+}
+
+impl Reader {
+    fn end(self, error: &Error) {
+        // The queue's last slot is reserved for this error, so sending fails only if the reader is gone.
+        let _ = self.sender.try_send(Err(error.clone()));
+    }
+}
 
 /// The state of a lease that is kept alive.
 struct Lease {
-    readers: Vec<mpsc::Sender<Confirmation>>,
+    readers: Vec<Reader>,
     /// The lease's TTL, or the timeout for its first confirmation until that has arrived.
     ttl: Duration,
     /// When the lease expires, unless it is renewed.
@@ -119,6 +162,8 @@ struct Lease {
     agenda_time: Instant,
     /// When the last renewal was sent, if it is not confirmed yet.
     renewal_sent: Option<Instant>,
+    /// Why a renewal was refused, if none has been confirmed since.
+    refusal: Option<Error>,
 }
 
 impl Lease {
@@ -130,9 +175,10 @@ impl Lease {
             self.ttl = ttl;
             self.expires_at = expires_at;
         }
-        for reader in self.readers.iter().filter(|reader| reader.capacity() > 1) {
+        self.refusal = None;
+        for reader in self.readers.iter().filter(|reader| reader.sender.capacity() > 1) {
             // Sending fails only if the reader is gone, which `Keeper::dropped` handles.
-            let _ = reader.try_send(Ok((response, self.expires_at)));
+            let _ = reader.sender.try_send(Ok((response, self.expires_at)));
         }
     }
 }
@@ -153,6 +199,10 @@ struct Keeper {
     agenda: BTreeSet<(Instant, i64)>,
     /// Leases that have to be renewed now.
     due: VecDeque<i64>,
+    /// Leases whose renewal was refused, and that wait for their turn to be tried again.
+    refused: VecDeque<i64>,
+    /// When the first of `refused` has its turn.
+    next_turn: Instant,
     /// Futures that each yield the ID of a lease when one of its `KeepAlive` handles is dropped.
     dropped: FuturesUnordered<BoxFuture<'static, i64>>,
     /// Whether to wait for each confirmation before sending the next renewal. A refused renewal ends the
@@ -171,6 +221,8 @@ impl Keeper {
             leases: HashMap::new(),
             agenda: BTreeSet::new(),
             due: VecDeque::new(),
+            refused: VecDeque::new(),
+            next_turn: Instant::now(),
             dropped: FuturesUnordered::new(),
             one_at_a_time: false,
             reopen: Reopen::default(),
@@ -201,10 +253,12 @@ impl Keeper {
                 }
             }
             let next = self.agenda.first().map(|(time, _)| *time);
+            let next_turn = (!self.refused.is_empty()).then_some(self.next_turn);
             tokio::select! {
                 Some(command) = self.commands.recv() => self.accept(command),
                 Some(lease) = self.dropped.next() => self.remove_dropped(lease),
                 () = wait_until(next) => self.process_agenda(),
+                () = wait_until(next_turn) => self.retry_refused(),
                 Ok(permit) = requests.reserve(), if self.can_renew() => {
                     if let Some((request, ttl)) = self.next_renewal() {
                         permit.send(request);
@@ -233,21 +287,24 @@ impl Keeper {
     }
 
     /// Adds a lease. Its first renewal is due now.
-    fn accept(&mut self, (id, reader): Command) {
-        let closed = reader.clone();
+    fn accept(&mut self, Command { lease: id, granted, reader }: Command) {
+        let closed = reader.sender.clone();
         self.dropped.push(Box::pin(async move {
             closed.closed().await;
             id
         }));
         let now = Instant::now();
-        let ttl = first_confirmation_max(self.client.core.config.dial_timeout);
-        let expires_at = now + ttl;
+        let Granted { ttl, expires_at } = granted.unwrap_or_else(|| {
+            let ttl = first_confirmation_max(self.client.core.config.dial_timeout);
+            Granted { ttl, expires_at: now + ttl }
+        });
         let lease = self.leases.entry(id).or_insert_with(|| Lease {
             readers: vec![],
             ttl,
             expires_at,
             agenda_time: expires_at,
             renewal_sent: None,
+            refusal: None,
         });
         lease.readers.push(reader);
         if lease.renewal_sent.is_none() {
@@ -257,7 +314,7 @@ impl Keeper {
 
     fn remove_dropped(&mut self, id: i64) {
         if let Some(lease) = self.leases.get_mut(&id) {
-            lease.readers.retain(|reader| !reader.is_closed());
+            lease.readers.retain(|reader| !reader.sender.is_closed());
             if lease.readers.is_empty() {
                 self.remove(id);
             }
@@ -290,7 +347,21 @@ impl Keeper {
                     self.due.push_back(id);
                     self.schedule(id, end);
                 }
-                _ => self.end(id, &Error::LeaseSilent { lease: id }),
+                _ => {
+                    let refusal = self.leases.get_mut(&id).and_then(|lease| lease.refusal.take());
+                    self.end(id, &refusal.unwrap_or(Error::LeaseSilent { lease: id }));
+                }
+            }
+        }
+    }
+
+    /// Gives the next refused lease its turn.
+    fn retry_refused(&mut self) {
+        while let Some(id) = self.refused.pop_front() {
+            if self.leases.get(&id).is_some_and(|lease| lease.refusal.is_some()) {
+                self.due.push_back(id);
+                self.next_turn = Instant::now() + PAUSE;
+                return;
             }
         }
     }
@@ -320,6 +391,10 @@ impl Keeper {
         let Some(sent) = lease.renewal_sent.take() else {
             return;
         };
+        if lease.refusal.is_some() {
+            // The other refused leases have probably regained their permission too.
+            self.next_turn = Instant::now();
+        }
         lease.confirm(response, sent);
         let interval = (lease.ttl / 3).min(RENEWAL_MAX);
         self.schedule(id, sent + interval);
@@ -347,13 +422,11 @@ impl Keeper {
 
     fn end(&mut self, id: i64, error: &Error) {
         for reader in self.remove(id).into_iter().flat_map(|lease| lease.readers) {
-            // The queue's last slot is reserved for this error, so sending fails only if the reader is gone.
-            let _ = reader.try_send(Err(error.clone()));
+            reader.end(error);
         }
     }
 
-    /// Handles the failure of a stream: sets up the reconnection, and ends the lease whose renewal was
-    /// refused, if that lease is known.
+    /// Handles the failure of a stream: sets up the reconnection, and finds out which lease was refused.
     fn recover(&mut self, error: &Error) {
         info!(%error, leases = self.leases.len(), "keep-alive stream lost");
         self.reopen.wait = PAUSE;
@@ -366,9 +439,36 @@ impl Keeper {
         }
         let unconfirmed = self.leases.iter().filter(|(_, lease)| lease.renewal_sent.is_some());
         match unconfirmed.map(|(id, _)| *id).collect::<Vec<_>>()[..] {
+            [culprit] if matches!(error, Error::Server { .. }) => self.set_aside(culprit, error),
             [culprit] => self.end(culprit, error),
-            _ => self.one_at_a_time = true,
+            [] => self.one_at_a_time = true,
+            [_, _, ..] => {
+                self.one_at_a_time = true;
+                self.reopen.wait = Duration::ZERO;
+            }
         }
+    }
+
+    /// Lets a refused lease wait for its next turn. The other leases go on at once.
+    fn set_aside(&mut self, id: i64, error: &Error) {
+        self.reopen.wait = Duration::ZERO;
+        let Some(lease) = self.leases.get_mut(&id) else {
+            return;
+        };
+        for reader in lease.readers.extract_if(.., |reader| reader.on_refusal == OnRefusal::Fail) {
+            reader.end(error);
+        }
+        if lease.readers.is_empty() {
+            self.remove(id);
+            return;
+        }
+
+        lease.renewal_sent = None;
+        lease.refusal = Some(error.clone());
+        if !self.refused.contains(&id) {
+            self.refused.push_back(id);
+        }
+        self.next_turn = Instant::now() + PAUSE;
     }
 }
 

@@ -595,12 +595,13 @@ impl Leasing {
             success: vec![op(Request::RequestPut(revoke))],
             failure: vec![],
         };
-        let response = self.client.repeatable_txn(txn).await?;
-        if !response.succeeded {
-            return Ok(());
+        loop {
+            let response = self.client.repeatable_txn(txn.clone()).await?;
+            let revoked_at = response.header.unwrap_or_default().revision;
+            if !response.succeeded || self.client.wait_for_deletion(owner.key.clone(), revoked_at).await? {
+                return Ok(());
+            }
         }
-        let revoked_at = response.header.unwrap_or_default().revision;
-        self.client.wait_for_deletion(owner.key, revoked_at).await
     }
 }
 
@@ -627,7 +628,7 @@ async fn serve(client: &Client, shared: &Shared) -> Result<Infallible, Error> {
         range_end: prefix_end(&shared.prefix),
         ..WatchCreateRequest::default()
     };
-    let mut watcher = client.watch(watch).await?;
+    let mut watcher = client.watch_with_quorum(watch).await?;
     shared.state.lock().session = Some(session.clone());
     let mut wanted = FuturesUnordered::new();
     loop {

@@ -43,6 +43,7 @@ mod dial;
 mod election;
 mod endpoint;
 mod error;
+mod hedge;
 mod keys;
 mod kv;
 mod late_writes;
@@ -60,9 +61,11 @@ mod renewal_stream;
 mod session;
 pub mod srv;
 mod stm;
+mod subchannel;
 mod sync;
 mod tunnel;
 pub mod txn;
+mod unread;
 mod watch;
 
 use std::collections::HashMap;
@@ -88,7 +91,7 @@ pub use error::{Cause, Error, Unreachable};
 pub use keys::prefix_end;
 pub use kv::{Conflict, Kv, Listing};
 pub use lease::KeepAlive;
-pub use local_copy::{KeyChange, LocalCopy};
+pub use local_copy::{KeyChange, LocalCopy, OutOfTouch};
 pub use lock::Lock;
 #[doc(hidden)]
 pub use pager::Pager;
@@ -212,6 +215,7 @@ impl Client {
     }
 
     /// Returns a clone whose calls each fail after `timeout`.
+    #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Client { timeout: Some(timeout), ..self.clone() }
     }
@@ -222,6 +226,7 @@ impl Client {
     }
 
     /// Returns a clone whose calls, including reads and watches, fail at members that know no leader.
+    #[must_use]
     pub fn requiring_leader(&self) -> Self {
         Client { requires_leader: true, ..self.clone() }
     }
@@ -235,6 +240,7 @@ impl Client {
 
     /// Returns a clone that sends `token` instead of its own, for calls on behalf of another user. With
     /// `None`, the clone calls as its own user again.
+    #[must_use]
     pub fn on_behalf_of(&self, token: Option<MetadataValue<Ascii>>) -> Self {
         Client { token, ..self.clone() }
     }

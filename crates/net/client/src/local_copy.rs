@@ -1,18 +1,23 @@
 //! Keeps the keys with a prefix in memory: lists them, watches from the next revision, and lists them again
 //! if the changes that it has missed are compacted.
 //!
+//! Behind any lost connection, the cluster may have been restored or started empty. Its revisions then mean
+//! other changes, and no response says so: even the cluster's ID may be the same. So the watch never resumes
+//! by itself. A small copy is listed again, which is always right. A large one only has to pass a spot check,
+//! or the restart of a member would make all its clients fetch everything.
+//!
 //! Unread changes are merged by key instead of being queued. So a program that reads them slowly, or never,
 //! does not hold up the copy, and costs at most one earlier version of it.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, mem};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchResponse};
 use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
 use tokio::sync::watch;
@@ -22,18 +27,32 @@ use tracing::info;
 use types::ErrorKind;
 
 use crate::call::jittered;
-use crate::keys::{copied, prefix_range};
+use crate::keys::{copied, detached, get, prefix_range};
 use crate::kv::{Kv, Listing};
-use crate::{Client, Error};
+use crate::watch::AfterLoss;
+use crate::{Client, Error, Watcher};
 
 /// The wait before a failed list or watch is repeated.
 const RETRY_WAIT: Duration = Duration::from_millis(500);
+/// How often a copy that waits for a connection notes why there is none.
+const CONNECTION_CHECK: Duration = Duration::from_secs(1);
+/// A copy whose keys and values have at most this size is listed again after every interruption.
+const SMALL_BYTES_MAX: usize = 1 << 20;
 
 /// A copy of the keys with a prefix, which a task keeps up to date until it is dropped; see
 /// [`Kv::local_copy`]. Put it into an [`Arc`] to share it.
 ///
 /// The copy always equals the store at some revision, but lags behind it, even after your own write. While
-/// the cluster is unreachable, it keeps its last state.
+/// the cluster is unreachable, it keeps its last state; see [`LocalCopy::out_of_touch`].
+///
+/// If the cluster is restored or starts empty, the copy follows, and reports the difference as changes. Its
+/// revision may then go back. It can't notice that in two cases, unless the restore has `--bump-revision` and
+/// `--mark-compacted`:
+///
+/// * It is connected through a gRPC proxy, which continues the watch by itself.
+/// * It is larger than 1 MiB, and the new cluster has already reached the copy's revision, with the same
+///   number of keys and the same latest key.
+#[must_use = "the copy is kept up to date only until it is dropped"]
 pub struct LocalCopy {
     state: Arc<RwLock<State>>,
     updated: watch::Receiver<()>,
@@ -52,8 +71,19 @@ pub struct KeyChange {
     pub after: Option<KeyValue>,
 }
 
+/// Since when and why a [`LocalCopy`] is not being updated.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct OutOfTouch {
+    /// When the copy noticed it. A member that hangs is noticed only by pings, some 30 seconds later.
+    pub since: Instant,
+    /// Why the latest attempt has failed.
+    pub error: Error,
+}
+
 impl Kv {
-    /// Reads all keys with `prefix`, and keeps them up to date through lost connections and compactions.
+    /// Reads all keys with `prefix`, and keeps them up to date through lost connections, compactions and
+    /// restores.
     pub async fn local_copy(&self, prefix: impl AsRef<[u8]>) -> Result<LocalCopy, Error> {
         let prefix = copied(prefix);
         let listing = self.list(&prefix).await?;
@@ -90,6 +120,11 @@ impl LocalCopy {
         }
     }
 
+    /// Returns since when and why the copy is not being updated, or `None` while it follows the cluster.
+    pub fn out_of_touch(&self) -> Option<OutOfTouch> {
+        self.state.read().out_of_touch.clone()
+    }
+
     fn start(client: &Client, prefix: Bytes, listing: Listing) -> Self {
         let kvs = listing.kvs.into_iter().map(detached).map(|kv| (kv.key.clone(), kv)).collect();
         let state = Arc::new(RwLock::new(State { revision: listing.revision, kvs, ..State::default() }));
@@ -123,9 +158,27 @@ struct State {
     /// The keys that have changed since the last call of `changes`, with their state at that time.
     unread: BTreeMap<Bytes, Option<KeyValue>>,
     refusal: Option<Error>,
+    out_of_touch: Option<OutOfTouch>,
+}
+
+/// What a spot check compares with the store.
+struct Sample {
+    revision: i64,
+    count: usize,
+    /// The key that was written last.
+    latest: Option<KeyValue>,
 }
 
 impl State {
+    fn is_small(&self) -> bool {
+        self.kvs.values().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>() <= SMALL_BYTES_MAX
+    }
+
+    fn sample(&self) -> Sample {
+        let latest = self.kvs.values().max_by_key(|kv| kv.mod_revision).cloned();
+        Sample { revision: self.revision, count: self.kvs.len(), latest }
+    }
+
     fn apply(&mut self, response: WatchResponse) {
         // Only in a progress notification does the header say how far the watcher has come.
         if response.events.is_empty() {
@@ -175,11 +228,6 @@ impl State {
     }
 }
 
-/// Copies a key out of its response, whose whole buffer it would otherwise keep in memory.
-fn detached(kv: KeyValue) -> KeyValue {
-    KeyValue { key: copied(&kv.key), value: copied(&kv.value), ..kv }
-}
-
 struct Updater {
     client: Client,
     prefix: Bytes,
@@ -197,21 +245,58 @@ impl Updater {
 
             let is_history_lost =
                 matches!(error.kind(), Some(ErrorKind::Compacted | ErrorKind::HistoryUnreadable));
-            self.must_list |= is_history_lost || error.is_refusal();
-            if error.is_refusal() && !is_history_lost {
-                self.update(|state| state.refusal = Some(error));
-            }
+            self.must_list |= is_history_lost || error.is_refusal() || self.state.read().is_small();
+            self.update(|state| {
+                if error.is_refusal() && !is_history_lost {
+                    state.refusal = Some(error.clone());
+                }
+                let since = state.out_of_touch.as_ref().map_or_else(Instant::now, |it| it.since);
+                state.out_of_touch = Some(OutOfTouch { since, error });
+            });
             sleep(jittered(RETRY_WAIT)).await;
         }
     }
 
     async fn follow(&mut self) -> Result<Infallible, Error> {
-        if self.must_list {
-            let listing = self.client.kv().list(&self.prefix).await?;
-            self.update(|state| state.replace(listing));
-            self.must_list = false;
+        let impatient = self.client.with_timeout(CONNECTION_CHECK);
+        let mut watcher = tokio::select! {
+            watcher = self.resume() => watcher?,
+            error = impatient.unreachable_after_timeout() => return Err(error),
+        };
+        self.update(|state| {
+            state.refusal = None;
+            state.out_of_touch = None;
+        });
+        loop {
+            let response = watcher.next().await.unwrap_or(Err(Error::Closed))?;
+            self.update(|state| state.apply(response));
         }
+    }
 
+    /// Returns a watcher whose events continue the copy.
+    async fn resume(&mut self) -> Result<Watcher, Error> {
+        loop {
+            let is_fresh = self.must_list;
+            if self.must_list {
+                let listing = self.client.kv().list(&self.prefix).await?;
+                self.update(|state| state.replace(listing));
+                self.must_list = false;
+            }
+
+            // Check after the watcher exists. A later change of the cluster then ends the watcher.
+            let watcher = self.watch().await?;
+            if self.passes_spot_check().await? {
+                return Ok(watcher);
+            }
+            info!("local copy differs from the cluster");
+            self.must_list = true;
+            if is_fresh {
+                sleep(jittered(RETRY_WAIT)).await;
+            }
+        }
+    }
+
+    async fn watch(&self) -> Result<Watcher, Error> {
         let (key, range_end) = prefix_range(&self.prefix);
         let start_revision = self.state.read().revision + 1;
         let request = WatchCreateRequest {
@@ -223,11 +308,28 @@ impl Updater {
             fragment: true,
             ..WatchCreateRequest::default()
         };
-        let mut watcher = self.client.watch(request).await?;
-        self.update(|state| state.refusal = None);
-        loop {
-            let response = watcher.next().await.unwrap_or(Err(Error::Closed))?;
-            self.update(|state| state.apply(response));
+        self.client.watch_at_member_with_leader(request, AfterLoss::End).await
+    }
+
+    /// Whether the cluster has the copy's revision, and had as many keys and the same latest key then.
+    async fn passes_spot_check(&self) -> Result<bool, Error> {
+        let Sample { revision, count, latest } = self.state.read().sample();
+        let (key, range_end) = prefix_range(&self.prefix);
+        let counting = RangeRequest { key, range_end, revision, count_only: true, ..RangeRequest::default() };
+        let counted = match self.client.range(counting).await {
+            Err(error) if error.kind() == Some(ErrorKind::FutureRev) => return Ok(false),
+            counted => counted?.count,
+        };
+        if counted != count as i64 {
+            return Ok(false);
+        }
+
+        let Some(latest) = latest else {
+            return Ok(true);
+        };
+        match self.client.range(RangeRequest { revision, ..get(latest.key.clone()) }).await {
+            Err(error) if error.kind() == Some(ErrorKind::FutureRev) => Ok(false),
+            found => Ok(found?.kvs == [latest]),
         }
     }
 

@@ -1,19 +1,76 @@
 //! The client's user, and the token that is sent with every call.
+//!
+//! All calls and lease renewals wait while the token is renewed. So a renewal that has no response is also
+//! sent to another member.
 
 use std::sync::atomic::{
     AtomicU64,
     Ordering::{AcqRel, Acquire},
 };
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
-use tonic::Code;
 use tonic::metadata::{Ascii, MetadataValue};
+use tonic::{Code, Response};
 
 use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use types::ErrorKind;
 
-use crate::Error;
+use crate::call::{Call, Retry, decode};
+use crate::channel::Route;
 use crate::config::User;
+use crate::error::Failure;
+use crate::hedge::hedged;
+use crate::{Client, Error};
+
+/// The number of further logins while a renewal is silent. It is small, because each one is costly.
+const SPARE_LOGINS: usize = 2;
+
+const PATH: &str = "/etcdserverpb.Auth/Authenticate";
+
+type Attempt<'a> = BoxFuture<'a, Result<Response<Bytes>, Failure>>;
+
+impl Client {
+    /// Authenticates again to get a new token, unless another task has renewed the token since
+    /// `token_generation` was read.
+    pub(crate) async fn renew_token(&self, token_generation: u64) -> Result<(), Error> {
+        // The first login follows a handshake, so its member is slow rather than hung.
+        let spares = if token_generation == 0 { 0 } else { SPARE_LOGINS };
+        let sign_in = async |request: AuthenticateRequest| {
+            let call = Call::new(PATH, &request, Retry::Always);
+            let mut attempt = 0;
+            loop {
+                let error = match self.hedged_login(&call, spares).await {
+                    Ok(response) => return decode(response.into_inner()),
+                    Err(failure) => Error::from(failure),
+                };
+                attempt += 1;
+                if !error.is_transient() || attempt >= self.core.config.max_attempts {
+                    return Err(error);
+                }
+                self.wait(attempt).await;
+            }
+        };
+        self.core.login.renew(token_generation, sign_in).await
+    }
+
+    fn hedged_login<'a>(&'a self, call: &'a Call, spares: usize) -> Attempt<'a> {
+        // Each attempt takes the connection of the one before it out of use.
+        let mut previous = Route::default();
+        let mut next_attempt = || -> Attempt<'a> {
+            let route = Route::default();
+            let silent = std::mem::replace(&mut previous, route.clone());
+            Box::pin(async move {
+                silent.retire();
+                self.attempt(call, None, &route).await
+            })
+        };
+        let first = next_attempt();
+        let spares = (0..spares).map(|_| next_attempt()).collect();
+        Box::pin(hedged(first, spares))
+    }
+}
 
 /// The user and the current token.
 pub(crate) struct Login {

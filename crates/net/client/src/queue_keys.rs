@@ -252,6 +252,10 @@ impl QueueKey {
 pub(crate) struct Claim(QueueKey);
 
 impl Claim {
+    pub(crate) fn key(&self) -> &QueueKey {
+        &self.0
+    }
+
     /// Drops the claim, and waits for the key's deletion if it was the last one. The deletion goes on after
     /// an error.
     pub(crate) async fn release(self) -> Result<(), Error> {

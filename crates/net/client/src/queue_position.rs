@@ -86,7 +86,7 @@ async fn contend(key: &QueueKey, mut contender: Contender, if_locked: IfLocked) 
                 tokio::select! {
                     deleted = client.wait_for_deletion(older, from - 1) => deleted?,
                     deleted = client.wait_for_deletion(own, from - 1) => deleted?,
-                }
+                };
                 contender.woken();
             }
             LockStep::Granted(grant) => {

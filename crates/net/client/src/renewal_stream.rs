@@ -13,6 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::call::{Reopen, stream_ended};
 use crate::channel::Route;
+use crate::hedge::SILENCE;
 use crate::{Client, Error};
 
 /// The capacity of the queue of renewals that wait to be sent on the stream.
@@ -20,8 +21,6 @@ const REQUESTS_MAX: usize = 64;
 /// A member may be silent for a lease's TTL divided by this. The renewal is due after a third of the TTL, so
 /// there is time for three more attempts.
 const SILENCES_PER_TTL: u32 = 6;
-/// A shorter silence is common on a busy member.
-const SILENCE_MIN: Duration = Duration::from_secs(1);
 
 const PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
@@ -77,7 +76,7 @@ impl RenewalStream {
 
     /// When to try another member, unless a response arrives before.
     pub(crate) fn overdue_at(&self) -> Option<Instant> {
-        let silence_max = (self.shortest_ttl / SILENCES_PER_TTL).max(SILENCE_MIN);
+        let silence_max = (self.shortest_ttl / SILENCES_PER_TTL).max(SILENCE);
         (self.unanswered > 0).then(|| self.silent_since + silence_max)
     }
 

@@ -1,6 +1,7 @@
 //! Sessions: a lease that is kept alive, and the locks and leaderships that depend on it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use lock_queue::Queue;
@@ -11,17 +12,19 @@ use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, RangeResponse, TxnResponse, WatchCreateRequest,
 };
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
-use types::ErrorKind;
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
 
-use crate::call::jittered;
-use crate::queue_keys::{LeaseKeys, QueueKey, RETRY_WAIT};
+use crate::lease::{Granted, OnRefusal};
+use crate::queue_keys::{LeaseKeys, QueueKey};
+use crate::watch::AfterLoss;
 use crate::{Client, Error, KeepAlive};
 
 /// A lease that is kept alive, and to which the client's locks and leaderships are attached. They are
 /// released when the session ends: when the session is closed, or when the client has crashed or was
 /// disconnected for too long.
+///
+/// The lease is renewed until the session is closed, or until it and all its guards are dropped.
 ///
 /// ```no_run
 /// # async fn example(client: client::Client) -> Result<(), client::Error> {
@@ -39,25 +42,42 @@ use crate::{Client, Error, KeepAlive};
 /// # async fn work() {}
 /// ```
 #[derive(Debug)]
+#[must_use = "the lease is no longer renewed once the session and its guards are dropped"]
 pub struct Session {
     client: Client,
     lease: i64,
     end: watch::Receiver<Option<Error>>,
     /// When the lease expires, unless it is renewed again.
     until: Arc<Mutex<Option<Instant>>>,
-    keeper: JoinHandle<()>,
+    renewals: Arc<Renewals>,
     queue_keys: Arc<LeaseKeys>,
+}
+
+/// Stops the task that renews a session's lease when it is dropped. A session shares it with its guards.
+#[derive(Debug)]
+pub(crate) struct Renewals(AbortHandle);
+
+impl Drop for Renewals {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
 }
 
 impl Session {
     /// Starts a session. It expires `ttl_secs` after its last renewal.
     pub async fn new(client: &Client, ttl_secs: i64) -> Result<Self, Error> {
-        let grant = LeaseGrantRequest { ttl: ttl_secs, id: 0 };
-        let lease = client.lease_grant(grant).await?.id;
-        Self::start(client, lease, Bytes::new()).await
+        let sent = Instant::now();
+        let grant = client.lease_grant(LeaseGrantRequest { ttl: ttl_secs, id: 0 }).await?;
+
+        // The TTL may have begun when the call did. After a slow call, too little of it is certain.
+        let ttl = Duration::from_secs(grant.ttl.unsigned_abs());
+        let expires_at = sent.checked_add(ttl).filter(|_| sent.elapsed() < ttl / 3);
+        let granted = expires_at.map(|expires_at| Granted { ttl, expires_at });
+        Ok(Self::start(client, grant.id, granted, Bytes::new()).await)
     }
 
-    /// Starts a session with an existing lease. Sessions with one lease count as one holder of a lock.
+    /// Starts a session with an existing lease, and waits for the outcome of its first renewal. Sessions with
+    /// one lease count as one holder of a lock.
     ///
     /// Clients with one lease should not use the same lock at the same time, because either one releases it
     /// for both, even by a call that fails or is canceled. In an election, give them different values: after
@@ -65,21 +85,30 @@ impl Session {
     pub async fn of_lease(client: &Client, lease: i64) -> Result<Self, Error> {
         // Only the client that created the lease leaves the keys of its locks empty, as etcd's clients do.
         let lock_value = format!("{:016x}", fastrand::u64(..));
-        Self::start(client, lease, lock_value.into()).await
+        Ok(Self::start(client, lease, None, lock_value.into()).await)
     }
 
-    async fn start(client: &Client, lease: i64, lock_value: Bytes) -> Result<Self, Error> {
-        let kept = client.keep_alive(lease).await?;
+    async fn start(client: &Client, lease: i64, granted: Option<Granted>, lock_value: Bytes) -> Self {
+        let mut kept = client.renew(lease, granted, OnRefusal::Repeat).await;
         let (ends, end) = watch::channel(None);
-        let until = Arc::default();
-        Ok(Session {
+        if granted.is_none() {
+            // After a timeout the renewals go on, and the session lasts once one of them is confirmed.
+            let first = client.within_timeout(async { Ok(kept.next().await) }).await;
+            if let Ok(Some(Err(error))) = first {
+                ends.send_replace(Some(error));
+            }
+        }
+
+        let until = Arc::new(Mutex::new(kept.until()));
+        let task = tasks::spawn(keep(kept, ends, until.clone()));
+        Session {
             client: client.clone(),
             lease,
             end,
-            until: Arc::clone(&until),
-            keeper: tasks::spawn(keep(kept, ends, until)),
+            until,
+            renewals: Arc::new(Renewals(task.abort_handle())),
             queue_keys: client.core.queue_keys.of(lease, lock_value),
-        })
+        }
     }
 
     /// The ID of the session's lease. Keys that are attached to it are deleted when the session ends.
@@ -87,25 +116,28 @@ impl Session {
         self.lease
     }
 
-    /// Whether the session is certainly still alive, judging by the last confirmed renewal of its lease.
+    /// Whether the session is certainly still alive, judging by the grant or the last renewal of its lease.
     pub fn lasts(&self) -> bool {
         self.until.lock().is_some_and(|until| Instant::now() < until)
     }
 
     /// Waits until the session has ended or may have expired, and returns the reason.
     pub async fn ended(&self) -> Error {
-        let mut end = self.end.clone();
-        match end.wait_for(Option::is_some).await {
-            Ok(end) => end.clone().unwrap_or(Error::Closed),
-            Err(_) => Error::Closed,
-        }
+        ended(self.end.clone()).await
     }
 
-    /// Revokes the session's lease, which immediately releases its locks and leaderships. Merely dropping a
-    /// session releases them only when the lease expires.
+    /// Revokes the session's lease, which immediately releases its locks and leaderships, even if their
+    /// guards still exist. If this fails or is canceled, they are released when the lease expires.
     pub async fn close(self) -> Result<(), Error> {
+        // Guards must not keep the lease alive after this call, however it ends.
+        let _renewals = Renewals(self.renewals.0.clone());
         let revoke = LeaseRevokeRequest { id: self.lease };
         self.client.lease_revoke(revoke).await.map(drop)
+    }
+
+    /// Keeps the lease alive for as long as a guard has the result.
+    pub(crate) fn renewals(&self) -> Arc<Renewals> {
+        self.renewals.clone()
     }
 
     /// The value of the session's key in the queue of a lock.
@@ -133,9 +165,11 @@ impl Session {
     }
 }
 
-impl Drop for Session {
-    fn drop(&mut self) {
-        self.keeper.abort();
+/// Waits for the end of a session, and returns the reason.
+pub(crate) async fn ended(mut end: watch::Receiver<Option<Error>>) -> Error {
+    match end.wait_for(Option::is_some).await {
+        Ok(end) => end.clone().unwrap_or(Error::Closed),
+        Err(_) => Error::Closed,
     }
 }
 
@@ -149,34 +183,28 @@ async fn keep(mut kept: KeepAlive, ends: watch::Sender<Option<Error>>, until: Ar
 }
 
 impl Client {
-    /// Waits for the deletion of `key`, which existed at revision `seen`. Also returns if the events after
-    /// `seen` have been compacted.
-    pub(crate) async fn wait_for_deletion(&self, key: Bytes, seen: i64) -> Result<(), Error> {
-        // A member that is cut off from the others would never report the deletion. The session lives on at
-        // another member, so its key would block the whole queue.
-        let client = Client { timeout: None, ..self.requiring_leader() };
-        loop {
-            match client.watch_deletion(key.clone(), seen).await {
-                Err(error) if error.kind() == Some(ErrorKind::NoLeader) && !self.requires_leader => {
-                    sleep(jittered(RETRY_WAIT)).await;
-                }
-                result => return result.or_else(ignore_compacted),
-            }
-        }
+    /// Waits for the deletion of `key`, which existed at revision `seen`. Returns false if it may have missed
+    /// the deletion: after a compaction, or after a lost connection, which may have been a restore.
+    pub(crate) async fn wait_for_deletion(&self, key: Bytes, seen: i64) -> Result<bool, Error> {
+        self.watch_deletion(key, seen).await.or_else(|error| ignore_compacted(error).map(|()| false))
     }
 
-    async fn watch_deletion(&self, key: Bytes, seen: i64) -> Result<(), Error> {
+    async fn watch_deletion(&self, key: Bytes, seen: i64) -> Result<bool, Error> {
         let create = WatchCreateRequest {
             key,
             start_revision: seen + 1,
             filters: vec![FilterType::Noput.into()],
             ..WatchCreateRequest::default()
         };
-        let mut watcher = self.watch(create).await?;
+
+        // A member that is cut off from the others would never report the deletion. The session lives on at
+        // another member, so its key would block the whole queue.
+        let client = Client { timeout: None, ..self.clone() };
+        let mut watcher = client.watch_at_member_with_leader(create, AfterLoss::ResumeAndTell).await?;
         loop {
             let response = watcher.next().await.unwrap_or(Err(Error::Closed))?;
-            if !response.events.is_empty() {
-                return Ok(());
+            if response.created || !response.events.is_empty() {
+                return Ok(!response.created);
             }
         }
     }

@@ -6,8 +6,8 @@
 //! the watcher ends with [`Error::Compacted`].
 //!
 //! A watcher whose events are not read does not delay the others. When its queue is full, the hub cancels the
-//! watcher on the server. When half of the queue has been read, the hub recreates the watcher from its next
-//! revision.
+//! watcher on the server. When most of the queue has been read, the hub recreates the watcher from its next
+//! revision; see [`crate::unread`].
 //!
 //! Watchers are created one at a time, because the server's response to a creation does not say which request
 //! it belongs to.
@@ -32,13 +32,11 @@ use tonic::Streaming;
 use tracing::info;
 use types::ErrorKind;
 
-use crate::call::{Reopen, jittered, next_message};
+use crate::call::{Reopen, jittered, next_message, stream_ended};
 use crate::namespace::{AddPrefix, RemovePrefix};
+use crate::unread::{self, Backlog};
 use crate::{Client, Error, next_or_close};
 
-/// The maximum number of unread responses for one watcher. At the limit, the watcher is canceled on the
-/// server, and recreated once half of the responses are read.
-const UNREAD_MAX: usize = 128;
 /// The capacity of the command queue of the task that manages the watch stream. Callers wait while the queue
 /// is full.
 const COMMANDS_MAX: usize = 64;
@@ -48,8 +46,11 @@ const REQUESTS_MAX: usize = 16;
 /// `PAUSE_MAX`.
 const PAUSE: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The number of consecutive stream failures after which the client stops retrying with a renewed token.
+/// The number of renewed tokens in a row after which the client stops retrying.
 const RENEWALS_MAX: u32 = 3;
+/// The number of consecutive streams without a leader that a watcher outlasts if it looks for a member with
+/// one, but its caller requires one. They take about as long as the attempts of a call.
+const LEADERLESS_MAX: u32 = 8;
 /// The maximum number of consecutive retries after `HistoryUnreadable`, which means that the member's stored
 /// history is damaged. The retries take about six seconds, during which the member may be repaired or the
 /// client may reach another member.
@@ -63,9 +64,10 @@ type Event = Result<WatchResponse, Error>;
 
 /// A [`Stream`] of the events on a key or range, from some revision on. Dropping the watcher cancels it.
 #[derive(Debug)]
+#[must_use = "dropping a watcher cancels it"]
 pub struct Watcher {
     created: WatchResponse,
-    events: mpsc::Receiver<Event>,
+    events: unread::Receiver,
     id: u64,
     hub: mpsc::Sender<Command>,
     is_over: bool,
@@ -103,24 +105,59 @@ impl Stream for Watcher {
         if self.is_over {
             return Poll::Ready(None);
         }
-        let next = ready!(self.events.poll_recv(context)).unwrap_or(Err(Error::Closed));
+        let next = ready!(self.events.poll_next(context));
         self.is_over = next.is_err();
         Poll::Ready(Some(next))
     }
 }
 
+/// What happens to a watcher when its stream is lost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AfterLoss {
+    Resume,
+    /// The watcher resumes, and receives the response to its new creation. The cluster may have been restored
+    /// in the meantime, so that the same revisions mean other changes.
+    ResumeAndTell,
+    End,
+}
+
 impl Client {
     /// Watches keys. Returns once the cluster has created the watcher, so that no later event is missed.
     /// Until then, it fails if no member is connected after the client's timeout.
-    pub async fn watch(&self, mut request: WatchCreateRequest) -> Result<Watcher, Error> {
-        // The last slot is reserved for the final error.
-        let (events, receiver) = mpsc::channel(UNREAD_MAX + 1);
+    pub async fn watch(&self, request: WatchCreateRequest) -> Result<Watcher, Error> {
+        self.start_watcher(request, AfterLoss::Resume, 0).await
+    }
+
+    /// Like [`Client::watch`], but the watcher leaves a member that has lost its leader, where it would look
+    /// like a quiet cluster. While no member has a leader, it waits, or fails if the client is
+    /// [`requiring_leader`](Client::requiring_leader).
+    pub async fn watch_with_quorum(&self, request: WatchCreateRequest) -> Result<Watcher, Error> {
+        self.watch_at_member_with_leader(request, AfterLoss::Resume).await
+    }
+
+    pub(crate) async fn watch_at_member_with_leader(
+        &self,
+        request: WatchCreateRequest,
+        after_loss: AfterLoss,
+    ) -> Result<Watcher, Error> {
+        let leaderless_max = if self.requires_leader { LEADERLESS_MAX } else { u32::MAX };
+        self.requiring_leader().start_watcher(request, after_loss, leaderless_max).await
+    }
+
+    async fn start_watcher(
+        &self,
+        mut request: WatchCreateRequest,
+        after_loss: AfterLoss,
+        leaderless_max: u32,
+    ) -> Result<Watcher, Error> {
+        let (events, receiver) = unread::queue();
         let (ready, created) = oneshot::channel();
         let id = self.core.next_watcher();
         if let Some(namespace) = &self.core.namespace {
             request.add_prefix(namespace)?;
         }
-        let mut command = Command::Watch(id, Box::new(WatcherState::new(request, events, ready)));
+        let state = WatcherState { after_loss, leaderless_max, ..WatcherState::new(request, events, ready) };
+        let mut command = Command::Watch(id, Box::new(state));
         let hub = loop {
             let hub = self.hub();
             match hub.send(command).await {
@@ -153,10 +190,10 @@ pub(crate) struct WatcherState {
     /// The request that recreates the watcher. Its `start_revision` is kept at the first revision not yet
     /// received.
     request: WatchCreateRequest,
-    events: mpsc::Sender<Event>,
-    /// A slot in `events` that is reserved for the final error. The slot is held as a permit, because
-    /// [`half_read`] would take a slot that is merely left free.
-    last_slot: Option<mpsc::OwnedPermit<Event>>,
+    events: unread::Sender,
+    after_loss: AfterLoss,
+    /// The watcher ends with `no leader` once this many streams have failed before.
+    leaderless_max: u32,
     /// Reports the creation to the caller of [`Client::watch`].
     ready: Option<oneshot::Sender<Event>>,
     /// The watch ID on the current stream, if the watcher exists there.
@@ -164,18 +201,22 @@ pub(crate) struct WatcherState {
     /// The fragments of a response that is not complete yet.
     fragments: Option<WatchResponse>,
     wants_progress: bool,
+    /// Whether a lost stream is still to be reported; see [`AfterLoss::ResumeAndTell`].
+    must_tell: bool,
 }
 
 impl WatcherState {
-    fn new(request: WatchCreateRequest, events: mpsc::Sender<Event>, ready: oneshot::Sender<Event>) -> Self {
+    fn new(request: WatchCreateRequest, events: unread::Sender, ready: oneshot::Sender<Event>) -> Self {
         WatcherState {
             request,
-            last_slot: events.clone().try_reserve_owned().ok(),
             events,
+            after_loss: AfterLoss::Resume,
+            leaderless_max: 0,
             ready: Some(ready),
             watch_id: None,
             fragments: None,
             wants_progress: false,
+            must_tell: false,
         }
     }
 
@@ -183,7 +224,7 @@ impl WatcherState {
     fn end(self, error: Error) {
         match self.ready {
             Some(ready) => drop(ready.send(Err(error))),
-            None => drop(self.last_slot.map(|slot| slot.send(Err(error)))),
+            None => self.events.end(error),
         }
     }
 }
@@ -199,6 +240,7 @@ struct Hub {
     client: Client,
     commands: mpsc::Receiver<Command>,
     watchers: HashMap<u64, WatcherState>,
+    backlog: Backlog,
     /// The watchers that exist on the current stream, by watch ID.
     by_watch_id: HashMap<i64, u64>,
     /// Watchers that have to be created on the current stream.
@@ -214,6 +256,8 @@ struct Hub {
     drained: FuturesUnordered<BoxFuture<'static, u64>>,
     /// The number of consecutive streams that have failed.
     failures: u32,
+    /// How many of those a new token should have cured.
+    renewals: u32,
     /// The number of streams that have ended with `HistoryUnreadable`, and the time of the last one.
     /// `failures` can't count them, because such a stream creates its watchers successfully, which resets
     /// `failures`.
@@ -227,6 +271,7 @@ impl Hub {
             client,
             commands,
             watchers: HashMap::new(),
+            backlog: Backlog::default(),
             by_watch_id: HashMap::new(),
             to_create: VecDeque::new(),
             creating: None,
@@ -234,6 +279,7 @@ impl Hub {
             dropped: FuturesUnordered::new(),
             drained: FuturesUnordered::new(),
             failures: 0,
+            renewals: 0,
             unreadable: None,
             reopen: Reopen::default(),
         }
@@ -305,11 +351,7 @@ impl Hub {
     fn accept(&mut self, command: Command) {
         match command {
             Command::Watch(id, entry) => {
-                let events = entry.events.clone();
-                self.dropped.push(Box::pin(async move {
-                    events.closed().await;
-                    id
-                }));
+                self.dropped.push(entry.events.dropped(id));
                 self.watchers.insert(id, *entry);
                 self.to_create.push_back(id);
             }
@@ -380,6 +422,7 @@ impl Hub {
             return self.refused(id, response);
         }
         self.failures = 0;
+        self.renewals = 0;
         let Some(entry) = self.watchers.get_mut(&id) else {
             self.cancel(watch_id);
             return Ok(());
@@ -391,7 +434,14 @@ impl Hub {
         }
         if let Some(ready) = entry.ready.take() {
             // Ignore the error: the caller may have stopped waiting.
-            let _ = ready.send(Ok(response));
+            let _ = ready.send(Ok(response.clone()));
+        }
+        if entry.must_tell {
+            if entry.events.offer(response, &self.backlog) {
+                entry.must_tell = false;
+            } else {
+                self.suspend(id);
+            }
         }
         Ok(())
     }
@@ -411,7 +461,7 @@ impl Hub {
     }
 
     fn may_renew(&self, error: &Error) -> bool {
-        self.failures < RENEWALS_MAX && self.client.may_renew(error.kind())
+        self.renewals < RENEWALS_MAX && self.client.may_renew(error.kind())
     }
 
     fn canceled(&mut self, id: u64, watch_id: i64, response: WatchResponse) {
@@ -429,11 +479,9 @@ impl Hub {
             };
             let next = &mut entry.request.start_revision;
             *next = (*next).max(revision(response) + 1);
-            // Skip the notification if the watcher's queue is full, because the watcher has enough events to
-            // read.
-            if mem::take(&mut entry.wants_progress) && entry.has_room() {
-                // Sending fails only if the reader is gone, which `self.dropped` handles.
-                let _ = entry.events.try_send(Ok(response.clone()));
+            if mem::take(&mut entry.wants_progress) {
+                // A watcher whose queue is full has enough to read without the notification.
+                let _ = entry.events.offer(response.clone(), &self.backlog);
             }
         }
     }
@@ -450,17 +498,23 @@ impl Hub {
             .last()
             .and_then(|event| event.kv.as_ref())
             .map_or(revision(&response), |kv| kv.mod_revision);
-        if entry.has_room() {
-            if let Some(namespace) = &self.client.core.namespace {
-                response.remove_prefix(namespace);
-            }
-            // Sending fails only if the reader is gone, which `self.dropped` handles.
-            let _ = entry.events.try_send(Ok(response));
+        if let Some(namespace) = &self.client.core.namespace {
+            response.remove_prefix(namespace);
+        }
+        if entry.events.offer(response, &self.backlog) {
             let next = &mut entry.request.start_revision;
             *next = (*next).max(seen + 1);
-            return;
+        } else {
+            self.suspend(id);
         }
-        self.drained.push(half_read(id, entry.events.clone()));
+    }
+
+    /// Cancels a watcher on the server until its queue has room again.
+    fn suspend(&mut self, id: u64) {
+        let Some(entry) = self.watchers.get_mut(&id) else {
+            return;
+        };
+        self.drained.push(entry.events.drained(id));
         if let Some(watch_id) = entry.watch_id.take() {
             self.cancel(watch_id);
         }
@@ -470,9 +524,26 @@ impl Hub {
     /// `error` is permanent.
     fn recover(&mut self, error: Error) {
         info!(%error, watchers = self.watchers.len(), "watch stream lost");
+        for entry in self.watchers.values_mut() {
+            entry.must_tell = entry.after_loss == AfterLoss::ResumeAndTell;
+        }
+        if self.may_renew(&error) {
+            // The token is no concern of the watchers. Those that are not created yet lose nothing.
+            self.end_if(&stream_ended(), |entry| entry.after_loss == AfterLoss::End && entry.ready.is_none());
+        } else {
+            self.end_if(&error, |entry| entry.after_loss == AfterLoss::End);
+        }
+
         match &error {
-            error if self.may_renew(error) => self.reopen.renew_token = true,
-            error if error.kind() == Some(ErrorKind::NoLeader) => return self.end(error),
+            error if self.may_renew(error) => {
+                self.reopen.renew_token = true;
+                self.renewals += 1;
+            }
+            error if error.kind() == Some(ErrorKind::NoLeader) => {
+                let failures = self.failures;
+                self.end_if(error, |entry| failures >= entry.leaderless_max);
+                self.reopen.wait = pause(failures);
+            }
             error if error.kind() == Some(ErrorKind::HistoryUnreadable) => {
                 let count = self
                     .unreadable
@@ -498,17 +569,18 @@ impl Hub {
         self.to_create.clear();
         self.creating = None;
         self.failures = 0;
-        for (_, entry) in self.watchers.drain() {
+        self.renewals = 0;
+        self.end_if(error, |_| true);
+    }
+
+    fn end_if(&mut self, error: &Error, condition: impl Fn(&WatcherState) -> bool) {
+        for (_, entry) in self.watchers.extract_if(|_, entry| condition(entry)) {
             entry.end(error.clone());
         }
     }
 }
 
 impl WatcherState {
-    fn has_room(&self) -> bool {
-        self.events.capacity() > 0
-    }
-
     /// Adds a fragment, and returns the whole response when it is complete.
     fn join(&mut self, part: WatchResponse) -> Option<WatchResponse> {
         let whole = match self.fragments.take() {
@@ -526,15 +598,6 @@ impl WatcherState {
             Some(whole)
         }
     }
-}
-
-/// Waits until half of a full queue has been read.
-fn half_read(id: u64, events: mpsc::Sender<Event>) -> BoxFuture<'static, u64> {
-    Box::pin(async move {
-        // Reserving fails only if the reader is gone, which `Hub::dropped` handles.
-        let _ = events.reserve_many(UNREAD_MAX / 2).await;
-        id
-    })
 }
 
 fn request(union: RequestUnion) -> WatchRequest {
@@ -593,25 +656,8 @@ mod tests {
     }
 
     #[test]
-    fn watch_with_a_full_queue_receives_its_final_error() {
-        use futures_util::FutureExt;
-
-        let (events, mut reader) = mpsc::channel(UNREAD_MAX + 1);
-        let mut entry = WatcherState::new(WatchCreateRequest::default(), events, oneshot::channel().0);
-        entry.ready = None;
-        while entry.has_room() {
-            entry.events.try_send(Ok(WatchResponse::default())).unwrap();
-        }
-        let mut waiting = half_read(1, entry.events.clone());
-        assert_eq!((&mut waiting).now_or_never(), None);
-        entry.end(Error::Closed);
-        let received: Vec<_> = std::iter::from_fn(|| reader.try_recv().ok()).collect();
-        assert_eq!(received[UNREAD_MAX..], [Err(Error::Closed)]);
-    }
-
-    #[test]
     fn watch_joins_fragments_of_a_response() {
-        let (events, _reader) = mpsc::channel(1);
+        let (events, _reader) = unread::queue();
         let (ready, _created) = oneshot::channel();
         let mut entry = WatcherState::new(WatchCreateRequest::default(), events, ready);
         let part = |mod_revision, fragment| WatchResponse {

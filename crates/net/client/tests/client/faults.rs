@@ -1,7 +1,8 @@
-//! Three members, and links to them that a test can stall or break.
+//! Three members, links to them that a test can stall or break, and a gateway.
 
 use std::path::Path;
 use std::pin::pin;
+use std::process::{Child, Command, Stdio};
 
 use client::{Client, Config};
 use testkit::ports::Ports;
@@ -60,9 +61,40 @@ async fn forward(mut near: TcpStream, mut far: TcpStream, mut traffic: watch::Re
     }
 }
 
+/// A process of `etcd gateway`, which leads its first connection to the first endpoint.
+pub(crate) struct Gateway {
+    endpoint: String,
+    process: Child,
+}
+
+impl Gateway {
+    pub(crate) fn to(program: &Path, endpoints: &[String]) -> Self {
+        let endpoint = format!("127.0.0.1:{}", Ports::next());
+        let process = Command::new(program)
+            .args(["gateway", "start", "--listen-addr", &endpoint, "--endpoints", &endpoints.join(",")])
+            .stderr(Stdio::null())
+            .spawn();
+        Gateway { endpoint, process: process.unwrap() }
+    }
+
+    pub(crate) async fn connect(&self) -> Client {
+        Client::connect(Config::new([&self.endpoint])).await.unwrap()
+    }
+}
+
+impl Drop for Gateway {
+    fn drop(&mut self) {
+        // Both calls fail only if the process has already ended.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
 pub(crate) struct Cluster {
     pub members: [Server; 3],
     pub links: Vec<Link>,
+    /// It leads to the links.
+    pub gateway: Gateway,
     /// A client that does not use the links.
     pub direct: Client,
 }
@@ -84,7 +116,8 @@ impl Cluster {
             links.push(Link::to(member).await);
         }
         let direct = Client::connect(Config::new(members.iter().map(Server::endpoint))).await.unwrap();
-        Cluster { members, links, direct }
+        let endpoints: Vec<_> = links.iter().map(|link| link.endpoint.clone()).collect();
+        Cluster { members, links, gateway: Gateway::to(program, &endpoints), direct }
     }
 
     /// Connects a new client through the links.

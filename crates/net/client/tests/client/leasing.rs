@@ -178,9 +178,6 @@ async fn session_expires_without_confirmed_renewals() {
     let relay = Relay::to(&server.endpoint()).await;
     let client = Client::connect(Config::new([&*relay.endpoint])).await.unwrap();
     let session = Session::new(&client, 2).await.unwrap();
-    while !session.lasts() {
-        tokio::task::yield_now().await;
-    }
     relay.set(Mode::Refuses);
     let end = session.ended().await;
     assert!(!session.lasts() && matches!(end, Error::LeaseSilent { .. }), "{end}");

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use client::{Client, Config, ErrorKind, txn};
+use bytes::Bytes;
+use client::{Client, Config, ErrorKind, LocalCopy, txn};
 use fastrand::Rng;
 use proto::etcdserverpb::*;
+use proto::mvccpb::KeyValue;
 use testkit::{eventually, on_each_server};
 
-use crate::common::{get, start};
+use crate::common::start;
 use crate::faults::{Cluster, Traffic};
 
 on_each_server! {
@@ -21,8 +23,10 @@ async fn local_copy_equals_the_store_after_faults_and_compactions(program: &Path
     let direct = cluster.direct.clone();
     let mut chance = Rng::with_seed(1);
     write(&direct, &mut chance).await;
-    let copy = cluster.connect().await.kv().local_copy("a/").await.unwrap();
-    let mut told: BTreeMap<_, _> = copy.list().kvs.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
+    let mut copies = [
+        CheckedCopy::new(&cluster.connect().await, "a/").await,
+        CheckedCopy::new(&cluster.gateway.connect().await, "a/").await,
+    ];
 
     for round in 0..8 {
         cluster.set_links([Traffic::Flows, Traffic::Breaks, Traffic::Stalls][round % 3]);
@@ -40,24 +44,51 @@ async fn local_copy_equals_the_store_after_faults_and_compactions(program: &Path
         }
         cluster.set_links(Traffic::Flows);
 
+        println!("round {round}");
+        for copy in &mut copies {
+            copy.comes_to_equal(&direct).await;
+        }
+    }
+}
+
+/// A copy, and the sum of the changes that it has reported.
+pub(crate) struct CheckedCopy {
+    pub copy: LocalCopy,
+    prefix: &'static str,
+    told: BTreeMap<Bytes, KeyValue>,
+}
+
+impl CheckedCopy {
+    pub(crate) async fn new(client: &Client, prefix: &'static str) -> Self {
+        let copy = client.kv().local_copy(prefix).await.unwrap();
+        let told = copy.list().kvs.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
+        CheckedCopy { copy, prefix, told }
+    }
+
+    /// Waits until the copy equals the store, which has changed since the last call, and checks its changes.
+    pub(crate) async fn comes_to_equal(&mut self, direct: &Client) {
+        let CheckedCopy { copy, prefix, told } = self;
         let is_equal = async || {
-            let stored = direct.range(RangeRequest { range_end: "a0".into(), ..get("a/") }).await;
-            let stored = stored.map_err(|error| error.to_string())?.kvs;
-            if copy.list().kvs == stored { Ok(stored) } else { Err(format!("round {round}: {copy:?}")) }
+            let stored = direct.kv().list(*prefix).await.map_err(|error| error.to_string())?.kvs;
+            match copy.out_of_touch() {
+                None if copy.list().kvs == stored => Ok(stored),
+                out_of_touch => Err(format!("{copy:?}, {out_of_touch:?}")),
+            }
         };
         let stored = eventually("the copy equals the store", is_equal).await.unwrap();
+
         for change in copy.changes().await.unwrap() {
             assert_ne!(change.before, change.after);
             assert_eq!(copy.get(&change.key), change.after);
             assert_eq!(told.remove(&change.key), change.before);
             told.extend(change.after.map(|kv| (change.key, kv)));
         }
-        assert!(told.values().eq(&stored), "round {round}");
+        assert!(told.values().eq(&stored));
     }
 }
 
 /// Puts and deletes random keys inside the prefix, and one outside. Returns the last revision.
-async fn write(client: &Client, chance: &mut Rng) -> i64 {
+pub(crate) async fn write(client: &Client, chance: &mut Rng) -> i64 {
     let mut revision = 0;
     for _ in 0..6 {
         let number = chance.u8(..16);

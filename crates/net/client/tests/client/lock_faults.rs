@@ -56,8 +56,8 @@ async fn contend_under_faults(program: &Path, turns: &[Turn]) {
     let mut cluster = Cluster::start(program).await;
     let judge = Judge { client: cluster.direct.clone(), is_held: Cell::new(false), grants: Cell::new(0) };
     let mut sessions = vec![];
-    for _ in 0..3 {
-        sessions.push(Session::new(&cluster.connect().await, TTL_SECS).await.unwrap());
+    for client in [cluster.connect().await, cluster.connect().await, cluster.gateway.connect().await] {
+        sessions.push(Session::new(&client, TTL_SECS).await.unwrap());
     }
 
     for seed in 0..SEEDS {

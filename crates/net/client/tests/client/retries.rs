@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, Config, Error, Isolation};
+use client::{Client, Config, Error, Isolation, User};
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Empty, Full};
@@ -38,9 +38,14 @@ enum Behavior {
     Page(u16),
     /// Sends these bytes of a response, and ends it without a status.
     Cuts(&'static [u8]),
+    /// Never responds.
+    Hangs,
+    /// Reports the call's timeout, just before it ends.
+    TimesOut,
 }
 
 const UNAVAILABLE: Behavior = Behavior::Fails(Code::Unavailable, "etcdserver: request timed out");
+const DEADLINE_EXCEEDED: Behavior = Behavior::Fails(Code::DeadlineExceeded, "context deadline exceeded");
 
 struct Member {
     endpoint: String,
@@ -69,7 +74,19 @@ impl Member {
                         let number = calls.fetch_add(1, Ordering::SeqCst);
                         behaviors.get(number).copied().unwrap_or(Behavior::Succeeds)
                     };
-                    async move { respond(behavior) }
+                    async move {
+                        match behavior {
+                            Behavior::Hangs => std::future::pending().await,
+                            Behavior::TimesOut => {
+                                let timeout = request.headers()["grpc-timeout"].as_bytes();
+                                let timeout = grpc_encoding::parse_timeout(timeout).unwrap();
+                                // The timers of tokio are too coarse to come before the client's.
+                                std::thread::sleep(timeout.saturating_sub(Duration::from_millis(2)));
+                                respond(DEADLINE_EXCEEDED)
+                            }
+                            behavior => respond(behavior),
+                        }
+                    }
                 });
                 let builder = http2::Builder::new(TokioExecutor::new());
                 tokio::spawn(builder.serve_connection(TokioIo::new(socket), service));
@@ -86,6 +103,7 @@ impl Member {
 fn respond(behavior: Behavior) -> io::Result<Response<BoxBody<Bytes, Infallible>>> {
     let number = |code: Code| HeaderValue::from(code as i32);
     let mut response = match behavior {
+        Behavior::Hangs | Behavior::TimesOut => unreachable!("these wait before they respond"),
         Behavior::Disconnects => return Err(io::ErrorKind::ConnectionReset.into()),
         Behavior::Page(status) => {
             let page = Response::builder().status(status).header("content-type", "text/html");
@@ -202,9 +220,40 @@ async fn retries_send_a_write_that_a_web_server_refused_elsewhere() {
 /// Members of etcd return this code also for writes that are committed later.
 #[tokio::test]
 async fn retries_do_not_repeat_a_write_after_deadline_exceeded() {
-    let member = Member::with(&[Behavior::Fails(Code::DeadlineExceeded, "context deadline exceeded")]).await;
-    client(&[&member]).await.put(put("a", "1")).await.unwrap_err();
+    let member = Member::with(&[DEADLINE_EXCEEDED]).await;
+    let client = client(&[&member]).await.with_timeout(Duration::from_secs(600));
+    let error = client.put(put("a", "1")).await.unwrap_err();
+    assert!(matches!(error, Error::Server { .. }) && error.may_have_taken_effect(), "{error:?}");
     assert_eq!(member.calls(), 1);
+}
+
+#[tokio::test]
+async fn timeout_is_a_deadline_even_if_the_server_reports_it_first() {
+    let member = Member::with(&[Behavior::TimesOut; 100]).await;
+    let client = client(&[&member]).await.with_timeout(Duration::from_millis(20));
+    for _ in 0..40 {
+        assert_eq!(client.put(put("a", "1")).await, Err(Error::Deadline(None)));
+    }
+}
+
+#[tokio::test]
+async fn login_without_a_response_moves_to_another_member() {
+    let expired = Behavior::Fails(Code::Unauthenticated, "etcdserver: invalid auth token");
+    let member = Member::with(&[Behavior::Succeeds, expired]).await;
+    let hung = Member::with(&[Behavior::Hangs]).await;
+    let client = Client::connect(Config {
+        user: Some(User::Password { name: "shop".into(), password: "secret".into() }),
+        call_timeout: Some(Duration::from_secs(120)),
+        ..Config::new([&member.endpoint])
+    });
+    let client = client.await.unwrap();
+    client.set_endpoints(&[&member.endpoint, &hung.endpoint]).unwrap();
+    while hung.probes.load(Ordering::SeqCst) == 0 {
+        client.status(Default::default()).await.unwrap();
+    }
+
+    client.put(put("a", "1")).await.unwrap();
+    assert!(hung.calls() > 0);
 }
 
 #[tokio::test]

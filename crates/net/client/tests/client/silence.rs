@@ -1,5 +1,6 @@
-//! Sessions and watches leave a member that falls silent.
+//! Sessions, watches and handshakes leave a member that falls silent.
 
+use std::io::{ErrorKind, Read};
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ on_each_server! {
     lease_is_renewed_elsewhere_when_its_member_is_silent,
     lease_is_renewed_by_a_late_response,
     watch_resumes_elsewhere_when_its_member_is_silent,
+    connection_is_opened_again_while_its_handshake_is_silent,
 }
 
 /// This is shorter than pings take to end a connection.
@@ -72,4 +74,21 @@ async fn watch_resumes_elsewhere_when_its_member_is_silent(program: &Path) {
     link.set(Traffic::Stalls);
     direct.put(put("a", "1")).await.unwrap();
     assert_eq!(watcher.next().await.unwrap().unwrap().events.len(), 1);
+}
+
+/// The listener stands for a gateway whose first member hangs.
+async fn connection_is_opened_again_while_its_handshake_is_silent(program: &Path) {
+    let (server, _) = start(program).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = Client::connect(Config::new([listener.local_addr().unwrap().to_string()])).await.unwrap();
+    let (silent, _) = listener.accept().await.unwrap();
+    let (mut near, _) = listener.accept().await.unwrap();
+
+    // The first attempt is still open, so the client has not waited for its timeout.
+    let mut silent = silent.into_std().unwrap();
+    assert_eq!(silent.read_to_end(&mut vec![]).unwrap_err().kind(), ErrorKind::WouldBlock);
+
+    let mut far = tokio::net::TcpStream::connect(server.address()).await.unwrap();
+    tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+    client.put(put("a", "1")).await.unwrap();
 }

@@ -34,6 +34,7 @@ on_each_server! {
     watch_and_lease_survive_server_restarts,
     watcher_reports_events_lost_by_a_compaction,
     watcher_that_does_not_read_delays_no_other_one,
+    watcher_that_is_busy_keeps_its_backlog_through_a_compaction,
     watcher_receives_the_progress_it_requested,
     watch_refusal_has_a_reason_and_keeps_other_watchers,
     watch_delivers_a_large_revision_in_one_response,
@@ -112,6 +113,39 @@ async fn watcher_that_does_not_read_delays_no_other_one(program: &Path) {
     let ((), seen) = tokio::join!(writes, values(&mut fast));
     assert_eq!(seen, (0..CHANGES).collect::<Vec<_>>());
     assert_eq!(values(&mut slow).await, seen);
+}
+
+async fn watcher_that_is_busy_keeps_its_backlog_through_a_compaction(program: &Path) {
+    let (_server, client) = start(program).await;
+    let mut busy = client.watch(watch("a")).await.unwrap();
+    let mut witness = client.watch(watch("a")).await.unwrap();
+    for change in 0..CHANGES {
+        client.put(put("a", &change.to_string())).await.unwrap();
+        // Each change thus has a response of its own.
+        witness.next().await.unwrap().unwrap();
+    }
+    let revision = client.kv().put("b", "").await.unwrap();
+    client.compact(CompactionRequest { revision, physical: true }).await.unwrap();
+    assert_eq!(values(&mut busy).await, (0..CHANGES).collect::<Vec<_>>());
+}
+
+/// The responses are more than the client keeps in memory, so it has to fetch the last ones again.
+#[tokio::test]
+async fn watcher_with_a_full_queue_misses_and_repeats_nothing() {
+    let (_server, client) = start(ours()).await;
+    let mut hoarders = vec![];
+    for _ in 0..70 {
+        hoarders.push(client.watch(watch("large")).await.unwrap());
+    }
+    let mut busy = client.watch(watch("a")).await.unwrap();
+    let mut witness = client.watch(WatchCreateRequest { range_end: "z".into(), ..watch("a") }).await.unwrap();
+    client.kv().put("large", vec![0; 1 << 20]).await.unwrap();
+    witness.next().await.unwrap().unwrap();
+    for change in 0..CHANGES {
+        client.put(put("a", &change.to_string())).await.unwrap();
+        witness.next().await.unwrap().unwrap();
+    }
+    assert_eq!(values(&mut busy).await, (0..CHANGES).collect::<Vec<_>>());
 }
 
 async fn watcher_receives_the_progress_it_requested(program: &Path) {
