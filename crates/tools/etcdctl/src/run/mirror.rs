@@ -88,7 +88,7 @@ impl Mirror {
         };
         let range = ranges::under(&self.prefix);
         let request = WatchCreateRequest { start_revision: next, ..range.into() };
-        let mut watcher = self.source.watch(request).await?;
+        let mut watcher = self.source.watch_with_quorum(request).await?;
         let mut count_interval = interval_at(Instant::now() + COUNT_INTERVAL, COUNT_INTERVAL);
         loop {
             tokio::select! {
@@ -96,7 +96,11 @@ impl Mirror {
                     Some(next) => self.copy_events(next?.events).await?,
                     None => return Err(Failure::error("the watch has ended")),
                 },
-                _ = count_interval.tick() => context::print(format!("{}\n", self.copied))?,
+                _ = count_interval.tick() => {
+                    context::print(format!("{}\n", self.copied))?;
+                    // A quiet prefix would otherwise resume from a revision that is compacted by then.
+                    watcher.request_progress().await?;
+                }
             }
         }
     }
