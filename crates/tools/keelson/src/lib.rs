@@ -58,9 +58,12 @@ pub mod messages {
 /// The settings for [`Config::tls`].
 ///
 /// ```
+/// # let password = String::new();
 /// use keelson::tls::{Identity, Settings, Trust};
 ///
 /// let mut config = keelson::Config::new(["https://etcd1:2379"]);
+/// config.call_timeout = Some(std::time::Duration::from_secs(30));
+/// config.user = Some(keelson::User::Password { name: "shop".into(), password });
 /// config.tls = Some(Settings {
 ///     trust: Trust::Authorities("ca.crt".into()),
 ///     identity: Some(Identity { cert: "shop.crt".into(), key: "shop.key".into() }),

@@ -34,7 +34,7 @@ async fn examples_work_on_a_real_server(program: &Path) {
     counted.sort_unstable();
     assert_eq!(counted, [1, 2, 3, 4, 5]);
     let mut is_done = false;
-    worker::work_alone(&endpoint, || is_done = true).await.unwrap();
+    worker::work_alone(&endpoint, async || is_done = true).await.unwrap();
     assert!(is_done);
     let event = watcher.next().await.unwrap().unwrap().events.remove(0);
     assert_eq!(event.kv.unwrap().key, "example/counter");

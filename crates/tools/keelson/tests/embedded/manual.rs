@@ -2,7 +2,7 @@
 
 use keelson::embed::Member;
 use keelson::messages::TxnRequest;
-use keelson::{Client, Config, Error, Isolation, Kv, txn};
+use keelson::{Client, Config, Error, Isolation, Kv, Session, txn};
 
 type Outcome = Result<(), Box<dyn std::error::Error>>;
 
@@ -25,6 +25,8 @@ async fn run(endpoints: &str) -> Outcome {
     local_copy(&kv).await?;
     watch(&kv).await?;
     transactions(&client, &kv).await?;
+    lock(&client).await?;
+    election(&client).await?;
     spawned_stm(client, "counter".to_owned()).await?;
     assert_eq!(kv.get("counter").await?.unwrap().value, "1");
     Ok(())
@@ -39,6 +41,7 @@ async fn local_copy(kv: &Kv) -> Outcome {
         assert_eq!(change.key, "config/color");
         assert_eq!(change.after, None);
     }
+    assert!(copy.out_of_touch().is_none());
     Ok(())
 }
 
@@ -80,4 +83,31 @@ async fn spawned_stm(client: Client, key: String) -> Outcome {
         client.stm(Isolation::SerializableSnapshot, increment).await
     });
     Ok(task.await??)
+}
+
+async fn lock(client: &Client) -> Outcome {
+    let session = Session::new(client, 10).await?;
+    let lock = session.lock("locks/report").await?;
+    let fencing_token = lock.header().revision;
+    tokio::select! {
+        done = write_report(fencing_token) => done?,
+        error = session.ended() => return Err(error.into()),
+    }
+    lock.unlock().await?;
+    session.close().await?;
+    Ok(())
+}
+
+async fn write_report(fencing_token: i64) -> Outcome {
+    assert!(fencing_token > 0);
+    Ok(())
+}
+
+async fn election(client: &Client) -> Outcome {
+    let session = Session::new(client, 10).await?;
+    let office = session.campaign("elections/scheduler", "host-a:8080").await?;
+    let mut leaders = client.follow_election("elections/scheduler");
+    assert_eq!(leaders.next().await.unwrap()?.kvs[0].value, "host-a:8080");
+    office.resign().await?;
+    Ok(())
 }
