@@ -153,7 +153,7 @@ pub enum Problem {
     },
     OpenPeerPort,
     LinkFails {
-        /// Each member that can't call this one, and its own explanation in English.
+        /// The members that can't call this one, and their explanation in English, for each distinct one.
         failures: Vec<(String, String)>,
     },
     SecretsDiffer {

@@ -1,6 +1,9 @@
 //! Checks of the members' [probes](crate::Probes). They find what makes `member ok-to-stop` refuse, unless
 //! another check has a more precise finding for it.
 
+use std::collections::BTreeMap;
+
+use super::tls::failed_handshake;
 use super::{about_cluster, are_enough_up, each_member};
 use crate::facts::{ClusterFacts, MemberFacts};
 use crate::finding::Gravity::Warning;
@@ -10,17 +13,22 @@ use crate::stop::status_obstacle;
 /// Finds the running members to which another one can't open a new connection.
 pub(crate) fn links(facts: &ClusterFacts) -> Vec<Finding> {
     each_member(facts, |member| {
-        let id = format!("{:x}", member.id);
         let has_tls_finding = member.tls.urls_for_own_scheme.is_some()
-            || facts.members.iter().any(|caller| caller.tls.failed_handshakes.contains_key(&id));
+            || facts.members.iter().any(|caller| failed_handshake(caller, member).is_some());
         if member.failure.is_some() || has_tls_finding {
             return None;
         }
 
-        let failures = facts.members.iter().filter_map(|caller| {
-            let error = caller.probes.report()?.link_to(member.id)?.error.clone()?;
-            Some((caller.label(), error))
-        });
+        let mut callers_by_error: BTreeMap<&String, Vec<String>> = BTreeMap::new();
+        for caller in &facts.members {
+            let link = caller.probes.report().and_then(|report| report.link_to(member.id));
+            if let Some(error) = link.and_then(|link| link.error.as_ref()) {
+                callers_by_error.entry(error).or_default().push(caller.label());
+            }
+        }
+
+        let failures =
+            callers_by_error.into_iter().map(|(error, callers)| (callers.join(", "), error.clone()));
         let failures = Vec::from_iter(failures);
         (!failures.is_empty()).then_some((Warning, Problem::LinkFails { failures }))
     })

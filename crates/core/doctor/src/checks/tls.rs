@@ -75,12 +75,21 @@ pub(crate) fn handshakes(facts: &ClusterFacts) -> Vec<Finding> {
         if member.tls.urls_for_own_scheme.is_some() {
             return None;
         }
-        let id = format!("{:x}", member.id);
         facts.members.iter().find_map(|caller| {
-            let why = caller.tls.failed_handshakes.get(&id)?.clone();
+            let why = failed_handshake(caller, member)?.clone();
             Some((Critical, Problem::PeerTlsFails { caller: caller.label(), why }))
         })
     })
+}
+
+/// Why TLS keeps `caller` from calling `member`. That report is some seconds old, so a probe that has just
+/// succeeded overrules it.
+pub(super) fn failed_handshake<'a>(caller: &'a MemberFacts, member: &MemberFacts) -> Option<&'a String> {
+    let link = caller.probes.report().and_then(|report| report.link_to(member.id));
+    if link.is_some_and(|link| link.error.is_none()) {
+        return None;
+    }
+    caller.tls.failed_handshakes.get(&format!("{:x}", member.id))
 }
 
 /// This is only a note, because a firewall may protect the port.

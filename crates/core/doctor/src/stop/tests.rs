@@ -155,6 +155,15 @@ fn link_must_work_in_both_directions() {
     assert_eq!(finding_ids(&facts), ["link-fails"]);
 }
 
+#[test]
+fn doctor_reports_a_failed_handshake_once_and_only_while_the_probe_fails() {
+    let mut facts = healthy(3, 0);
+    member(&mut facts, 3).tls.failed_handshakes.insert("1".into(), "the secrets differ".into());
+    assert!(finding_ids(&facts).is_empty());
+    cut(&mut facts, 3, 1);
+    assert_eq!(finding_ids(&facts), ["peer-tls-fails"]);
+}
+
 /// The oracle tries every three of the four other voters, for every set of broken links among them.
 #[test]
 fn five_voters_need_three_that_are_all_linked() {

@@ -267,7 +267,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             format!("New connections to {member} fail"),
             format!(
                 "Open connections may hide that until a restart.{}",
-                sentences(failures, |caller, why| format!(" {caller} reports: {why}."))
+                sentences(failures, |callers, why| format!(" From {callers}: {why}."))
             ),
             "Check its listed peer URL, the name's address and the firewall. Before you restart a member, \
              run: etcdctl member ok-to-stop NAME",
