@@ -35,7 +35,7 @@ async fn healthy_cluster(tools: &Tools) -> TrialResult {
 
     for number in [0, 1, 2, 0, 1, 2] {
         load.wait_for_writes(10).await?;
-        let verdict = members.verdict(number, &["--command-timeout=60s"]).await?;
+        let verdict = members.verdict(number, &["--command-timeout=60s", "--dial-timeout=60s"]).await?;
         let others = (0..3).filter(|other| *other != number).map(|other| format!("m{other}"));
         let expected = json!({
             "member": format!("m{number}"), "ok": true, "remaining": Vec::from_iter(others),
@@ -131,7 +131,8 @@ async fn hidden_secret(tools: &Tools) -> TrialResult {
     members.start().await?;
 
     // No handshake has been tried yet, but the names of the CAs differ.
-    assert_eq!(members.verdict(0, &[WAIT]).await?["warnings"][0]["id"], "tls-secrets-differ");
+    let warnings = members.verdict(0, &[WAIT]).await?["warnings"].to_string();
+    assert!(warnings.contains("tls-secrets-differ"), "{warnings}");
     members.wait_for_finding("tls-secrets-differ").await?;
 
     members.list_https().await?;

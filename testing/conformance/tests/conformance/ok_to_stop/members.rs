@@ -148,7 +148,9 @@ impl<'a> Members<'a> {
         let port = Ports::next();
         let all = Vec::from_iter(self.servers.iter().map(Server::advertised_port).chain([port]));
         let urls = format!("--peer-urls={}", peer_url("http", port));
-        self.repeat(&[0], &["member", "add", &format!("m{number}"), "--learner", &urls]).await?;
+        // After a timeout, a repetition would fail for good if the first attempt has added the member.
+        let name = format!("m{number}");
+        self.repeat(&[0], &["member", "add", &name, "--learner", &urls, "--command-timeout=60s"]).await?;
         self.push("http", port, &all, true)?;
         self.launch(number).await
     }
