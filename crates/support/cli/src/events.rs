@@ -20,7 +20,7 @@ impl Subscriber for Printer {
     }
 
     fn event(&self, event: &Event<'_>) {
-        (self.print)(event);
+        crate::progress::above_bar(|| (self.print)(event));
     }
 
     // Spans are not used, so the remaining methods do nothing.

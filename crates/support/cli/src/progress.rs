@@ -4,11 +4,28 @@
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-use indicatif::{ProgressBar, ProgressState, ProgressStyle};
+use indicatif::{ProgressBar, ProgressState, ProgressStyle, WeakProgressBar};
+use parking_lot::Mutex;
 use types::print;
 
 /// The interval between progress lines if standard error is not a terminal.
 pub const LINE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A shorter job draws no bar. Its output then stays clean even if the terminal is piped on, as with
+/// `kubectl exec -it`.
+pub const BAR_DELAY: Duration = Duration::from_secs(1);
+
+/// The bar that was drawn last.
+static LAST_BAR: Mutex<Option<WeakProgressBar>> = Mutex::new(None);
+
+/// Hides the bar, if there is one, while `print` writes whole lines to standard error.
+pub fn above_bar(print: impl FnOnce()) {
+    let bar = LAST_BAR.lock().as_ref().and_then(WeakProgressBar::upgrade);
+    match bar {
+        Some(bar) => bar.suspend(print),
+        None => print(),
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
@@ -25,6 +42,7 @@ pub struct Progress {
     total: Option<u64>,
     began: Instant,
     last_line: Instant,
+    is_terminal: bool,
     bar: Option<ProgressBar>,
 }
 
@@ -39,10 +57,10 @@ impl Progress {
     /// Starts showing the progress of a job whose total is not known yet. Until the total is set, a spinner
     /// or the elapsed time is shown.
     pub fn without_total(name: impl Into<String>, unit: Unit, began: Instant) -> Self {
-        let name = name.into();
         Self {
-            bar: std::io::stderr().is_terminal().then(|| spinner(&name)),
-            name,
+            is_terminal: std::io::stderr().is_terminal(),
+            bar: None,
+            name: name.into(),
             unit,
             done: 0,
             total: None,
@@ -62,15 +80,29 @@ impl Progress {
             self.total = total;
             self.bar.iter().for_each(|bar| show_total(bar, self.unit, total));
         }
-        self.print_line();
+        self.show();
     }
 
-    /// Prints a progress line if there is no bar and `LINE_INTERVAL` has passed since the last line.
-    pub fn print_line(&mut self) {
-        if self.bar.is_none() && self.last_line.elapsed() >= LINE_INTERVAL {
+    /// Begins to draw the bar, or prints a progress line, if that is due.
+    pub fn show(&mut self) {
+        if self.is_terminal {
+            if self.bar.is_none() && self.began.elapsed() >= BAR_DELAY {
+                self.draw_bar();
+            }
+        } else if self.last_line.elapsed() >= LINE_INTERVAL {
             self.last_line = Instant::now();
             eprintln!("{}", self.line(self.began.elapsed()));
         }
+    }
+
+    fn draw_bar(&mut self) {
+        let bar = spinner(&self.name);
+        bar.set_position(self.done);
+        if self.total.is_some() {
+            show_total(&bar, self.unit, self.total);
+        }
+        *LAST_BAR.lock() = Some(bar.downgrade());
+        self.bar = Some(bar);
     }
 
     /// Formats a progress line, such as `saving: 12 MB of 80 MB (15%), 34s left`.
@@ -168,6 +200,18 @@ mod tests {
         let mut progress = Progress::new("defragmenting here:2379", Unit::Bytes, 4_000_000);
         progress.set_done(1_000_000);
         assert_eq!(progress.line(after), "defragmenting here:2379: 1.0 MB of 4.0 MB (25%), 30s left");
+    }
+
+    #[test]
+    fn progress_bar_appears_only_after_its_delay() {
+        let has_bar = |began| {
+            let mut progress = Progress::without_total("reading", Unit::Bytes, began);
+            progress.is_terminal = true;
+            progress.update(1, Some(2));
+            progress.bar.is_some()
+        };
+        assert!(!has_bar(Instant::now() + Duration::from_secs(3600)));
+        assert!(has_bar(Instant::now().checked_sub(BAR_DELAY).unwrap()));
     }
 
     #[test]

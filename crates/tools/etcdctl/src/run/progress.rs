@@ -4,14 +4,12 @@ use std::future::{Future, pending};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use cli::progress::{LINE_INTERVAL, Progress, Unit};
+use cli::progress::{BAR_DELAY, LINE_INTERVAL, Progress, Unit};
 use client::{Client, Error};
 use proto::keelson::v1::ProgressResponse;
 use proto::keelson::v1::progress_request::Job;
 use tokio::time::sleep;
 
-/// Jobs that are done within this time show no progress.
-const SHOWN_AFTER: Duration = Duration::from_millis(500);
 /// Delay before progress is requested again from a server that is not running the job.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -58,7 +56,7 @@ async fn wait<T>(
     tokio::select! {
         done = &mut work => return done,
         () = &mut silence => return Err(Error::Deadline(None)),
-        () = sleep(SHOWN_AFTER) => {}
+        () = sleep(BAR_DELAY) => {}
     }
     let unit = match job {
         Job::Compaction => Unit::Keys,
@@ -74,7 +72,7 @@ async fn wait<T>(
                 silence.set(self::silence(max_silence));
             }
             () = &mut silence => return Err(Error::Deadline(None)),
-            _ = line_interval.tick() => progress.print_line(),
+            _ = line_interval.tick() => progress.show(),
         }
     }
 }
