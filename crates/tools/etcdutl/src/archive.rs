@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use archive::{Archive, Bucket, Error, HistoryDirectory, HistoryName, Loss, Span};
+use archive::{Archive, Bucket, Error, HistoryDirectory, HistoryName, KeptHistory, Loss, Span};
 use cli::output::Format;
 use cli::progress::Steps;
 use data_dir::removal::NewDir;
@@ -80,18 +80,21 @@ fn choose(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
     let earlier = archive.kept_beside(archive.history(Some(name))?.name)?;
     let name = archive.choose(name)?;
 
+    let now_secs = human_time::secs(SystemTime::now());
     let mut text =
         format!("A restore without flags now means history {name}, as long as no other one goes on.\n");
     for other in archive.histories()?.iter().filter(|it| it.name != name) {
-        // An earlier confirmation keeps its time.
-        let confirmed = earlier.iter().find(|it| it.history == other.name).and_then(|it| it.confirmed_secs);
-        let start = match confirmed.filter(|secs| *secs < human_time::secs(SystemTime::now())) {
-            Some(secs) => format!("after {}", human_time::format(secs)),
-            None => "from now".to_owned(),
-        };
+        let start = earlier_start(&earlier, other.name, now_secs).unwrap_or_else(|| "from now".to_owned());
         text += &format!("Its cluster deletes history {} one retention period {start}.\n", other.name);
     }
     Ok(report(format, json!({ "history": name.to_string() }), text))
+}
+
+/// Says from when the retention of `history` counts if an earlier choice has started it, which a new choice
+/// does not postpone.
+fn earlier_start(kept: &[KeptHistory], history: HistoryName, now_secs: i64) -> Option<String> {
+    let secs = kept.iter().find(|it| it.history == history)?.confirmed_secs?;
+    (secs < now_secs).then(|| format!("after {}", human_time::format(secs)))
 }
 
 fn resume(url: &str, history: &str, after_section: u32, format: Format) -> Result<String, Failure> {

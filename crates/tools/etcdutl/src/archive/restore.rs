@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use archive::{Error, Fork, HistoryName, RestoredArchive, Selection, Target};
+use archive::{Error, Fork, HistoryName, KeptHistory, RestoredArchive, Selection, Target};
 use cli::output::Format;
 use data_dir::removal::NewDir;
 use data_dir::restore::{Restore, Workspace, is_unfinished};
@@ -17,7 +17,7 @@ use serde_json::json;
 use snapshot_db::Export;
 
 use super::interruptible::Interruptible;
-use super::{check_free, peers, report};
+use super::{check_free, earlier_start, peers, report};
 use crate::arguments::{ArchiveRestore, ArchiveSource, NewMember};
 use crate::database::scratch;
 use crate::failure::{Failure, restore_failure};
@@ -44,6 +44,7 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
         target,
         last_section: flags.last_section,
         chooses: flags.choose,
+        deletions: String::new(),
         progress: Interruptible::new()?,
     };
 
@@ -60,6 +61,8 @@ struct Job {
     target: Target,
     last_section: Option<u64>,
     chooses: bool,
+    /// The lines that say when `--choose` deletes each history. Loading fills them in.
+    deletions: String,
     progress: Interruptible,
 }
 
@@ -190,6 +193,13 @@ impl Job {
             );
         }
         warn_of_other_histories(&self.source, selection, restored.history);
+
+        if self.chooses {
+            let kept =
+                self.source.open_with_retries(self.progress.goes_on())?.kept_beside(restored.history)?;
+            let histories = selection.outlines.iter().map(|it| it.history.name);
+            self.deletions = deletions(histories, &kept, human_time::secs(SystemTime::now()));
+        }
         Ok(restored)
     }
 
@@ -384,6 +394,15 @@ fn warn_of_other_histories(source: &ArchiveSource, selection: &Selection, restor
     }
 }
 
+/// Says when a cluster that chooses itself deletes each of `histories`. It inherits the choices in `kept`.
+fn deletions(histories: impl Iterator<Item = HistoryName>, kept: &[KeptHistory], now_secs: i64) -> String {
+    let line = |history| {
+        let start = earlier_start(kept, history, now_secs).unwrap_or_else(|| "after its start".to_owned());
+        format!("The new cluster deletes history {history} one retention period {start}.\n")
+    };
+    histories.map(line).collect()
+}
+
 /// The report that a restore prints, as text and as JSON.
 struct Done {
     text: String,
@@ -410,7 +429,7 @@ impl Done {
             ),
         };
         if job.chooses {
-            text += "The new cluster deletes all other histories one retention period after its start.\n";
+            text += &job.deletions;
         } else if !restored.is_whole {
             text += "That history goes on. If the new cluster keeps the URL, name the one that counts with \
                      `etcdutl archive choose`.\n";
@@ -438,6 +457,18 @@ fn quoted(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn restore_with_choose_names_the_time_of_an_earlier_choice() {
+        let [first, second] = [1, 2].map(|generation| HistoryName { generation, cluster_id: 5, id: 7 });
+        let kept = [KeptHistory { history: first, bytes: 0, has_more: false, confirmed_secs: Some(60) }];
+        let expected = format!(
+            "The new cluster deletes history {first} one retention period after {}.\n\
+             The new cluster deletes history {second} one retention period after its start.\n",
+            human_time::format(60)
+        );
+        assert_eq!(deletions([first, second].into_iter(), &kept, 100), expected);
+    }
 
     #[test]
     fn bump_passes_all_histories_and_is_the_same_for_a_late_member() {
