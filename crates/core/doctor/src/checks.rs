@@ -2,6 +2,7 @@
 
 mod archive;
 mod clients;
+mod idle_flags;
 mod prefixes;
 pub(crate) mod probes;
 mod split;
@@ -82,6 +83,9 @@ pub fn examine(facts: &ClusterFacts) -> Vec<Finding> {
         quota,
         quota_for_etcd,
         prefixes::quotas,
+        idle_flags::unused_quota_rules,
+        idle_flags::large_quota_rules,
+        idle_flags::compact_when_full,
         tls::certificates,
         tls::certificate_files,
         tls::open_peer_ports,

@@ -67,6 +67,9 @@ pub struct MemberFacts {
     /// Not serialized, because a support bundle has no keys.
     #[serde(skip)]
     pub prefix_quotas: Vec<PrefixQuota>,
+    /// The patterns in `--prefix-quota` that apply to no key.
+    #[serde(skip)]
+    pub unused_quota_rules: Vec<String>,
     /// The member's hash of all keys. All members hash the same revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hash: Option<KeyHash>,
@@ -93,6 +96,9 @@ pub struct MemberFacts {
     pub clock: Option<Clock>,
     /// The flags that should be the same for all members, as far as their values are known.
     pub flags: Option<BTreeMap<String, String>>,
+    /// Whether the member has sent Keelson's report, but without its flags.
+    #[serde(skip)]
+    pub hides_flags: bool,
     /// The member's URLs to which the observer could not connect.
     pub unreachable_urls: Vec<UrlFailure>,
     pub set_aside: Vec<SetAside>,

@@ -193,6 +193,17 @@ pub enum Problem {
     },
     PrefixNearlyFull(PrefixQuota),
     PrefixFull(PrefixQuota),
+    QuotaRulesUnused {
+        patterns: Vec<String>,
+    },
+    QuotaRulesTooLarge {
+        patterns: Vec<String>,
+        store_quota: u64,
+    },
+    /// The finding's member leads without `--compact-when-full`, which `successor` has.
+    LeaderDoesNotCompact {
+        successor: u64,
+    },
     EtcdNeedsQuota {
         bytes: u64,
     },
@@ -304,6 +315,9 @@ fn id(problem: &Problem) -> &'static str {
         Problem::QuotaNearlyFull { .. } => "quota-nearly-full",
         Problem::PrefixNearlyFull(_) => "prefix-nearly-full",
         Problem::PrefixFull(_) => "prefix-full",
+        Problem::QuotaRulesUnused { .. } => "prefix-quota-unused",
+        Problem::QuotaRulesTooLarge { .. } => "prefix-quota-too-large",
+        Problem::LeaderDoesNotCompact { .. } => "leader-does-not-compact",
         Problem::EtcdNeedsQuota { .. } => "quota-for-etcd",
         Problem::NoCompaction { .. } => "no-compaction",
         Problem::LearnerLeft { .. } => "learner-left",

@@ -41,6 +41,9 @@ pub struct MemberReport {
     /// The prefixes that use most of their `--prefix-quota`, the fullest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub prefix_quotas: Vec<PrefixQuota>,
+    /// The patterns in `--prefix-quota` that apply to no key.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unused_quota_rules: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -111,11 +114,13 @@ impl MemberFacts {
     /// Adds the facts that only Keelson members report.
     pub fn add_report(&mut self, report: &MemberReport) {
         self.flags = report.flags.clone().or(self.flags.take());
+        self.hides_flags = report.flags.is_none() && !report.id.is_empty();
         self.archive = report.archive.clone().or(self.archive.take());
         self.set_aside.clone_from(&report.set_aside);
         self.tls.clone_from(&report.tls);
         self.plain_bytes = report.db_size_plain;
         self.prefix_quotas.clone_from(&report.prefix_quotas);
+        self.unused_quota_rules.clone_from(&report.unused_quota_rules);
         self.future_watch = report.future_watch;
         self.is_root_password_unused = report.is_root_password_unused;
     }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use prefix_usage::quota::{Bounds, Count, Counts, Quota, Rules, Survey};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use types::KeyRange;
+use types::{KeyRange, Revision};
 
 use crate::pacer::Pacer;
 use crate::shared_status::SharedStatus;
@@ -43,6 +43,7 @@ pub struct PrefixQuotas {
     /// The prefixes that requests could not count themselves.
     queued: Mutex<BTreeSet<Vec<u8>>>,
     has_queued: Notify,
+    unused_patterns: Mutex<BTreeSet<String>>,
 }
 
 impl PrefixQuotas {
@@ -58,6 +59,7 @@ impl PrefixQuotas {
             counts: Mutex::default(),
             queued: Mutex::default(),
             has_queued: Notify::new(),
+            unused_patterns: Mutex::default(),
         }))
     }
 
@@ -79,6 +81,11 @@ impl PrefixQuotas {
     /// See [`Counts::fullest`].
     pub fn fullest(&self, max: usize) -> Vec<(Vec<u8>, Count)> {
         self.counts.lock().fullest(max)
+    }
+
+    /// The rules that applied to no key in the last survey. Empty if the store had never been written to.
+    pub fn unused_patterns(&self) -> BTreeSet<String> {
+        self.unused_patterns.lock().clone()
     }
 
     /// Call this after the changes have become visible, and before their requests get their results.
@@ -169,6 +176,7 @@ impl PrefixQuotas {
         let mut survey = Survey::begin(&self.bounds);
         let revision = self.mvcc.current();
 
+        let mut unused = BTreeSet::from_iter(self.rules.patterns());
         let mut cursor = Cursor::default();
         while !cursor.is_done() {
             let groups = self.mvcc.group_sizes_in(&KeyRange::All, revision, &mut cursor, &|key| {
@@ -178,11 +186,19 @@ impl PrefixQuotas {
                 if let Some(quota) = self.rules.find(&group.group) {
                     survey.add(quota, group.bytes);
                 }
+                if !unused.is_empty()
+                    && let Some(pattern) = self.rules.pattern_of(&group.group)
+                {
+                    unused.remove(pattern);
+                }
             }
             pacer.pause();
         }
 
         survey.finish(&mut self.counts.lock());
+        if revision > Revision::FIRST {
+            *self.unused_patterns.lock() = unused.into_iter().map(str::to_owned).collect();
+        }
         Ok(revision)
     }
 }

@@ -531,6 +531,36 @@ fn doctor_reports_a_prefix_near_its_quota_once_for_all_members() {
 }
 
 #[test]
+fn doctor_mentions_prefix_quotas_that_protect_nothing() {
+    let unused = found(|facts, at| facts.members[at].unused_quota_rules = vec!["registry/*/".into()]);
+    assert_eq!(unused, [("prefix-quota-unused", Note, vec![])]);
+
+    let with = |store_quota: &str| {
+        let flags = [("prefix-quota", "/a/=10,/apps/*/=2000"), ("quota-backend-bytes", store_quota)];
+        let flags = BTreeMap::from(flags.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        found(|facts, at| facts.members[at].flags = Some(flags))
+    };
+    assert_eq!(with("2000"), [("prefix-quota-too-large", Note, vec![])]);
+    assert!(with("2001").is_empty() && with("-1").is_empty());
+}
+
+#[test]
+fn doctor_warns_that_compact_when_full_waits_for_a_keelson_leader() {
+    let set_at = |place: usize, kept: &str| {
+        let flags = BTreeMap::from([("compact-when-full".to_owned(), kept.to_owned())]);
+        found(|facts, _| facts.members[place].flags = Some(flags))
+    };
+    assert_eq!(set_at(1, "5m0s"), [("leader-does-not-compact", Warning, vec!["etcd1".to_owned()])]);
+    assert!(set_at(0, "5m0s").is_empty() && set_at(1, "0s").is_empty());
+
+    let hidden = found(|facts, at| {
+        facts.members[at].flags = Some(BTreeMap::from([("compact-when-full".into(), "5m0s".into())]));
+        facts.members[0].hides_flags = true;
+    });
+    assert!(hidden.is_empty());
+}
+
+#[test]
 fn doctor_warns_of_an_unused_root_password() {
     let findings = found(|facts, at| facts.members[at].is_root_password_unused = true);
     assert_eq!(findings, second("root-password-unused", Warning));

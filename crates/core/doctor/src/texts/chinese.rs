@@ -326,6 +326,21 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             },
             "找出寫入者（etcdctl top）並刪除鍵，或提高 --prefix-quota。",
         ),
+        Problem::QuotaRulesUnused { patterns } => Text::new(
+            format!("沒有任何鍵計入 {patterns:?} 的配額"),
+            "規則必須從鍵的第一個字元開始比對，而那通常是斜線。",
+            "對照 --prefix-quota 與 etcdctl ls 的結果。若這些鍵日後才會寫入，則不必處理。",
+        ),
+        Problem::QuotaRulesTooLarge { patterns, store_quota } => Text::new(
+            format!("{patterns:?} 的配額不小於整個儲存空間的配額 {}", size(*store_quota)),
+            "除非資料的壓縮率很高，否則儲存空間會先用完，所有寫入都會停止。",
+            "降低 --prefix-quota，或提高 --quota-backend-bytes。",
+        ),
+        Problem::LeaderDoesNotCompact { successor } => Text::new(
+            format!("領導者 {member} 沒有回報 --compact-when-full"),
+            "只有領導者會壓縮歷史，而 etcd 沒有這個旗標。要由設有它的 Keelson 成員擔任領導者才會生效。",
+            format!("移交領導權：etcdctl move-leader {successor:x}"),
+        ),
         Problem::EtcdNeedsQuota { bytes } => Text::new(
             "資料可能只因經過壓縮才未超出配額",
             "etcd 不壓縮資料，而只要一個成員達到配額，所有成員都無法寫入。",

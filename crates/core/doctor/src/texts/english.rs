@@ -384,6 +384,21 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             },
             "Find its writer (etcdctl top) and delete keys, or raise --prefix-quota.",
         ),
+        Problem::QuotaRulesUnused { patterns } => Text::new(
+            format!("No key counts toward the quota of {patterns:?}"),
+            "A rule must match keys from their first character, which is often a slash.",
+            "Compare --prefix-quota with etcdctl ls. If the keys come later, nothing is wrong.",
+        ),
+        Problem::QuotaRulesTooLarge { patterns, store_quota } => Text::new(
+            format!("The quota of {patterns:?} is not below that of the whole store, {}", size(*store_quota)),
+            "Unless the data compresses well, the store is full first, which stops all writes.",
+            "Lower --prefix-quota, or raise --quota-backend-bytes.",
+        ),
+        Problem::LeaderDoesNotCompact { successor } => Text::new(
+            format!("The leader, {member}, does not report --compact-when-full"),
+            "Only the leader compacts, and etcd lacks this flag. It waits for a Keelson leader that has it.",
+            format!("Hand the leadership over: etcdctl move-leader {successor:x}"),
+        ),
         Problem::EtcdNeedsQuota { bytes } => Text::new(
             "The data may fit the quota only because it is compressed",
             "etcd does not compress, and one member at its quota stops the writes of all.",

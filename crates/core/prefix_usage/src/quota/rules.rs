@@ -73,6 +73,16 @@ impl Rules {
         self.0.iter().find_map(|rule| Some(Quota { prefix: rule.prefix_of(key)?, bytes: rule.bytes }))
     }
 
+    /// The patterns of all rules, as they were written.
+    pub fn patterns(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|rule| rule.pattern.as_str())
+    }
+
+    /// The pattern of the rule that [`find`](Self::find) uses for `key`.
+    pub fn pattern_of(&self, key: &[u8]) -> Option<&str> {
+        self.0.iter().find(|rule| rule.prefix_of(key).is_some()).map(|rule| rule.pattern.as_str())
+    }
+
     fn has(&self, pattern: &str) -> bool {
         self.0.iter().any(|rule| rule.pattern == pattern)
     }

@@ -94,6 +94,7 @@ pub(crate) fn with_details(mut report: MemberReport, shows_details: bool) -> Mem
     if !shows_details {
         report.flags = None;
         prefix_quotas::remove_names(&mut report.prefix_quotas);
+        report.unused_quota_rules.clear();
         report.archive = report.archive.map(doctor::Archive::without_details);
         report.console_url = None;
         report.tls = report.tls.without_details();
@@ -127,6 +128,12 @@ pub(crate) fn member_report(insight: &Insight) -> MemberReport {
         db_size_plain: insight.replica.store.plain_bytes(),
         quota: insight.replica.config.quota_backend_bytes.unwrap_or(0),
         prefix_quotas: prefix_quotas::report(&insight.replica).unwrap_or_default(),
+        unused_quota_rules: insight
+            .replica
+            .prefix_quotas
+            .iter()
+            .flat_map(|quotas| quotas.unused_patterns())
+            .collect(),
         memory_bytes: diagnostics::process::resident_bytes(),
         memory_limit_bytes: insight.replica.memory_limit().0,
         uptime_secs: insight.replica.now_ms() / 1000,
