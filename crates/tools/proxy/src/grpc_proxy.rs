@@ -19,9 +19,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::Client;
 use client::leasing::Leasing;
 use client::srv::Target;
+use client::{Cause, Client, Unreachable};
 use connections::{
     Acceptors, BoundSocket, ConnectionLimit, ConnectionRuntimes, DrainOnDrop, Keepalive, Limits, Listener,
     Port, RequestBody, ResponseBody, ResponseFuture, Security, TlsAcceptor,
@@ -37,7 +37,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use tonic::body::Body;
 use tower_service::Service;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::endpoints::{Discovery, TlsOrigin, discover, refuse_loops};
 use crate::{ProxyError, listen};
@@ -195,10 +195,32 @@ async fn serve(
     if let (Some(register), Some(address)) = (config.register, config.advertised) {
         tasks::spawn(members::stay_registered(proxy.pages.client.clone(), register, address));
     }
+    tasks::spawn(warn_about_tls_settings(proxy.pages.client.clone()));
     info!(address = config.listen, "started gRPC proxy");
     ready();
     // Never return, because dropping `acceptors` would end the accept loops.
     pending().await
+}
+
+/// Warns once if the proxy's own TLS flags keep it from the members. Its clients see only timeouts then.
+async fn warn_about_tls_settings(client: Client) {
+    /// The members may start after the proxy.
+    const PAUSE: Duration = Duration::from_secs(1);
+
+    while let Err(Unreachable { endpoint, cause }) = client.reached().await {
+        let cure = match cause {
+            Cause::TlsServer | Cause::NotTrusted(_) => "set --cacert to the file with the CA of the members",
+            Cause::CertificateRequired(_) | Cause::CertificateRefused(_) => {
+                "set --cert and --key to a certificate that the members accept"
+            }
+            Cause::PlainServer | Cause::WrongName(_) => "correct --endpoints",
+            _ => {
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
+        };
+        return warn!(endpoint, error = %cause, cure, "the proxy's TLS settings do not fit the members");
+    }
 }
 
 struct Proxy {

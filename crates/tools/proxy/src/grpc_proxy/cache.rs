@@ -2,18 +2,20 @@
 //!
 //! A response stays cached until a call through this proxy changes one of its keys. As in etcd's proxy,
 //! changes by other clients of the cluster go unnoticed: serializable reads may be stale by definition.
-//! Responses are cached per token, so that no user sees what only others may read. A response is not cached
-//! if its read overlapped a change, or if it has keys with a lease, because a lease's expiry deletes keys
-//! without a request.
+//! Responses are cached per token, so that no user sees what only others may read, and then only briefly,
+//! because only a member knows whether the token still holds. A response is not cached if its read overlapped
+//! a change, or if it has keys with a lease, because a lease's expiry deletes keys without a request.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use lru::LruCache;
 use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
+use tokio::time::Instant;
 use types::KeyRange;
 use watch::RangeIndex;
 
@@ -21,6 +23,8 @@ use watch::RangeIndex;
 const ENTRIES_MAX: NonZeroUsize = NonZeroUsize::new(2048).unwrap();
 /// The size limit for a request and its response. With `ENTRIES_MAX`, they take at most half a gigabyte.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
+/// A token that has expired or lost its permission gets cached responses for at most this long.
+const TOKEN_ENTRY_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The caller's token and the bytes of the request.
 type CacheKey = Arc<(Option<Vec<u8>>, Vec<u8>)>;
@@ -53,6 +57,7 @@ impl Default for Entries {
 struct Entry {
     response: RangeResponse,
     range: KeyRange,
+    added: Instant,
 }
 
 /// The cache's statistics, for the proxy's metrics.
@@ -67,7 +72,8 @@ impl Cache {
     /// [`add`](Self::add).
     pub(crate) fn get(&self, token: Option<&[u8]>, request: &RangeRequest) -> Result<RangeResponse, u64> {
         let mut entries = self.0.lock();
-        let found = entries.entries.get(&cache_key(token, request));
+        let is_valid = |entry: &&Entry| token.is_none() || entry.added.elapsed() < TOKEN_ENTRY_LIFETIME;
+        let found = entries.entries.get(&cache_key(token, request)).filter(is_valid);
         let Some(response) = found.map(|entry| entry.response.clone()) else {
             entries.misses += 1;
             return Err(entries.changes);
@@ -100,7 +106,7 @@ impl Cache {
 
         let key = cache_key(token, request);
         let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
-        let entry = Entry { response: response.clone(), range: range.clone() };
+        let entry = Entry { response: response.clone(), range: range.clone(), added: Instant::now() };
         // Remove before inserting, because the displaced entry may have the same key.
         if let Some((displaced_key, displaced)) = entries.entries.push(key.clone(), entry) {
             entries.by_range.remove(&displaced.range, &displaced_key);
@@ -202,6 +208,20 @@ mod tests {
             cache.invalidate(changed, end);
             assert_eq!(cache.get(None, &range).is_ok(), is_known, "{changed:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn proxy_cache_asks_a_member_about_a_token_again() {
+        let cache = Cache::default();
+        let range = request("a", "");
+        let callers = [None, Some(&b"token"[..])];
+        for token in callers {
+            cache.add(token, &range, &response(1), cache.changes());
+        }
+        let are_cached = || callers.map(|token| cache.get(token, &range).is_ok());
+        assert_eq!(are_cached(), [true, true]);
+        tokio::time::advance(TOKEN_ENTRY_LIFETIME).await;
+        assert_eq!(are_cached(), [true, false]);
     }
 
     #[test]
