@@ -21,6 +21,7 @@ use tokio::time::timeout;
 
 use crate::ClientCertificate;
 use crate::certificate::Certificate;
+use crate::hosts::without_final_dot;
 
 /// Timeout for all lookups of a check.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -119,11 +120,11 @@ fn belongs_to_any<'a>(
 /// Whether one of the certificate's names, which may begin with `*.`, matches one of the names from the
 /// reverse lookup.
 fn match_any(names: &[String], found: &[String]) -> bool {
-    let fits = |name: &String, found: &String| match name.strip_prefix('*') {
+    let fits = |name: &str, found: &str| match name.strip_prefix('*') {
         Some(domain) if domain.starts_with('.') => found.ends_with(domain),
         _ => name == found,
     };
-    names.iter().any(|name| found.iter().any(|found| fits(name, found)))
+    names.iter().any(|name| found.iter().any(|found| fits(without_final_dot(name), found)))
 }
 
 #[cfg(test)]

@@ -12,21 +12,26 @@ use crate::strict_der::Malformed;
 
 impl Names {
     /// Whether the certificate is valid for `host`, a name or an address. A wildcard `*` is allowed only as
-    /// the first label, and matches exactly one label.
+    /// the first label, and matches exactly one label. A final dot is ignored in both names, whereas Go
+    /// accepts one in the certificate only if the host has it too.
     pub(crate) fn match_host(&self, host: &str) -> bool {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         if let Ok(address) = bare.unwrap_or(host).parse::<IpAddr>() {
             return self.addresses.iter().any(|known| known.to_canonical() == address.to_canonical());
         }
         let fits = |pattern: &String| {
-            if is_host(host.strip_suffix('.').unwrap_or(host)) && is_pattern(pattern) {
-                matches(pattern, host.strip_suffix('.').unwrap_or(host))
+            if is_host(without_final_dot(host)) && is_pattern(without_final_dot(pattern)) {
+                matches(without_final_dot(pattern), without_final_dot(host))
             } else {
                 !matches!(host, "" | ".") && pattern.eq_ignore_ascii_case(host)
             }
         };
         self.hosts.iter().any(fits)
     }
+}
+
+pub(crate) fn without_final_dot(name: &str) -> &str {
+    name.strip_suffix('.').unwrap_or(name)
 }
 
 fn matches(pattern: &str, host: &str) -> bool {

@@ -45,6 +45,7 @@ mod server;
 mod signature;
 mod small_rsa;
 mod strict_der;
+mod strict_pem;
 mod verify;
 
 use std::fmt;
@@ -65,6 +66,7 @@ pub use secret::{SECRET_VARIABLE, SecretError, SecretFault, Secrets, generate_se
 pub use self_signed::{SelfSignedError, self_signed};
 pub use server::{ClientCertificate, RevocationWatch, Server};
 pub use strict_der::Malformed;
+pub use strict_pem::warn_if_etcd_cannot_read;
 pub use tokio_rustls::server::TlsStream;
 
 /// The application protocols that are offered in the handshake (ALPN), the preferred one first.

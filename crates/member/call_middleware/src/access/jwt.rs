@@ -200,12 +200,14 @@ impl Key {
         }
         let signer = private.map(|(file, content)| {
             let parts = pem::read(&content);
+            tls::warn_if_etcd_cannot_read(&file, &content, PartKind::PrivateKey);
             method.signer(&parts).ok_or_else(|| unusable(PartKind::PrivateKey, file, &parts))
         });
         let signer = signer.transpose()?;
         let parse = |key: Vec<u8>| ParsedPublicKey::new(method.verification(), key).ok();
         let public = public.map(|(file, content)| {
             let parts = pem::read(&content);
+            tls::warn_if_etcd_cannot_read(&file, &content, PartKind::PublicKey);
             public_key(&parts).and_then(parse).ok_or_else(|| unusable(PartKind::PublicKey, file, &parts))
         });
         let public = public.transpose()?;

@@ -157,6 +157,29 @@ async fn client_accepts_only_trusted_servers() {
 }
 
 #[tokio::test]
+async fn final_dot_of_a_host_name_is_ignored_on_both_sides() {
+    let authority = Authority::new("ours");
+    let hosts = ["a.example.test.", "b.example.test", "*.pods.test."].map(str::to_owned).to_vec();
+    let pair = authority.signs.sign(&Template { hosts, ..Template::new("server", 1) }).unwrap();
+    let identity =
+        Identity { cert: authority.write("dots.pem", pair.cert), key: authority.write("dots.key", pair.key) };
+    let server = Server::new(&Settings::default(), &identity, HTTP).unwrap();
+    let client = authority.client(None);
+    for (host, is_valid) in [
+        ("a.example.test.", true),
+        ("a.example.test", true),
+        ("b.example.test.", true),
+        ("c.pods.test.", true),
+        ("a.example.test..", false),
+        ("c.example.test.", false),
+    ] {
+        let (here, there) = duplex(1 << 16);
+        let (_served, called) = tokio::join!(server.accept(here), client.connect(host, there));
+        assert_eq!(called.is_ok(), is_valid, "{host}");
+    }
+}
+
+#[tokio::test]
 async fn allowed_names_apply_to_clients_and_servers() {
     let authority = Authority::new("ours");
     let client = authority.client(Some(&authority.identity("a", 2)));
