@@ -70,6 +70,20 @@ pub fn escaped(text: &str, kept: &[char]) -> String {
     out
 }
 
+/// Returns an unexpected argument as a message may repeat it. It may be a secret in the wrong place, so the
+/// value of an assignment such as `ETCD_NAME=a` is masked, and so is a word as long as a TLS secret.
+pub fn stray_argument(word: &str) -> String {
+    const SECRET_CHARACTERS_MIN: usize = 32;
+    let is_variable = |name: &str| name.starts_with("ETCD") || name.starts_with("KEELSON_");
+    match word.split_once('=') {
+        _ if word.starts_with('-') => word.to_owned(),
+        Some((name, _)) if is_variable(name) => format!("{name}=***"),
+        // File names and URLs have a dot or a colon.
+        _ if word.len() >= SECRET_CHARACTERS_MIN && !word.contains(['.', ':']) => "***".to_owned(),
+        _ => word.to_owned(),
+    }
+}
+
 /// Quotes and escapes `bytes` as Go's `%q` does.
 pub fn quoted(bytes: &[u8]) -> String {
     let mut text = String::from("\"");

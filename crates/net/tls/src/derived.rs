@@ -116,7 +116,10 @@ impl fmt::Debug for Derived {
 
 /// A text that can't be a host in a certificate.
 #[derive(Debug, thiserror::Error)]
-#[error("{0:?} is not a host name or an IP address; write it in ASCII, without a scheme or a port")]
+#[error(
+    "{0:?} is not a host name or an IP address; write it in ASCII, without a scheme or a port, and separate \
+     several by plain commas, as in etcd.example.com,203.0.113.7"
+)]
 pub struct InvalidHost(String);
 
 /// Returns a host name, a wildcard such as `*.example.com`, or an address, as a certificate has it.

@@ -74,7 +74,11 @@ impl Secrets {
             (Some(value), None) => (SECRET_VARIABLE, value.to_string_lossy().into_owned()),
             (None, Some(file)) => (FILE_SOURCE, read_text(file)?),
         };
-        Secrets::parse(&text).map(Some).map_err(|fault| SecretError::Invalid { place, fault })
+        let secrets = Secrets::parse(&text).map_err(|fault| SecretError::Invalid { place, fault })?;
+        if let Some(reason) = secrets.0.iter().find_map(|secret| oddity(secret)) {
+            tracing::warn!(place, reason, "the TLS secret is probably not the intended one");
+        }
+        Ok(Some(secrets))
     }
 
     /// Like [`Self::load`], for a tool beside a member: without `file`, it reads the one that the member's
@@ -142,6 +146,30 @@ fn check(secret: &str) -> Result<(), SecretFault> {
     }
 }
 
+/// Describes what makes `secret` look like a slip. Such a text is still used as it is, because a running
+/// cluster may have it.
+fn oddity(secret: &str) -> Option<&'static str> {
+    // Base64 may begin with a slash too, but nearly always has a plus or padding.
+    let is_path = secret.starts_with(['/', '.', '~'])
+        && secret.matches('/').count() > 1
+        && !secret.contains(['+', '=']);
+    if !secret.is_ascii() {
+        Some(
+            "it has a character outside ASCII, such as a curly quote, a full-width comma or an invisible one",
+        )
+    } else if secret.contains("TLS_SECRET") {
+        Some("it includes the name of its variable")
+    } else if secret.contains('`') {
+        Some("it has a backtick")
+    } else if secret.contains(';') {
+        Some("it has a semicolon, which does not separate secrets as a comma does")
+    } else if is_path {
+        Some("it looks like the path of a file, and as a secret it could be guessed; see --tls-secret-file")
+    } else {
+        None
+    }
+}
+
 /// Whether `secret` has a placeholder of a shell, of Kubernetes or of a template.
 fn is_unexpanded(secret: &str) -> bool {
     let is_name = |name: &str| name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
@@ -181,6 +209,23 @@ mod tests {
         ] {
             assert_eq!(Secrets::parse(&text).unwrap_err(), fault, "{text}");
         }
+    }
+
+    #[test]
+    fn tls_secret_that_looks_like_a_slip_keeps_its_meaning_and_gets_a_warning() {
+        for text in [
+            format!("KEELSON_TLS_SECRET={A}"),
+            format!("“{A}”"),
+            format!("`{A}`"),
+            format!("\u{200b}{A}"),
+            format!("{A};{A}"),
+            format!("{A}，{A}"),
+            "/run/secrets/keelson/the-tls-secret.txt".to_owned(),
+        ] {
+            assert_eq!(Secrets::parse(&text).unwrap().first(), text);
+            assert!(oddity(&text).is_some(), "{text}");
+        }
+        assert_eq!([A, B, "/Zr/8kW3nT0vYx1LmB7cJd5HsE9uGaqq="].map(oddity), [None; 3]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use types::print::without_user;
+use types::print::{stray_argument, without_user};
 
 /// The text shown in place of a password.
 const MASK: &str = "***";
@@ -66,15 +66,19 @@ pub fn command_line(arguments: impl IntoIterator<Item = String>) -> Vec<String> 
         let value_of = std::mem::take(&mut flag);
         let is_flag = argument.starts_with('-');
         shown.push(match argument.split_once('=') {
+            Some(_) if argument.starts_with("ETCD") || argument.starts_with("KEELSON_") => {
+                stray_argument(&argument)
+            }
             _ if !value_of.is_empty() => masked(&value_of, &argument),
             Some((name, value)) if is_flag => format!("{name}={}", masked(name, value)),
             _ if has_secret_key(&argument) || is_encoded(&argument) => MASK.into(),
-            _ => {
-                if is_flag {
-                    flag = argument.clone();
-                }
+            _ if is_flag => {
+                flag = argument.clone();
                 argument
             }
+            // The first word is the program's path.
+            _ if shown.is_empty() => argument,
+            _ => stray_argument(&argument),
         });
     }
     shown
@@ -113,6 +117,10 @@ mod tests {
             ("--key-file=-----BEGIN EC PRIVATE KEY-----", "--key-file=***"),
             ("--archive-key-file=QUdFLVNFQ1JFVC1LRVktMVFRUVFRUVFRUVFRUVFRUVFRUVFR", "--archive-key-file=***"),
             ("--pre-vote", "--pre-vote"),
+            ("ETCD_ROOT_PASSWORD=nine", "ETCD_ROOT_PASSWORD=***"),
+            ("0123456789abcdef0123456789abcdef", "***"),
+            ("--initial-users=a=/a:b/", "--initial-users=a=/a:b/"),
+            ("--initial-users=a=/a/,b:ten=/b/", "--initial-users=***"),
             ("--name=a:b", "--name=a:b"),
             ("--name", "--name"),
             ("a:b", "a:b"),

@@ -15,6 +15,7 @@
 mod file;
 mod help;
 mod hints;
+mod misnamed;
 mod removed;
 
 use std::collections::BTreeMap;
@@ -138,6 +139,8 @@ pub enum Note {
     EnvUsed { name: String, value: String },
     /// A variable with the prefix `ETCD_` is unknown.
     EnvUnknown { name: String },
+    /// A variable resembles one that has an effect.
+    EnvMisnamed { name: String, cure: String },
     /// A variable such as `ETCD_VERSION` names a flag that can't be set from the environment.
     EnvSpecial { name: String },
     /// A setting of an earlier release was mapped to its replacement.
@@ -147,6 +150,8 @@ pub enum Note {
     /// A configuration file was read. `ignored` lists the flags and variables that have no effect because of
     /// the file.
     Loaded { path: String, ignored: Vec<String> },
+    /// A flag or variable is ignored, and the configuration file does not give its `key` the same value.
+    Shadowed { name: String, key: String },
     /// The configuration file has an unknown key.
     KeyUnknown {
         path: String,
@@ -208,6 +213,9 @@ impl Note {
             Note::EnvUnknown { name } => {
                 warn!("environment-variable" = %name, "unrecognized environment variable")
             }
+            Note::EnvMisnamed { name, cure } => {
+                warn!("environment-variable" = %name, cure, "unrecognized environment variable")
+            }
             Note::EnvSpecial { name } => warn!(key = %name, "cannot set special environment variable"),
             Note::Renamed { old, new } => {
                 let (what, _, place) = old.describe();
@@ -226,6 +234,11 @@ impl Note {
                 ignored = fields::json(ignored),
                 "loaded server configuration, other configuration command line flags and environment \
                  variables will be ignored if provided"
+            ),
+            Note::Shadowed { name, key } => warn!(
+                setting = name,
+                cure = format!("to give it effect, set {key} in the file; otherwise remove it"),
+                "setting is ignored, because a configuration file is used"
             ),
             Note::KeyUnknown { path, line, key, hint } => {
                 warn!(path, line, key, cure = hint, "unknown key in the configuration file is ignored")
@@ -297,6 +310,7 @@ fn parse_server(
         Some(path) => settings = Settings::default().read_file(path, read_file, &settings, env)?,
         None => settings.read_env(env)?,
     }
+    settings.notes.extend(misnamed::notes(&settings.flags, env));
     let removed = settings.notes.iter().find_map(|note| match note {
         Note::Renamed { old, .. } | Note::Dropped { old } => Some(old),
         _ => None,
@@ -443,6 +457,7 @@ impl Settings {
                     }
                 }
                 None if OTHER_VARIABLES.contains(&name.as_str()) => {}
+                None if misnamed::counterpart(name).is_some() => {}
                 None => self.note(Note::EnvUnknown { name: name.clone() }),
             }
         }
@@ -593,10 +608,25 @@ impl Settings {
                 [_, ..] if !self.is_given(flag.field) => self
                     .set_flag(flag, &given.text, &given.source)
                     .map_err(|problem| format!("invalid value {:?} for {name}: {problem}", given.text))?,
-                _ => ignored.push(name),
+                _ => {
+                    self.note_if_shadowed(flag, &name, &given.text);
+                    ignored.push(name);
+                }
             }
         }
         Ok(ignored)
+    }
+
+    /// Warns about an ignored flag or variable, unless the setting has its value anyway.
+    fn note_if_shadowed(&mut self, flag: &Flag, name: &str, text: &str) {
+        let Some(key) = flag.key().or_else(|| flag.extra_keys().first().map(ToString::to_string)) else {
+            return;
+        };
+        let mut wanted = Flags::default();
+        let is_valid = (flag.set)(&mut wanted, text).is_ok();
+        if !is_valid || (flag.differs)(&wanted, &self.flags) {
+            self.note(Note::Shadowed { name: name.to_owned(), key });
+        }
     }
 
     fn set_entries(&mut self, path: &str, text: &str) -> Result<(), file::Problem> {

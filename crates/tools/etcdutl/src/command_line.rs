@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, FromArgMatches};
+use types::print::stray_argument;
 
 use crate::arguments::Arguments;
 use crate::failure::Failure;
@@ -28,11 +29,11 @@ pub fn usage_failure(error: &clap::Error) -> Failure {
     let text = match error.kind() {
         ErrorKind::UnknownArgument => match value(ContextKind::InvalidArg) {
             flag if flag.starts_with('-') => format!("unknown flag: {flag}"),
-            word => format!("unexpected argument: {word}"),
+            word => format!("unexpected argument: {}", stray_argument(&word)),
         },
         ErrorKind::InvalidSubcommand => {
             let command = value(ContextKind::InvalidSubcommand);
-            let text = format!("unknown command {command:?} for \"etcdutl\"");
+            let text = format!("unknown command {:?} for \"etcdutl\"", stray_argument(&command));
             match &cli::suggestion::commands(&Arguments::command(), &command)[..] {
                 [] => text,
                 nearest => format!("{text}\n  Did you mean {}?", nearest.join(", ")),
@@ -70,5 +71,17 @@ mod tests {
         }
         let matches = cli::matches(tree, &ADDED, ["etcdutl", "s", "status", "file"].map(Into::into)).unwrap();
         assert_eq!(matches.subcommand_name(), Some("snapshot"));
+    }
+
+    #[test]
+    fn usage_errors_do_not_repeat_a_tls_secret() {
+        let secret = "q+Zr/8kW3nT0vYx1LmB7cJd5HsE9uGa=";
+        let assignment = format!("KEELSON_TLS_SECRET={secret}");
+        for words in [&["tls", "ca", secret][..], &["tls", secret], &["tls", "ca", &assignment]] {
+            let error =
+                Arguments::command().try_get_matches_from(["etcdutl"].iter().chain(words)).unwrap_err();
+            let text = format!("{:?}", usage_failure(&error));
+            assert!(text.contains("***") && !text.contains(secret), "{text}");
+        }
     }
 }

@@ -1,8 +1,11 @@
 //! Log messages about settings that are valid, but probably not what the operator wants.
 
+use std::net::Ipv4Addr;
+
 use settings::{Config, DEFAULT_NAME, Gate, NameSet};
 use tracing::{info, warn};
 use types::go;
+use types::print::is_invisible;
 
 use crate::flags::{FLAGS, Flag, Flags, Settings, Support, ValueKind, without_url_extras};
 
@@ -123,7 +126,30 @@ fn oddity(flag: &Flag, text: &str) -> Option<&'static str> {
         Some("an entry is not an origin as browsers send it, so it allows no page")
     } else if !has_urls && text.ends_with('\r') {
         Some("the value ends with a carriage return; save the script or file with Unix line endings")
+    } else if text.contains(|letter: char| is_invisible(letter) && !letter.is_control()) {
+        Some("the value has an invisible character, as copied text may; type it again")
+    } else if flag.field == "tls_extra_names" && text.split(',').any(is_malformed_address) {
+        Some("an entry resembles an IP address, but is certified as a host name; check its numbers and zeros")
     } else {
         None
+    }
+}
+
+fn is_malformed_address(name: &str) -> bool {
+    let name = name.trim();
+    let is_numeric = name.chars().all(|letter| letter.is_ascii_digit() || letter == '.');
+    is_numeric && name.contains('.') && name.parse::<Ipv4Addr>().is_err()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invisible_characters_and_malformed_addresses_are_probably_mistakes() {
+        let is_odd = |name, text| oddity(Flag::find(name).unwrap(), text).is_some();
+        assert!(is_odd("prefix-quota", "\u{200b}/jobs/=50MB") && !is_odd("prefix-quota", "/訂單/=50MB"));
+        assert!(is_odd("tls-extra-names", "a,203.0.113.07") && is_odd("tls-extra-names", "203.0.113"));
+        assert!(!is_odd("tls-extra-names", "203.0.113.7, 1.example.com,::1,"));
     }
 }

@@ -177,15 +177,19 @@ impl Entry {
             (Value::Group(_), ValueKind::Text | ValueKind::TextOrDefault) => {
                 return Err(self.problem("a single value is expected; put it in single quotes, '{...}'"));
             }
-            _ => return Err(self.problem(&format!("a single value is expected; {}", hint(kind)))),
+            _ => {
+                let hint = self.flag().and_then(hints::own_example).unwrap_or(hint(kind));
+                return Err(self.problem(&format!("a single value is expected; {hint}")));
+            }
         };
         Ok(Some(Setting::Text(text)))
     }
 
     /// The error for a value that the flag does not accept.
     pub fn refused(&self, flag: &Flag, value: &str, problem: &str) -> Problem {
-        let hint = hints::for_unit(flag, value).unwrap_or_else(|| hint(flag.kind).into());
-        let value = diagnostics::secrets::masked("", value);
+        let general = hints::own_example(flag).unwrap_or(hint(flag.kind));
+        let hint = hints::for_unit(flag, value).unwrap_or_else(|| general.into());
+        let value = diagnostics::secrets::masked(&flag.name(), value);
         self.problem(&format!("invalid value {value:?}: {problem}; {hint}"))
     }
 
@@ -685,7 +689,46 @@ mod tests {
         assert_eq!((settings.flags.name.as_str(), settings.flags.max_wals), ("default", 5));
         let ignored = vec!["--name".to_owned(), "ETCD_MAX_WALS".into(), "ETCD_NAME".into()];
         let path = "c.yml".to_owned();
-        assert_eq!(settings.notes, [Note::Loaded { path, ignored }]);
+        assert_eq!(settings.notes.last(), Some(&Note::Loaded { path, ignored }));
+    }
+
+    #[test]
+    fn config_file_warns_of_ignored_settings_unless_it_has_their_values() {
+        let env = [
+            ("ETCD_ARCHIVE_URL", "file:///archive"),
+            ("ETCD_NAME", "a"),
+            ("ETCD_MAX_WALS", "7"),
+            ("ETCD_PRE_VOTE", "true"),
+            ("ETCD_DATA_DIR", ""),
+        ];
+        let settings = parsed("name: a\nmax-wals: 8", &["--peer-auto-tls"], &env).unwrap();
+        let shadowed = settings.notes.iter().filter_map(|note| match note {
+            Note::Shadowed { name, key } => Some(format!("{name} {key}")),
+            _ => None,
+        });
+        assert_eq!(
+            Vec::from_iter(shadowed),
+            [
+                "--peer-auto-tls peer-transport-security.auto-tls",
+                "ETCD_ARCHIVE_URL archive-url",
+                "ETCD_MAX_WALS max-wals"
+            ]
+        );
+    }
+
+    #[test]
+    fn config_file_errors_have_the_example_of_the_flag() {
+        for (text, example) in [
+            ("compact-when-full: true", "such as 5m"),
+            ("compact-when-full: [1]", "such as 5m"),
+            ("prefix-quota:\n  /jobs/: 50MB", "/jobs/=50MB"),
+            ("initial-users:\n  patroni: /service/", "patroni=/service/"),
+            ("initial-users: ['patroni:s3cret=/a/']", "KEELSON_PASSWORD_NAME"),
+        ] {
+            let problem = parsed(text, &[], &[]).unwrap_err().to_string();
+            assert!(problem.contains(example), "{problem}");
+            assert!(!problem.contains("5s") && !problem.contains("s3cret"), "{problem}");
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use settings::flags::{FLAGS, Flag, ValueKind};
-use types::go;
+use types::{go, print};
 
 const CARRIAGE_RETURN: &str =
     "it ends with a carriage return; save the script or file with Unix line endings";
@@ -14,7 +14,9 @@ pub fn explain_value(flag: &Flag, value: &str, problem: &str) -> String {
     let hint = || match flag.kind {
         ValueKind::Bool => Some("write true or false"),
         ValueKind::Number if !problem.ends_with("out of range") => Some("write a whole number"),
-        ValueKind::Duration => Some("write a time with its unit, such as 500ms, 5s or 1h"),
+        ValueKind::Duration => {
+            own_example(flag).or(Some("write a time with its unit, such as 500ms, 5s or 1h"))
+        }
         _ if flag.field == "initial_cluster_state" => Some("write new or existing"),
         _ => None,
     };
@@ -23,6 +25,21 @@ pub fn explain_value(flag: &Flag, value: &str, problem: &str) -> String {
     } else {
         join(problem, for_unit(flag, value).as_deref().or_else(hint))
     }
+}
+
+/// Returns the hint for a flag for which the general example of its kind would be a harmful or invalid value.
+pub fn own_example(flag: &Flag) -> Option<&'static str> {
+    Some(match flag.field {
+        "compact_when_full" => "write how much history to keep, such as 5m",
+        "auto_replace_delay" | "nospace_clear_delay" | "join_timeout" | "compact_hash_check_time" => {
+            "write a time with its unit, such as 1m"
+        }
+        "auto_replace_interval" | "corrupt_check_time" => "write a time with its unit, such as 1h",
+        "prefix_quota" => "write a list such as [/jobs/=50MB, /apps/*/=1GiB]",
+        "initial_users" => "write a list such as [patroni=/service/, shop=/shop/]",
+        "tls_extra_names" => "write a list such as [etcd.example.com, 203.0.113.7]",
+        _ => return None,
+    })
 }
 
 /// Returns the hint for a flag that takes a bare number of milliseconds, seconds or bytes. If `value` has a
@@ -71,9 +88,13 @@ pub fn explain_argument(argument: &str) -> String {
         _ if go::parse_bool(argument).is_some() => {
             Some("the value of a switch follows after =, as in --pre-vote=false")
         }
+        _ if argument.starts_with("ETCD_") || argument.starts_with("KEELSON_") => {
+            Some("a variable goes before the name of the program, or into the environment")
+        }
         _ => None,
     };
-    join(&format!("{argument:?} is not a valid flag"), hint)
+    let shown = diagnostics::secrets::masked("", &print::stray_argument(argument));
+    join(&format!("{shown:?} is not a valid flag"), hint)
 }
 
 fn join(problem: &str, hint: Option<&str>) -> String {

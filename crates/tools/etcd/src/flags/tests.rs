@@ -359,3 +359,48 @@ fn help_marks_exactly_the_flags_that_etcd_lacks() {
         assert_eq!(flag.help.ends_with(" (Keelson)"), !etcds.contains(&name.as_str()), "{name}");
     }
 }
+
+#[test]
+fn variable_with_the_wrong_prefix_gets_a_warning() {
+    let cures = |env: &[(&str, &str)]| {
+        let notes = settings(&["--initial-users=a=/a/"], env).notes;
+        let cures = notes.into_iter().filter_map(|note| match note {
+            Note::EnvMisnamed { cure, .. } => Some(cure),
+            Note::EnvUsed { .. } => None,
+            other => panic!("{other:?}"),
+        });
+        Vec::from_iter(cures)
+    };
+    for (name, cure) in [
+        ("KEELSON_TLS_EXTRA_NAMES", "did you mean ETCD_TLS_EXTRA_NAMES?"),
+        ("KEELSON_TLS_SECRET_FILE", "did you mean ETCD_TLS_SECRET_FILE?"),
+        ("KEELSON_PREFIX_QUOTA", "did you mean ETCD_PREFIX_QUOTA?"),
+        ("KEELSON_ROOT_PASSWORD", "did you mean ETCD_ROOT_PASSWORD?"),
+        ("ETCD_TLS_SECRET", "did you mean KEELSON_TLS_SECRET?"),
+        ("ETCD_PASSWORD_A", "did you mean KEELSON_PASSWORD_A?"),
+        ("KEELSON_PASSWORD_B", "--initial-users lists no user of this name"),
+    ] {
+        assert!(matches!(&cures(&[(name, "x")])[..], [only] if only.starts_with(cure)), "{name}");
+    }
+
+    let intended = [
+        "KEELSON_TLS_SECRET",
+        "KEELSON_PASSWORD_A_FILE",
+        "KEELSON_ENDPOINTS",
+        "KEELSON_VERSION",
+        "KEELSON_ROOT_PASSWORD",
+        "ETCD_ROOT_PASSWORD",
+    ];
+    assert_eq!(cures(&intended.map(|name| (name, "x"))), [""; 0]);
+}
+
+#[test]
+fn secret_in_place_of_a_flag_is_not_repeated() {
+    let secret = "0123456789abcdef0123456789abcdef";
+    assert_eq!(invalid(&[secret], &[]), r#""***" is not a valid flag"#);
+    let problem = invalid(&[&format!("KEELSON_TLS_SECRET={secret}")], &[]);
+    assert!(
+        problem.starts_with(r#""KEELSON_TLS_SECRET=***" is not a valid flag; a variable goes"#),
+        "{problem}"
+    );
+}

@@ -4,7 +4,11 @@ use std::path::Path;
 
 use client::{Client, Config, User};
 use proto::etcdserverpb::{AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest};
-use testkit::server::Server;
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use testkit::{eventually, http};
+
+use crate::calls::put;
 
 async fn start(flags: &[&str]) -> Server {
     let flags: Vec<_> = flags.iter().map(|flag| flag.to_string()).collect();
@@ -40,4 +44,40 @@ async fn log_to_a_file_url_has_the_local_address_as_plain_text() {
     let _server = start(&[&output, "--feature-gates=SetMemberLocalAddr=true"]).await;
     let log = std::fs::read_to_string(file).unwrap();
     assert!(log.contains(r#""LocalAddr":"""#) && !log.contains("Some("), "{log}");
+}
+
+#[tokio::test]
+async fn member_reports_the_prefix_quotas_that_apply_to_no_key() {
+    let server = start(&["--prefix-quota=registry/*/=1GiB,/registry/*/=1GiB"]).await;
+    put(server.ports.client, "/registry/pods/a", "v").await.unwrap();
+    let is_reported = async || {
+        let report = http::request(server.address(), "GET", "/keelson/insight", "").await.unwrap();
+        let report = String::from_utf8(report.body).unwrap();
+        report.contains(r#""unused_quota_rules":["registry/*/"]"#).then_some(()).ok_or(report)
+    };
+    eventually("the keys are surveyed", is_reported).await.unwrap();
+}
+
+#[tokio::test]
+async fn grpc_proxy_without_the_ca_warns_of_the_missing_flag() {
+    let (program, ports) = (Path::new(env!("CARGO_BIN_EXE_etcd")), Ports::free());
+    let url = format!("https://{}", ports.at(ports.client));
+    let flags = [format!("--listen-client-urls={url}"), "--auto-tls".to_owned()];
+    let mut server = Server::new(program, &flags, ports, MemberConfig::alone(ports)).unwrap();
+    server.spawn().unwrap();
+
+    let log = server.directory().join("proxy.log");
+    let _proxy = tokio::process::Command::new(program)
+        .args(["grpc-proxy", "start", "--listen-addr=127.0.0.1:0", &format!("--endpoints={url}")])
+        .stderr(std::fs::File::create(&log).unwrap())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    let has_warned = async || {
+        let text = std::fs::read_to_string(&log).unwrap();
+        let is_warning = |line: &str| line.contains(r#""level":"warn""#) && line.contains("set --cacert");
+        let has_warning = text.lines().any(is_warning);
+        has_warning.then_some(()).ok_or(text)
+    };
+    eventually("the proxy warns", has_warned).await.unwrap();
 }
