@@ -190,7 +190,7 @@ impl Plan {
             store: store_options(rng),
             maintenance: store::Intervals {
                 rewriting: Duration::from_millis(rng.pick(&[10, 100])),
-                removed_files: Duration::from_millis(10),
+                soon: Duration::from_millis(10),
                 verification: Duration::from_millis(rng.pick(&[50, 500, 5000])),
             },
             slice_bytes: rng.pick(&[100, 1 << 10, 1 << 20]),
@@ -244,5 +244,7 @@ fn store_options(rng: &mut Rng) -> store::Options {
         tail_bytes: rng.pick(&[0, 1, 8]) * segment_bytes,
         // Half of the most that a full disk has left.
         disk_reserve: 8 << 10,
+        // A member gets the plan's quota.
+        quota_bytes: None,
     }
 }

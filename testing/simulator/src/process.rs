@@ -226,7 +226,11 @@ impl Start<'_> {
             force_new_cluster: false,
             is_for_member: true,
             log_segment_bytes: self.plan.wal_segment_bytes,
-            store: store::Options { disk_reserve: self.disk_reserve, ..self.plan.store.clone() },
+            store: store::Options {
+                disk_reserve: self.disk_reserve,
+                quota_bytes: self.plan.quota_bytes,
+                ..self.plan.store.clone()
+            },
         }
     }
 

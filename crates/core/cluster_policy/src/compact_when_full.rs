@@ -16,10 +16,6 @@ const IN_USE_PERCENT: u64 = 60;
 /// From here on, there is no time to try half of the history first.
 const URGENT_PERCENT: u64 = 85;
 
-/// A member rewrites its files if they have this share of the quota, and [`UNUSED_PERCENT`] of it is unused.
-const REWRITE_PERCENT: u64 = 78;
-const UNUSED_PERCENT: u64 = 2;
-
 /// A history is worth compacting if it is at least the remaining room divided by this.
 const ROOM_DIVISOR: u64 = 4;
 /// However little room is left, a history below the quota divided by this is not worth compacting.
@@ -48,13 +44,6 @@ impl Fill {
 
     pub fn in_use_percent(&self) -> u64 {
         self.percent(self.in_use_bytes)
-    }
-
-    /// Whether the member should rewrite its files thoroughly. By itself, a store rewrites only files that
-    /// are more than half compacted, so it could reach its quota with nearly half of that unused.
-    pub fn needs_rewrite(&self) -> bool {
-        let unused_bytes = self.bytes.saturating_sub(self.in_use_bytes);
-        self.percent(self.bytes) >= REWRITE_PERCENT && self.percent(unused_bytes) >= UNUSED_PERCENT
     }
 
     fn percent(&self, bytes: u64) -> u64 {
@@ -250,10 +239,9 @@ mod tests {
     }
 
     #[test]
-    fn compact_when_full_rewrites_instead_if_enough_is_compacted() {
-        let needs = |fill: Fill| (fill.is_nearly_full(), fill.needs_rewrite());
-        assert_eq!(needs(fill(699, 650)), (false, false));
-        assert_eq!(needs(fill(900, 895)), (true, false));
-        assert_eq!(needs(fill(900, 550)), (false, true));
+    fn compact_when_full_waits_for_rewriting_if_enough_is_compacted() {
+        assert!(!fill(699, 650).is_nearly_full());
+        assert!(fill(900, 895).is_nearly_full());
+        assert!(!fill(900, 550).is_nearly_full());
     }
 }

@@ -16,7 +16,6 @@ use proto::etcdserverpb::{AlarmType, CompactionRequest, InternalRaftRequest};
 use replica::pacer::Pacer;
 use replica::{Proposer, Replica};
 use state_machine::Member;
-use tokio::time::sleep;
 use tracing::{info, warn};
 use types::{ErrorKind, MemberId, Term};
 
@@ -29,8 +28,6 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 const PEER_INTERVALS: u32 = 5;
 /// The pause after a count of the live keys is its duration times this factor.
 const COUNT_PAUSE_FACTOR: u32 = 10;
-/// The pause after a rewrite that has freed nothing, for example because the archive needs the files.
-const REWRITE_PAUSE: Duration = Duration::from_secs(5);
 /// Each obstacle is logged at most once in this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
@@ -52,9 +49,8 @@ pub fn spawn_tasks(replica: &Arc<Replica>, archived: ArchivedRevision) {
         warned_at: BTreeMap::new(),
     };
 
-    // These are separate tasks, so that neither a silent member nor a long rewrite delays a compaction.
+    // These are separate tasks, so that a silent member does not delay a compaction.
     tasks::spawn(observe_peers(replica.clone(), driver.peers.clone(), interval * PEER_INTERVALS));
-    tasks::spawn(rewrite_files(replica.clone(), interval));
     tasks::spawn(driver.run(interval));
 }
 
@@ -249,22 +245,5 @@ async fn fill_of(replica: &Replica, member: &Member) -> Option<Fill> {
             Some(Fill { bytes, in_use_bytes: bytes, quota_bytes: quota as u64 })
         }
         Err(_) => None,
-    }
-}
-
-/// Defragments this member's store whenever compacted records keep its files near the quota.
-async fn rewrite_files(replica: Arc<Replica>, interval: Duration) {
-    loop {
-        tasks::next_period(interval).await;
-        let Some(before) = own_fill(&replica).filter(Fill::needs_rewrite) else { continue };
-
-        let store = replica.store.clone();
-        let Ok(result) = tasks::run_blocking(move || store.rewrite_all(|_, _| {})).await else { return };
-        if let Err(error) = result {
-            warn!(%error, "failed to rewrite files of the store; will try again");
-        }
-        if replica.store.size() >= before.bytes {
-            sleep(REWRITE_PAUSE).await;
-        }
     }
 }

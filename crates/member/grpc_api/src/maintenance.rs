@@ -130,6 +130,9 @@ impl maintenance_server::Maintenance for Maintenance {
         let (head, _) = access::split(request);
         self.access.admit_root_on_learner(&head).await?;
 
+        // Only a finished compaction has marked all the values that are to be erased.
+        self.replica.compactions.wait(self.replica.mvcc.compacted()).await;
+
         let (replica, job) = (self.replica.clone(), self.defragmentation.clone());
         let turn = self.defragmentation_lock.clone().lock_owned().await;
         // The work continues even if the client disconnects.

@@ -24,8 +24,9 @@ const VERIFY_PAUSE: Duration = Duration::from_millis(5);
 pub struct Intervals {
     /// Time between two searches for segments to rewrite.
     pub rewriting: Duration,
-    /// Used instead of `rewriting` while removed files still have readers, so that their space is freed soon.
-    pub removed_files: Duration,
+    /// Used instead of `rewriting` while space has to be freed soon: that of removed files which still have
+    /// readers, or that of dead records in a store which may grow to its quota.
+    pub soon: Duration,
     /// Time between two verifications of all segments.
     pub verification: Duration,
 }
@@ -34,7 +35,7 @@ impl Default for Intervals {
     fn default() -> Self {
         Intervals {
             rewriting: Duration::from_secs(30),
-            removed_files: Duration::from_secs(1),
+            soon: Duration::from_secs(1),
             verification: Duration::from_secs(24 * 3600),
         }
     }
@@ -110,7 +111,9 @@ impl Maintenance {
             let written = self.write(store, mvcc, pace, worker);
             let pause = match written {
                 Ok(Some(pause)) => pause,
-                Ok(None) if store.removed_files().bytes_in_use() > 0 => self.intervals.removed_files,
+                Ok(None) if store.removed_files().bytes_in_use() > 0 || store.is_half_full() => {
+                    self.intervals.soon
+                }
                 // Retry soon: the next step skips the damaged segment.
                 Err(RewriteError::Damaged(_)) => VERIFY_PAUSE,
                 Ok(None) | Err(_) => self.intervals.rewriting,

@@ -21,6 +21,10 @@
 //! records compresses its output only if its input was compressed: where many records have died, the rest may
 //! soon die too.
 //!
+//! These rules could leave half of a store dead. So when dead records take too much of the room below the
+//! quota, the segment with the largest dead share is rewritten too. That comes last, because it copies more
+//! than it frees.
+//!
 //! A job that cannot read a live record fails. Later jobs skip that segment, so the others are still freed.
 //! Once the segment is [repaired](crate::Repair), it is rewritten before all others.
 //!
@@ -43,7 +47,7 @@ use crate::files::DeadFile;
 use crate::lz4::Compressor;
 use crate::revision_index::{BitSet, NewChange};
 use crate::rewrite_plan::{
-    RewritePolicy, THOROUGH_DEAD_PART, bytes_to_copy, first_compressible, live_bytes, plan,
+    NEGLIGIBLE_DEAD_PART, RewritePolicy, bytes_to_copy, first_compressible, live_bytes, most_dead, plan,
     plan_for_full_disk, rewritten,
 };
 use crate::segment::{Extent, RecordLocation, Segment, SegmentFile, read_records};
@@ -123,8 +127,9 @@ impl Store {
         &self.removed
     }
 
-    /// Rewrites every segment that has more than a few dead (compacted) bytes, in steps between which other
-    /// work can run. Records that are compacted or appended meanwhile are left for later.
+    /// Erases every dead (compacted) value from the files, in steps between which other work can run. Records
+    /// that are compacted or appended meanwhile are left for later, as are those [held](Self::hold) for the
+    /// archive.
     ///
     /// After each step, `report` gets the number of bytes copied so far, and the total that was to be copied
     /// at the beginning. The first number never decreases and reaches the total at the end, even if another
@@ -136,13 +141,8 @@ impl Store {
             writer.sync(self)?;
             writer.damaged.clear();
 
-            // Two kinds of dead records are out of a job's reach: tombstones that are kept for the index
-            // checkpoint, and those in the open segment. Release them if they take much space.
-            if writer.kept_tombstone_bytes(self)? * THOROUGH_DEAD_PART > self.size() {
-                writer.discard_index_checkpoint(self)?;
-            }
-            let open = self.state.read().open.extent(writer.tombstones_kept_after());
-            if open.has_more_dead_than(THOROUGH_DEAD_PART) {
+            writer.release_kept_tombstones(self)?;
+            if writer.open_extent(self).needs_thorough_rewrite() {
                 writer.seal(self)?;
             }
 
@@ -212,7 +212,7 @@ impl Writer {
             Some(job) => job,
             None => match self.begin(store, policy)? {
                 Begun::Job(job) => *job,
-                Begun::Incompressible | Begun::Sealed => return Ok(Rewriting::Done),
+                Begun::Incompressible | Begun::Released => return Ok(Rewriting::Done),
                 Begun::Nothing => return Ok(Rewriting::Idle),
             },
         };
@@ -279,48 +279,69 @@ impl Writer {
             _ => None,
         };
 
-        let is_planned = planned.is_some();
         // Seal an open segment that is mostly compacted and is full only because the store, and with it the
         // target size, has shrunk. A sync would seal the segment only after a further write.
-        if !is_planned && open_len >= target && open_live < open_len / 2 {
+        if planned.is_none() && open_len >= target && open_live < open_len / 2 {
             self.seal(store)?;
-            return Ok(Begun::Sealed);
+            return Ok(Begun::Released);
         }
 
-        let Some(range) = planned.or_else(compressible) else {
+        let (range, purpose) = if let Some(range) = planned {
+            (range, Purpose::Free)
+        } else if let Some(range) = compressible() {
+            (range, Purpose::Compress)
+        } else if matches!(policy, RewritePolicy::Thorough { .. }) || !store.is_crowded() {
             return Ok(Begun::Nothing);
+        } else if let Some(range) = most_dead(&extents, target, free_bytes) {
+            (range, Purpose::Free)
+        } else {
+            return Ok(if self.release_dead_records(store)? { Begun::Released } else { Begun::Nothing });
         };
 
+        // Start recording newly compacted changes before copying the dead bits, so that no change is missed.
+        let first = sealed[range.start].first;
+        let next_first = sealed.get(range.end).map_or(open_first, |segment| segment.first);
+        store.state.write().rewriting = Some(DroppedDuringRewrite { mains: first..next_first, dead: vec![] });
+        let input = |segment: &Arc<Segment>| Input {
+            segment: Arc::clone(segment),
+            dead: segment.liveness.lock().dead.clone(),
+        };
+        let inputs = sealed[range.clone()].iter().map(input).collect();
+
+        let begun = self.create_job(store, inputs, &extents[range], purpose, policy);
+        if !matches!(begun, Ok(Begun::Job(_))) {
+            store.state.write().rewriting = None;
+        }
+        begun
+    }
+
+    /// Creates the output file for `inputs`, whose sizes are `extents`.
+    fn create_job(
+        &mut self,
+        store: &Store,
+        inputs: Vec<Input>,
+        extents: &[Extent],
+        purpose: Purpose,
+        policy: RewritePolicy,
+    ) -> Result<Begun, RewriteError> {
         // Samples show whether compression pays. If it does not, the dictionary is empty.
+        let only_compresses = purpose == Purpose::Compress;
         let is_thorough = matches!(policy, RewritePolicy::Thorough { .. });
-        let was_compressed = extents[range.clone()].iter().any(|extent| extent.is_compressed);
-        let compresses = store.options.compression && (!is_planned || is_thorough || was_compressed);
-        let live = live_bytes(&extents[range.clone()]);
-        let dictionary =
-            if compresses { choose_dictionary(&samples(&sealed[range.clone()]), live) } else { vec![] };
-        if dictionary.is_empty() && !is_planned {
-            let segments = sealed[range].iter().map(|segment| segment.id);
-            self.incompressible.extend(segments);
+        let was_compressed = extents.iter().any(|extent| extent.is_compressed);
+        let compresses = store.options.compression && (only_compresses || is_thorough || was_compressed);
+        let live = live_bytes(extents);
+        let dictionary = if compresses { choose_dictionary(&samples(&inputs), live) } else { vec![] };
+        if dictionary.is_empty() && only_compresses {
+            self.incompressible.extend(extents.iter().map(|extent| extent.id));
             return Ok(Begun::Incompressible);
         }
 
-        let first = sealed[range.start].first;
-        let next_first = sealed.get(range.end).map_or(open_first, |segment| segment.first);
         let id = self.manifest.new_id();
         if compresses && dictionary.is_empty() {
             self.incompressible.insert(id);
         }
         let compressor = (!dictionary.is_empty()).then(|| Compressor::new(&dictionary));
-        let output = Segment::create_with(&*store.disk, &store.dir, first, id, dictionary)?;
-
-        // Start recording newly compacted changes before copying the dead bits, so that no change is missed.
-        store.state.write().rewriting = Some(DroppedDuringRewrite { mains: first..next_first, dead: vec![] });
-        let tombstones_kept_after = self.tombstones_kept_after();
-        let input = |segment: &Arc<Segment>| Input {
-            segment: Arc::clone(segment),
-            dead: segment.liveness.lock().dead.clone(),
-        };
-        let inputs = sealed[range].iter().map(input).collect();
+        let output = Segment::create_with(&*store.disk, &store.dir, inputs[0].segment.first, id, dictionary)?;
 
         Ok(Begun::Job(Box::new(Job {
             inputs,
@@ -331,9 +352,31 @@ impl Writer {
             rest: live,
             drops_tombstones: false,
             last_dropped: None,
-            only_compresses: !is_planned,
-            tombstones_kept_after,
+            only_compresses,
+            tombstones_kept_after: self.tombstones_kept_after(),
         })))
+    }
+
+    /// Brings dead records that no job can reach into reach, if they take much space. Returns whether it did.
+    fn release_dead_records(&mut self, store: &Store) -> Result<bool, SyncError> {
+        if self.open_extent(store).dead() * NEGLIGIBLE_DEAD_PART > store.segment_target() {
+            self.seal(store)?;
+            return Ok(true);
+        }
+        self.release_kept_tombstones(store)
+    }
+
+    /// Discards the index checkpoint if the tombstones kept for it take much space. Returns whether it did.
+    fn release_kept_tombstones(&mut self, store: &Store) -> Result<bool, SyncError> {
+        let take_much_space = self.kept_tombstone_bytes(store)? * NEGLIGIBLE_DEAD_PART > store.size();
+        if take_much_space {
+            self.discard_index_checkpoint(store)?;
+        }
+        Ok(take_much_space)
+    }
+
+    fn open_extent(&self, store: &Store) -> Extent {
+        store.state.read().open.extent(self.tombstones_kept_after())
     }
 
     fn extents(&self, sealed: &[Arc<Segment>], store: &Store) -> Vec<Extent> {
@@ -517,22 +560,32 @@ impl Job {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// The job frees dead records, merges segments, or replaces a repaired one.
+    Free,
+    Compress,
+}
+
 enum Begun {
     Job(Box<Job>),
     /// Segments were sampled for compression, but compressing them would save too little.
     Incompressible,
-    /// The open segment was sealed, so that the next job can rewrite it.
-    Sealed,
+    /// Dead records were brought into reach of the next job: those of the open segment, or tombstones that
+    /// were kept for the index checkpoint.
+    Released,
     Nothing,
 }
 
-/// Reads some live records of `segments`, spread evenly. Skips damaged records, which the copy reports later.
-fn samples(segments: &[Arc<Segment>]) -> Vec<Bytes> {
+/// Reads some live records of `inputs`, spread evenly. Skips damaged records, which the copy reports later.
+///
+/// The job copies each of these records. So a value in the dictionary is also in a record of its segment, and
+/// [`Store::rewrite_all`] erases both.
+fn samples(inputs: &[Input]) -> Vec<Bytes> {
     let mut samples: Vec<Bytes> = vec![];
-    for segment in segments {
-        let dead = segment.liveness.lock().dead.clone();
+    for Input { segment, dead } in inputs {
         let count = segment.revisions.len();
-        let step = count.div_ceil(SAMPLES.div_ceil(segments.len())).max(1);
+        let step = count.div_ceil(SAMPLES.div_ceil(inputs.len())).max(1);
         let next_live = |from: usize| (from..count).find(|i| !dead.contains(*i));
         let chosen: BTreeSet<usize> = (0..count).step_by(step).filter_map(next_live).collect();
         for i in chosen {

@@ -1,5 +1,5 @@
-//! Decides which segments to rewrite: those with many dead (compacted) records, runs of small ones, and those
-//! that are not compressed yet.
+//! Decides which segments to rewrite: those with many dead (compacted) records, runs of small ones, those
+//! that are not compressed yet, and near the quota those with the largest share of dead records.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -25,17 +25,38 @@ pub(crate) enum RewritePolicy {
     /// Rewrite a segment if more than half of it is dead (compacted): the job then copies no more than it
     /// frees.
     HalfDead,
-    /// Rewrite a segment if more than a few of its bytes are dead. Only segments with an ID below
-    /// `created_before` qualify, so that the rewriting terminates.
+    /// Rewrite a segment if it has any dead change, which may be a secret that has to be erased, or more than
+    /// a few other dead bytes. Only segments with an ID below `created_before` qualify, so that the rewriting
+    /// terminates.
     Thorough { created_before: u64 },
 }
 
-/// A thorough rewrite skips a segment if at most `1 / THOROUGH_DEAD_PART` of its bytes are compacted.
-pub(crate) const THOROUGH_DEAD_PART: u64 = 20;
+/// Up to `1 / NEGLIGIBLE_DEAD_PART` of a segment is not worth freeing for its space. This limits the bytes
+/// that are copied to 19 for each freed one.
+pub(crate) const NEGLIGIBLE_DEAD_PART: u64 = 20;
+
+/// Dead records may take `1 / DEAD_ROOM_PART` of the room that live records leave below the quota. A store
+/// with 85 % of live records then stays below 90 %, where alarm NOSPACE can be cleared.
+const DEAD_ROOM_PART: u64 = 4;
+
+/// Whether a store of `bytes` has to free dead records although that copies more than it frees. Up to half
+/// of the quota, [`RewritePolicy::HalfDead`] suffices.
+pub(crate) fn is_crowded(bytes: u64, live_bytes: u64, quota_bytes: u64) -> bool {
+    let room = quota_bytes.saturating_sub(live_bytes);
+    bytes > quota_bytes / 2 && bytes.saturating_sub(live_bytes) > room / DEAD_ROOM_PART
+}
 
 impl Extent {
-    pub(crate) fn has_more_dead_than(&self, one_part_in: u64) -> bool {
-        (self.payload - self.live) * one_part_in > self.payload
+    pub(crate) fn dead(&self) -> u64 {
+        self.payload - self.live
+    }
+
+    fn has_more_dead_than(&self, one_part_in: u64) -> bool {
+        self.dead() * one_part_in > self.payload
+    }
+
+    pub(crate) fn needs_thorough_rewrite(&self) -> bool {
+        self.has_dead_changes || self.has_more_dead_than(NEGLIGIBLE_DEAD_PART)
     }
 
     fn is_mergeable(&self, target: u64) -> bool {
@@ -48,7 +69,7 @@ impl RewritePolicy {
         let has_enough_dead = match self {
             RewritePolicy::HalfDead => segment.has_more_dead_than(2),
             RewritePolicy::Thorough { created_before } => {
-                segment.id < created_before && segment.has_more_dead_than(THOROUGH_DEAD_PART)
+                segment.id < created_before && segment.needs_thorough_rewrite()
             }
         };
         (has_enough_dead || segment.is_outdated) && !segment.is_skipped
@@ -84,6 +105,22 @@ pub(crate) fn plan_for_full_disk(
         None => first_merge(segments, target, policy)
             .filter(|run| live_bytes(&segments[run.clone()]) <= free_bytes / 2),
     }
+}
+
+/// Returns the segment that frees the most for each copied byte, and the small ones that follow it. `None`
+/// if no segment is worth it, or the job would take more than half of the free space.
+pub(crate) fn most_dead(segments: &[Extent], target: u64, free_bytes: u64) -> Option<Range<usize>> {
+    let room = free_bytes / 2;
+    let is_candidate = |segment: &Extent| {
+        segment.has_more_dead_than(NEGLIGIBLE_DEAD_PART) && !segment.is_skipped && segment.live <= room
+    };
+    let dead_per_mille = |segment: &Extent| segment.dead() * 1000 / segment.payload;
+
+    let candidates = segments.iter().enumerate().filter(|(_, segment)| is_candidate(segment));
+    let (start, chosen) = candidates.max_by_key(|(_, segment)| dead_per_mille(segment))?;
+    let belongs = |segment: &Extent| segment.id == chosen.id || segment.is_mergeable(target);
+    let run = longest_run(segments, start, room.min(target), belongs);
+    Some(start..run.end.max(start + 1))
 }
 
 pub(crate) fn live_bytes(segments: &[Extent]) -> u64 {
@@ -150,6 +187,7 @@ pub(crate) fn rewritten(live: u64) -> Option<Extent> {
         payload: live,
         live,
         plain: live,
+        has_dead_changes: false,
         is_compressed: false,
         is_outdated: false,
         is_skipped: false,
@@ -195,6 +233,7 @@ mod tests {
             payload,
             live,
             plain: payload,
+            has_dead_changes: false,
             is_compressed: false,
             is_outdated: false,
             is_skipped: false,
@@ -253,6 +292,27 @@ mod tests {
         assert_eq!((merge(1600), merge(1599)), (Some(0..8), None));
         let compress = |free_bytes| first_compressible(&small, 1000, &HashSet::new(), free_bytes);
         assert_eq!((compress(u64::MAX), compress(600), compress(199)), (Some(0..8), Some(0..3), None));
+    }
+
+    #[test]
+    fn store_is_crowded_when_dead_records_take_a_quarter_of_the_room() {
+        for (live, largest_size) in [(100, 500), (400, 550), (650, 737), (850, 887), (1100, 1100)] {
+            assert!(!is_crowded(largest_size, live, 1000), "{live} live bytes");
+            assert!(is_crowded(largest_size + 1, live, 1000), "{live} live bytes");
+        }
+    }
+
+    #[test]
+    fn crowded_store_rewrites_the_segment_with_the_largest_dead_share() {
+        let mut segments =
+            [extent(0, 2000, 1700), extent(1, 500, 400), extent(2, 100, 100), extent(3, 1000, 950)];
+        assert_eq!(most_dead(&segments, 1000, u64::MAX), Some(1..3));
+        assert_eq!(most_dead(&segments, 1000, 900), Some(1..2));
+        assert_eq!(most_dead(&segments, 1000, 700), None);
+
+        segments[1].is_skipped = true;
+        assert_eq!(most_dead(&segments, 1000, u64::MAX), Some(0..1));
+        assert_eq!(most_dead(&segments[1..], 1000, u64::MAX), None, "a twentieth is not worth it");
     }
 
     #[test]

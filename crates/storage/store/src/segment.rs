@@ -91,6 +91,8 @@ pub(crate) struct Extent {
     pub live: u64,
     /// Bytes that all changes would have without compression.
     pub plain: u64,
+    /// Whether the file has a compacted change of a key. Its other dead bytes are commits and table records.
+    pub has_dead_changes: bool,
     pub is_compressed: bool,
     /// Whether the segment has to be rewritten because it is compressed and compression is now turned off.
     pub is_outdated: bool,
@@ -315,6 +317,7 @@ impl Segment {
             payload: self.len - self.file.records_start(),
             live,
             plain: self.plain_bytes,
+            has_dead_changes: self.liveness.lock().dead.words().iter().any(|word| *word != 0),
             is_compressed: !self.file.dictionary.is_empty(),
             is_outdated: false,
             is_skipped: false,

@@ -14,6 +14,7 @@ use types::Revision;
 
 use crate::error::SyncError;
 use crate::hold::Hold;
+use crate::rewrite_plan::is_crowded;
 use crate::segment::{SEGMENT_HEADER, Segment};
 use crate::state::StoreState;
 use crate::verify::Verification;
@@ -49,6 +50,8 @@ pub struct Options {
     /// rewriting takes as little space as it can. The default has room for a segment of the raft log, the
     /// unsynced batches and a rewritten segment.
     pub disk_reserve: u64,
+    /// The size at which the member refuses writes. Near it, rewriting frees dead records at a higher cost.
+    pub quota_bytes: Option<u64>,
 }
 
 /// A segment is sealed when it reaches the store's size divided by this number. So small stores free
@@ -64,6 +67,7 @@ impl Default for Options {
             compression: true,
             tail_bytes: 1 << 20,
             disk_reserve: 256 << 20,
+            quota_bytes: None,
         }
     }
 }
@@ -176,6 +180,16 @@ impl Store {
     /// Never 0, because tools divide by it.
     pub fn size_in_use(&self) -> u64 {
         u64::from(SEGMENT_HEADER) + self.live.load(Ordering::Relaxed)
+    }
+
+    /// Whether dead records take too much of the room below the quota.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.options.quota_bytes.is_some_and(|quota| is_crowded(self.size(), self.size_in_use(), quota))
+    }
+
+    /// Whether the store may become [crowded](Self::is_crowded) by growing, without a compaction.
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.options.quota_bytes.is_some_and(|quota| self.size() > quota / 2)
     }
 
     /// Bytes that the changes in all segments would have without compression.

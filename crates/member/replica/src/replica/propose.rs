@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use auth::Principal;
 use bytes::Bytes;
+use cluster_policy::quota::StoreSize;
 use lease::Lessor;
 use metrics::Metrics;
 use parking_lot::Mutex;
@@ -38,6 +39,11 @@ use crate::shared_status::SharedStatus;
 /// A proposal may time out up to this long after its deadline, so that one pass over the pending proposals
 /// expires many of them.
 const EXPIRY_DELAY: Duration = Duration::from_millis(10);
+
+/// A write at the quota waits at most this long for compacted records to be freed, and then raises the alarm.
+/// That suffices to rewrite a segment, and ends before `etcdctl` gives up.
+const REWRITING_WAIT_MAX: Duration = Duration::from_secs(3);
+const REWRITING_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Without a leader, the timeout of proposals is longer by this many ticks. By then, the raft node has
 /// refused the proposals that never reached raft, with an error that lets clients retry.
@@ -187,6 +193,10 @@ impl Proposals {
             return Ok(());
         }
 
+        if !self.status.has_alarms() && Box::pin(self.wait_for_rewriting(cost, quota)).await {
+            return Ok(());
+        }
+
         if !self.status.alarms().contains(&self.nospace_alarm()) {
             tracing::warn!(
                 "database-size-bytes" = self.store.size(),
@@ -196,6 +206,22 @@ impl Proposals {
             Box::pin(self.raise_nospace_alarm()).await?;
         }
         Err(ErrorKind::NoSpace)
+    }
+
+    /// Slows down writers that are faster than the rewriting of compacted records. Returns whether `cost`
+    /// bytes fit now. It does not wait if the store would lack room without those records too.
+    async fn wait_for_rewriting(&self, cost: u64, quota: u64) -> bool {
+        let needed = self.store.size_in_use() + self.store.held_bytes() + cost;
+        if !(StoreSize { bytes: needed, quota_bytes: Some(quota), is_disk_full: false }).has_room() {
+            return false;
+        }
+
+        let freed = async {
+            while self.store.size() + cost >= quota {
+                tokio::time::sleep(REWRITING_POLL_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(REWRITING_WAIT_MAX, freed).await.is_ok()
     }
 
     fn nospace_alarm(&self) -> AlarmMember {

@@ -69,6 +69,7 @@ pub(crate) fn open(
     let mut storage_options = data_dir::Options {
         wal_files_max: config.max_wals,
         force_new_cluster: config.force_new_cluster,
+        store: store::Options { quota_bytes: config.quota_backend_bytes, ..store::Options::default() },
         ..data_dir::Options::default()
     };
     if config.is_embedded || !config.fsync {

@@ -26,6 +26,7 @@ pub(crate) fn small_options() -> Options {
         compression: true,
         tail_bytes: 1000,
         disk_reserve: 5000,
+        quota_bytes: None,
     }
 }
 

@@ -7,7 +7,7 @@ use sim_disk::{Keep, SimDisk, crash_everywhere};
 use store::{Options, Rewriting};
 use types::{KeyRange, LeaseId};
 
-use crate::common::{DIR, Fixture, small_options};
+use crate::common::{DIR, Fixture, Random, small_options};
 
 const SEGMENT_BYTES: u64 = 2000;
 const RESERVE: u64 = 1 << 20;
@@ -168,4 +168,122 @@ fn defragmentation_reports_the_bytes_that_it_has_to_copy() {
     fixture.store.rewrite_all(|_, total| totals.push(total)).unwrap();
     let live = fixture.store.size_in_use();
     assert!(totals.iter().all(|total| (live / 3..=live).contains(total)), "{totals:?} of {live}");
+}
+
+fn random_value(random: &mut Random, bytes: usize) -> Vec<u8> {
+    (0..bytes).map(|_| random.next_u64() as u8).collect()
+}
+
+/// What [`update_at_random`] has observed.
+#[derive(Debug, PartialEq)]
+struct Churn {
+    largest_size: u64,
+    /// The bytes of all files that rewriting has made.
+    copied_bytes: u64,
+    updated_bytes: u64,
+}
+
+const QUOTA: u64 = 400_000;
+
+/// Fills `live_percent` of [`QUOTA`] with values that do not compress. Then it updates as many random keys,
+/// and compacts after each hundredth of the quota.
+fn update_at_random(live_percent: u64, quota_bytes: Option<u64>) -> Churn {
+    const RECORD_BYTES: u64 = 1000;
+    let disk = SimDisk::new();
+    let options = Options {
+        segment_bytes_min: SEGMENT_BYTES,
+        segment_bytes_max: QUOTA,
+        index_checkpoint_min: u64::MAX,
+        quota_bytes,
+        ..small_options()
+    };
+    let (mut fixture, _) = Fixture::open(Arc::new(disk.clone()), Path::new(DIR), options).unwrap();
+    let mut random = Random(live_percent);
+    let mut put = |fixture: &mut Fixture, number: Option<u64>, keys: u64| {
+        let key = format!("{:04}", number.unwrap_or_else(|| random.below(keys)));
+        fixture.head.begin().put(key.as_bytes(), &random_value(&mut random, 960), LeaseId(0));
+    };
+
+    let mut keys = 0;
+    while fixture.store.size_in_use() + 2 * RECORD_BYTES < QUOTA * live_percent / 100 {
+        put(&mut fixture, Some(keys), keys);
+        fixture.apply(1);
+        fixture.sync();
+        keys += 1;
+    }
+
+    fixture.rewrite_until_idle();
+
+    let mut churn = Churn { largest_size: 0, copied_bytes: 0, updated_bytes: 0 };
+    while churn.updated_bytes < 2 * keys * RECORD_BYTES {
+        for _ in 0..QUOTA / 100 / RECORD_BYTES {
+            put(&mut fixture, None, keys);
+            churn.updated_bytes += RECORD_BYTES;
+        }
+        compact(&mut fixture);
+        fixture.sync();
+        churn.largest_size = churn.largest_size.max(fixture.store.size());
+
+        loop {
+            let before = disk.files();
+            if fixture.store.rewrite_step(u64::MAX, &|| {}).unwrap() == Rewriting::Idle {
+                break;
+            }
+            let made = disk.files().into_iter().filter(|(path, _)| !before.contains_key(path));
+            churn.copied_bytes += made.map(|(_, content)| content.len() as u64).sum::<u64>();
+        }
+    }
+    fixture.check();
+    churn
+}
+
+#[test]
+fn dead_records_never_fill_the_quota() {
+    assert!(update_at_random(85, None).largest_size > QUOTA, "without the rule, they do");
+
+    for (live_percent, copies_max) in [(50, 2.0), (65, 4.0), (85, 13.0)] {
+        let churn = update_at_random(live_percent, Some(QUOTA));
+        let copies = churn.copied_bytes as f64 / churn.updated_bytes as f64;
+        println!("{live_percent} % live: {copies:.1} bytes copied for each updated one; {churn:?}");
+        assert!(churn.largest_size < QUOTA * 92 / 100, "{live_percent} % live: {churn:?}");
+        assert!(copies < copies_max, "{live_percent} % live: {churn:?}");
+    }
+}
+
+#[test]
+fn quota_costs_no_writes_in_a_store_far_below_it() {
+    let churn = update_at_random(25, Some(QUOTA));
+    println!("25 % live: {churn:?}");
+    assert_eq!(churn, update_at_random(25, None));
+}
+
+#[test]
+fn defragmentation_erases_a_single_compacted_value() {
+    // With repeated text, the segments are compressed, and the secret may also be in a dictionary.
+    for (filler, secret_at) in [(0, 0), (0, 150), (0, 299), (600, 0), (600, 150)] {
+        let disk = SimDisk::new();
+        let options = Options { segment_bytes_min: 50_000, segment_bytes_max: 50_000, ..small_options() };
+        let (mut fixture, _) = Fixture::open(Arc::new(disk.clone()), Path::new(DIR), options).unwrap();
+        let mut random = Random(1);
+        let values: Vec<_> = (0..300).map(|_| random_value(&mut random, 100)).collect();
+        for (number, value) in values.iter().enumerate() {
+            let value = [&value[..], &vec![b'x'; filler]].concat();
+            fixture.head.begin().put(format!("{number}").as_bytes(), &value, LeaseId(0));
+            if number % 50 == 49 {
+                fixture.apply(1);
+                fixture.sync();
+            }
+        }
+        fixture.rewrite_until_idle();
+
+        fixture.head.begin().put(format!("{secret_at}").as_bytes(), b"new", LeaseId(0));
+        compact(&mut fixture);
+        let secret = &values[secret_at][10..50];
+        let is_on_disk = || disk.files().values().any(|file| file.windows(40).any(|bytes| bytes == secret));
+        assert!(is_on_disk());
+
+        fixture.store.rewrite_all(|_, _| {}).unwrap();
+        assert!(!is_on_disk(), "value {secret_at}, with {filler} repeated bytes");
+        fixture.check();
+    }
 }
