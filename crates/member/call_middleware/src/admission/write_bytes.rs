@@ -4,6 +4,9 @@
 //! be in progress, and further writes wait here, where other callers can overtake them. A lone writer is not
 //! limited, because it delays no other writer, and is faster with more bytes in progress.
 //!
+//! A turn ends with its write, or after [`TURN_MAX`]. So turns hold writes back only while they arrive faster
+//! than a usual disk takes them, and not because the members are far apart or a message was lost.
+//!
 //! All members share the log, so a much smaller write through another member counts as a second caller. One
 //! of similar size does not, because a lone client may spread its writes over the members.
 
@@ -27,6 +30,10 @@ const BUSY_BYTES: u64 = 512 << 10;
 /// The bytes in progress that callers share. One caller's share has room for two writes of a megabyte, so
 /// that one can be applied while the other is written.
 const SHARED_BYTES_MAX: u64 = 3 << 20;
+
+/// A write that takes longer than this is waiting for the network or a disk, and others need not wait with
+/// it. One caller then gets at least 22 MB/s.
+pub(super) const TURN_MAX: Duration = Duration::from_millis(50);
 
 /// A write through another member is taken for that of another caller if it is this many times smaller.
 const SMALLER_FACTOR: u64 = 8;

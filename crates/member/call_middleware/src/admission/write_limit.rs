@@ -4,6 +4,7 @@
 //! others. So once half of the limit is in use, further writes are counted per caller. At the limit, writes
 //! wait for their [turn](crate::admission::fair_pool). Requests that free space have a separate limit.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use types::ErrorKind;
 
 use crate::admission::fair_pool::{BUSY_CLIENTS, FairPool, Permit, Requester};
-use crate::admission::write_bytes::{PendingBytes, WriteBytes};
+use crate::admission::write_bytes::{PendingBytes, TURN_MAX, WriteBytes};
 use crate::admission::write_coalescing;
 
 /// The limit for writes in progress that may add data. Raft refuses proposals when the same number of
@@ -86,7 +87,7 @@ impl WriteLimit {
             let permit = Box::pin(limit.counted.acquire(&requester(), 1, 1)).await?;
             Place::Counted { _permit: Box::new(permit) }
         };
-        Ok(Write { _place: place, _pending: pending, _turn: turn })
+        Ok(Write { _place: place, _pending: pending, turn })
     }
 }
 
@@ -105,7 +106,22 @@ impl Limit {
 pub struct Write<'a> {
     _place: Place<'a>,
     _pending: Option<PendingBytes<'a>>,
-    _turn: Option<Box<Permit>>,
+    turn: Option<Box<Permit>>,
+}
+
+impl Write<'_> {
+    /// Waits for the `result` of the write, and meanwhile ends its turn when that has lasted too long.
+    pub async fn finish<F: Future>(mut self, mut result: Pin<&mut F>) -> F::Output {
+        if let Some(turn) = self.turn.take() {
+            // Boxed, because few writes have a turn, and the timer is large.
+            let in_time = Box::pin(tokio::time::timeout(TURN_MAX, result.as_mut())).await;
+            drop(turn);
+            if let Ok(output) = in_time {
+                return output;
+            }
+        }
+        result.await
+    }
 }
 
 /// A write's part of a [`Limit`].
@@ -205,6 +221,48 @@ mod tests {
             tokio::time::advance(Duration::from_secs(60)).await;
             assert_eq!(flood(&limit, "noisy").len(), 40);
         }
+    }
+
+    /// Puts `bytes` into a cluster that needs `latency` for a write. Returns how long it waited for its turn.
+    async fn slow_put(limit: Arc<WriteLimit>, bytes: u64, latency: Duration) -> Duration {
+        let began = tokio::time::Instant::now();
+        let write = limit.begin(false, bytes, || user("noisy", TurnKind::Put)).await.unwrap();
+        let waited = began.elapsed();
+        write.finish(std::pin::pin!(tokio::time::sleep(latency))).await;
+        waited
+    }
+
+    /// Returns a limit at which callers compete.
+    fn shared_limit() -> Arc<WriteLimit> {
+        let limit = Arc::new(WriteLimit::new(Duration::from_secs(7), Arc::default()));
+        drop([("noisy", MEGABYTE), ("noisy", 300), ("quiet", 300)].map(|(name, n)| try_put(&limit, name, n)));
+        assert_eq!(flood(&limit, "noisy").len(), 3);
+        limit
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn write_bytes_do_not_delay_a_steady_load_whatever_the_latency() {
+        for latency in [140, 500, 5000].map(Duration::from_millis) {
+            let limit = shared_limit();
+            let mut puts = Vec::new();
+            for _ in 0..100 {
+                puts.push(tokio::spawn(slow_put(limit.clone(), 1_200_000, latency)));
+                tokio::time::sleep(Duration::from_millis(60)).await;
+            }
+            for put in puts {
+                assert_eq!(put.await.unwrap(), Duration::ZERO, "with a latency of {latency:?}");
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn write_bytes_of_lost_writes_do_not_block_later_ones() {
+        let limit = shared_limit();
+        for _ in 0..4 {
+            tokio::spawn(slow_put(limit.clone(), 800_000, Duration::from_secs(7)));
+        }
+        tokio::task::yield_now().await;
+        assert_eq!(slow_put(limit, 800_000, Duration::ZERO).await, TURN_MAX);
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,6 +1,7 @@
 //! The common code path of puts, deletions and transactions. Trait [`Write`] has the steps in which they
 //! differ.
 
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use auth::Principal;
@@ -60,7 +61,7 @@ impl KvCall<'_> {
         if let Some(queued_at) = queued_at {
             self.log_if_queued_long(W::METHOD, cost, &identity, queued_at.elapsed());
         }
-        let _in_progress = turn.map_err(status)?;
+        let in_progress = turn.map_err(status)?;
 
         let is_wrapped = request.needs_wrapping(&identity);
         if is_wrapped {
@@ -73,7 +74,7 @@ impl KvCall<'_> {
             on_slow: &|key, took| self.record_if_slow(W::METHOD, key, took),
         };
         let proposal = replica.proposals().propose_as(proposer, request.into_entry(is_wrapped));
-        let done = span.record_proposal(proposal).await.map_err(status)?;
+        let done = in_progress.finish(pin!(span.record_proposal(proposal))).await.map_err(status)?;
 
         let mut response = W::response(done, is_wrapped)?;
         complete_header(W::header(&mut response), replica);
