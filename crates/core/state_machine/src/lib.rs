@@ -54,9 +54,9 @@ pub mod wrapped;
 
 pub use alarms::Alarms;
 pub use machine::{Applied, Config, Effect, Machine, Operations, Outcome, admits};
-pub use membership::{Member, MemberChange, Membership};
+pub use membership::{Member, MemberChange, Membership, REMOVED};
 pub use proposal::Proposable;
-pub use request::{KINDS, may_create_data, revoked_lease};
+pub use request::{KINDS, may_create_data, publication, revoked_lease};
 pub use txn::{attach, range_options};
 pub use version::{BadTarget, ClusterVersion, Downgrade, NEWEST, OLDEST, Version};
 

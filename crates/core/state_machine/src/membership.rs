@@ -26,10 +26,11 @@ use serde::{Deserialize, Deserializer, Serialize};
 use sha1::{Digest, Sha1};
 use types::{ClusterId, ErrorKind, MemberId};
 
+use crate::request::publication;
 use crate::{RestoreError, json::to_go_json};
 
 /// The value of each row in the table `members_removed`.
-const REMOVED: &[u8] = b"removed";
+pub const REMOVED: &[u8] = b"removed";
 
 /// A cluster member. Its JSON form is used in the store's tables, in the log, and by `/members` on the peer
 /// port.
@@ -58,6 +59,11 @@ impl Member {
     /// Whether the member has published its name.
     pub fn is_started(&self) -> bool {
         !self.name.is_empty()
+    }
+
+    /// The member's row in the table `members`.
+    pub fn to_row(&self) -> String {
+        to_go_json(self)
     }
 }
 
@@ -232,30 +238,42 @@ impl Membership {
 
     /// Carries out a change, or refuses it and changes nothing.
     pub(crate) fn apply(&mut self, head: &mut Head, change: &MemberChange) -> Result<(), ErrorKind> {
-        self.validate(change)?;
-        match change {
-            MemberChange::Add(member) => self.put(head, member.clone()),
-            MemberChange::Promote(id) => self.edit(head, *id, |member| {
-                member.is_learner = false;
-                member.promote_when_ready = false;
-            }),
-            MemberChange::Update { id, peer_urls } => {
-                self.edit(head, *id, |member| member.peer_urls.clone_from(peer_urls));
-            }
-            MemberChange::Remove(id) => {
-                self.members.remove(id);
-                self.removed.insert(*id);
-                head.table_delete(Table::Members, id.to_string().as_bytes());
-                head.table_put(Table::MembersRemoved, id.to_string().as_bytes(), REMOVED);
-            }
-        }
+        self.change(change)?;
+        self.store(head, change.id());
         Ok(())
     }
 
     /// Stores what a member has published about itself. Nothing happens if the member was removed in the
     /// meantime.
     pub(crate) fn publish(&mut self, head: &mut Head, id: MemberId, attributes: Attributes) {
-        self.edit(head, id, |member| {
+        if self.members.contains_key(&id) {
+            self.set_attributes(id, attributes);
+            self.store(head, id);
+        }
+    }
+
+    /// Like [`apply`](Self::apply), in memory only.
+    fn change(&mut self, change: &MemberChange) -> Result<(), ErrorKind> {
+        self.validate(change)?;
+        match change {
+            MemberChange::Add(member) => drop(self.members.insert(member.id, member.clone())),
+            MemberChange::Promote(id) => self.edit(*id, |member| {
+                member.is_learner = false;
+                member.promote_when_ready = false;
+            }),
+            MemberChange::Update { id, peer_urls } => {
+                self.edit(*id, |member| member.peer_urls.clone_from(peer_urls));
+            }
+            MemberChange::Remove(id) => {
+                self.members.remove(id);
+                self.removed.insert(*id);
+            }
+        }
+        Ok(())
+    }
+
+    fn set_attributes(&mut self, id: MemberId, attributes: Attributes) {
+        self.edit(id, |member| {
             member.name = attributes.name;
             member.client_urls = attributes.client_urls;
         });
@@ -299,15 +317,21 @@ impl Membership {
         if urls.iter().any(taken) { Err(ErrorKind::PeerURLExist) } else { Ok(()) }
     }
 
-    fn put(&mut self, head: &mut Head, member: Member) {
-        head.table_put(Table::Members, member.id.to_string().as_bytes(), to_go_json(&member).as_bytes());
-        self.members.insert(member.id, member);
+    /// Writes the rows of a member that has just changed, or was removed.
+    fn store(&self, head: &mut Head, id: MemberId) {
+        let key = id.to_string();
+        match self.members.get(&id) {
+            Some(member) => head.table_put(Table::Members, key.as_bytes(), member.to_row().as_bytes()),
+            None => {
+                head.table_delete(Table::Members, key.as_bytes());
+                head.table_put(Table::MembersRemoved, key.as_bytes(), REMOVED);
+            }
+        }
     }
 
-    fn edit(&mut self, head: &mut Head, id: MemberId, edit: impl FnOnce(&mut Member)) {
-        if let Some(mut member) = self.members.get(&id).cloned() {
-            edit(&mut member);
-            self.put(head, member);
+    fn edit(&mut self, id: MemberId, edit: impl FnOnce(&mut Member)) {
+        if let Some(member) = self.members.get_mut(&id) {
+            edit(member);
         }
     }
 
@@ -322,6 +346,31 @@ impl Membership {
             Ok(())
         } else {
             Err(format!("members {:x?} differ from the raft configuration {raft:x?}", self.members))
+        }
+    }
+}
+
+/// Computes the members from a raft snapshot and the log alone, as etcd up to 3.5 does at each start.
+impl Membership {
+    /// The members as a raft snapshot lists them.
+    pub fn of_snapshot(members: Vec<Member>, removed: Vec<MemberId>) -> Self {
+        Membership {
+            members: members.into_iter().map(|member| (member.id, member)).collect(),
+            removed: removed.into_iter().collect(),
+            learners_max: usize::MAX,
+        }
+    }
+
+    /// Repeats a change of the log, unless the cluster has refused it. The caller has to leave out additions
+    /// that were refused for the number of learners, whose limit is not in the log.
+    pub fn replay_change(&mut self, change: &MemberChange) {
+        let _refused = self.change(change);
+    }
+
+    /// Repeats an entry, if it publishes a member's name and client URLs.
+    pub fn replay_publication(&mut self, entry: &raftpb::Entry) {
+        if let Some((id, attributes)) = publication(entry) {
+            self.set_attributes(id, attributes);
         }
     }
 }

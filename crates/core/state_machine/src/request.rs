@@ -251,6 +251,20 @@ pub fn may_create_data(entry: &Entry) -> bool {
     )
 }
 
+/// Returns what this entry publishes about a member. Other requests are not decoded.
+pub fn publication(entry: &Entry) -> Option<(MemberId, Attributes)> {
+    let data = entry.data.as_ref().filter(|_| entry.r#type() == EntryType::EntryNormal)?;
+    let message: entry::Request = read(data).ok()?;
+    if message.v2_method.is_empty() && !matches!(message.kind, Some(Kind::ClusterMemberAttrSet(_))) {
+        return None;
+    }
+
+    match Request::decode(data).ok()?.request {
+        Request::MemberAttributesSet(id, attributes) => Some((id, attributes)),
+        _ => None,
+    }
+}
+
 /// Returns the lease that this entry requests to revoke.
 pub fn revoked_lease(entry: &Entry) -> Option<LeaseId> {
     /// The protobuf key of the field `lease_revoke`: its number, and the wire type of a message.

@@ -48,7 +48,8 @@ fn log_position(snapshot: &Snapshot) -> LogPosition {
         index: Some(index),
         term: Some(term),
         conf_state,
-        v2_members: v2store::members(snapshot.data.as_deref().unwrap_or_default()),
+        logged: v2store::membership(snapshot.data.as_deref().unwrap_or_default()),
+        is_restored: false,
     }
 }
 

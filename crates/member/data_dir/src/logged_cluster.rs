@@ -30,7 +30,8 @@ impl LoggedCluster {
     }
 
     pub(crate) fn of(log: &ReadLog) -> Self {
-        let earlier = v2store::members(log.snapshot.data.as_deref().unwrap_or_default());
+        let earlier = v2store::membership(log.snapshot.data.as_deref().unwrap_or_default());
+        let earlier = earlier.members().cloned().collect();
         let start = metadata_of(&log.snapshot).index;
         LoggedCluster {
             id: log.id,

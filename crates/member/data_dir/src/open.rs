@@ -19,6 +19,7 @@ use prost::Message;
 use proto::{etcdserverpb, raftpb};
 use snapshot_db::v2store;
 use state_machine::membership::bootstrap_entries;
+use state_machine::publication;
 use state_transfer::Received;
 use store::{Recovered, Store, UnopenedStore};
 use tracing::warn;
@@ -191,10 +192,12 @@ impl Storage {
         let mut log = log.ok_or_else(|| StorageError::LogVanished(dir.wal()))?;
 
         // To save memory, the survey has dropped the data of older entries. Those that are still to be
-        // applied need it back.
+        // applied need it back, as do those from which an import takes the members' names.
         let state = if plan == StartPlan::ImportDatabase { &facts.database } else { &facts.store };
         let applied = state.as_ref().map_or(0, |state| state.index);
-        if log.wal.dropped > applied {
+        if plan == StartPlan::ImportDatabase && log.wal.dropped > 0 {
+            log.load_data(|entry| entry.index > applied || publication(entry).is_some())?;
+        } else if log.wal.dropped > applied {
             log.load_data(|entry| entry.index > applied)?;
         }
 

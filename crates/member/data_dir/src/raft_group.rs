@@ -40,11 +40,12 @@ pub(crate) fn changes(entries: &[Entry]) -> impl Iterator<Item = MemberChange> {
 ///
 /// Additions that the cluster refused are in the log too, and are skipped because `tables` has no row for
 /// them. The role of an added member is taken from its row, because a refused addition can have the same ID
-/// as an accepted one.
+/// as an accepted one. The `stuck` members are learners, whatever their rows and promotions say.
 pub(crate) fn replay(
     before: &ConfState,
-    changes: impl Iterator<Item = MemberChange>,
+    changes: &[MemberChange],
     tables: &Tables,
+    stuck: &BTreeSet<MemberId>,
 ) -> ConfState {
     let listed: BTreeMap<MemberId, bool> = listed(tables).collect();
     let mut group: BTreeMap<MemberId, bool> = roles(before).collect();
@@ -54,13 +55,16 @@ pub(crate) fn replay(
                 group.entry(member.id).or_insert(listed[&member.id]);
             }
             MemberChange::Promote(id) => {
-                group.entry(id).and_modify(|is_learner| *is_learner = false);
+                group.entry(*id).and_modify(|is_learner| *is_learner = false);
             }
             MemberChange::Remove(id) => {
-                group.remove(&id);
+                group.remove(id);
             }
             MemberChange::Add(_) | MemberChange::Update { .. } => {}
         }
+    }
+    for id in stuck {
+        group.entry(*id).and_modify(|is_learner| *is_learner = true);
     }
 
     let ids = |learners| group.iter().filter(move |(_, it)| **it == learners).map(|(id, _)| id.0);
@@ -83,14 +87,16 @@ pub(crate) fn check(
     let counted = roles(group).collect();
     let differing = listed.symmetric_difference(&counted).map(|(id, _)| *id);
 
-    let has_row = |table, id: &MemberId| {
-        let rows = tables.get(&table);
-        rows.is_some_and(|rows| rows.contains_key(id.to_string().as_bytes()))
-    };
-    let is_forgotten = |id: &MemberId| !has_row(Table::Members, id) && !has_row(Table::MembersRemoved, id);
+    let forgotten = named.iter().copied().filter(|id| !has_row(tables, *id));
 
-    let ids: BTreeSet<MemberId> = differing.chain(named.iter().copied().filter(is_forgotten)).collect();
+    let ids: BTreeSet<MemberId> = differing.chain(forgotten).collect();
     if ids.is_empty() { Ok(()) } else { Err(GroupMismatch(ids)) }
+}
+
+/// Whether `id` is recorded as a member, or as removed.
+pub(crate) fn has_row(tables: &Tables, id: MemberId) -> bool {
+    let is_in = |table| tables.get(&table).is_some_and(|rows| rows.contains_key(id.to_string().as_bytes()));
+    is_in(Table::Members) || is_in(Table::MembersRemoved)
 }
 
 /// The ID of each member of a group, and whether it is a learner.
@@ -143,7 +149,7 @@ mod tests {
             MemberChange::Add(member(6, false)),
         ];
         let expected = group(&[1, 3, 4], &[6]);
-        let replayed = replay(&group(&[1, 2, 3], &[]), changes.into_iter(), &tables(&expected, &[2]));
+        let replayed = replay(&group(&[1, 2, 3], &[]), &changes, &tables(&expected, &[2]), &[].into());
         assert_eq!(replayed, expected);
     }
 
@@ -151,9 +157,16 @@ mod tests {
     fn raft_group_ignores_a_refused_addition_with_the_id_of_a_later_one() {
         for (is_learner, expected) in [(false, group(&[1, 2], &[])), (true, group(&[1], &[2]))] {
             let changes = [!is_learner, is_learner].map(|it| MemberChange::Add(member(2, it)));
-            let replayed = replay(&group(&[1], &[]), changes.into_iter(), &tables(&expected, &[]));
+            let replayed = replay(&group(&[1], &[]), &changes, &tables(&expected, &[]), &[].into());
             assert_eq!(replayed, expected);
         }
+    }
+
+    #[test]
+    fn raft_group_keeps_a_learner_that_etcd_lists_as_a_voter() {
+        let changes = [MemberChange::Add(member(2, true)), MemberChange::Promote(MemberId(2))];
+        let listed = tables(&group(&[1, 2], &[]), &[]);
+        assert_eq!(replay(&group(&[1], &[]), &changes, &listed, &[MemberId(2)].into()), group(&[1], &[2]));
     }
 
     #[test]

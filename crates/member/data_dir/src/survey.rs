@@ -57,6 +57,10 @@ impl Survey {
             overlap: Overlap::Nothing,
         };
 
+        if let (Some(log), Some(database)) = (&facts.log, &mut facts.database) {
+            ignore_term_of_backup(log, database);
+        }
+
         // Only a sole voter may continue after a store that is ahead of its log, and a tool never may.
         if !options.is_for_member
             && let Some(store) = &mut facts.store
@@ -246,6 +250,14 @@ fn has_other_log(disk: &Arc<dyn Disk>, dir: &DataDir, index: u64) -> bool {
             && log.recorded.iter().any(|it| is_of_restore(it) && it.index == index)
     };
     dir.wal_dir.is_some() && ReadLog::of(disk, &hidden).is_ok_and(is_restored)
+}
+
+/// `etcdctl snapshot restore` of 3.4 resets the database's index to that of the new log, but leaves the term
+/// of a backup from a later release, which it does not know. So that term says nothing about the log.
+fn ignore_term_of_backup(log: &Log, database: &mut StoredState) {
+    if log.is_restored && log.terms.first() == Some(&BOOTSTRAP_TERM) && database.index == log.start {
+        database.term = None;
+    }
 }
 
 /// Whether a restore has written this record. Nothing else saves a snapshot before the first election.

@@ -17,12 +17,12 @@ use disk::Disk;
 use mvcc::{BUMP_ROW, Batch, KvFields, RestoredChange, Table};
 use proto::raftpb::ConfState;
 use proto::storepb::Commit;
-use state_machine::Member;
+use state_machine::Membership;
 use store::{LoadError, Loaded, OpenError, Options, Store, Tables};
 use types::{Index, Revision, Term};
 
-use crate::conf_state;
 use crate::{CONF_STATE, CONSISTENT_INDEX, FINISHED_COMPACT, KEY_BUCKET, SCHEDULED_COMPACT, TERM};
+use crate::{conf_state, members};
 
 /// The row of bucket `meta` with the version of the storage format. The row exists from etcd 3.6 on.
 pub(crate) const STORAGE_VERSION: &str = "storageVersion";
@@ -110,9 +110,12 @@ pub struct LogPosition {
     pub term: Option<Term>,
     /// The membership as of entry `index`.
     pub conf_state: Option<ConfState>,
-    /// The members listed in the `.snap` file. Needed for a database from etcd 3.5 or older, whose `members`
-    /// bucket is only a copy: it may still list removed members and lack new ones.
-    pub v2_members: Vec<Member>,
+    /// The members according to the raft snapshot and the log. They correct a database from
+    /// etcd 3.5 or older.
+    pub logged: Membership,
+    /// Whether the log begins with a restore. `logged` then corrects a database of any release, because the
+    /// tool that restored it may be older.
+    pub is_restored: bool,
 }
 
 /// Reads the applied index, term and conf state from a bbolt file.
@@ -125,7 +128,7 @@ pub fn log_position(disk: &dyn Disk, db: &Path) -> Result<LogPosition, ImportErr
         index: Some(commit.applied_index),
         term: has_term.then_some(commit.term),
         conf_state: commit.conf_state,
-        v2_members: Vec::new(),
+        ..LogPosition::default()
     })
 }
 
@@ -172,7 +175,10 @@ pub fn load<'a>(
     let source = ImportFile::open(disk, db)?;
     let mut tables = source.tables()?;
     let mut commit = source.take_commit(&mut tables, position)?;
-    source.correct_members(&mut tables, &commit, position)?;
+    if let Some(group) = &commit.conf_state {
+        members::correct(&mut tables, group, position)
+            .map_err(|(id, what)| source.damaged(Table::Members.name(), id.to_string().as_bytes(), what))?;
+    }
     let mut load = store.load()?;
     let bump_row = source.read_changes(&mut commit, &mut |_, _| {}, |change, _, kv| {
         load.push_change(change.rev, change.tombstone, kv)?;
@@ -334,45 +340,6 @@ impl ImportFile {
             revision: Revision::FIRST,
             compact_revision: finished.max(scheduled),
         })
-    }
-
-    /// Corrects the `members` bucket of a file from etcd 3.5 or older, so that it lists exactly the members
-    /// of the raft group.
-    fn correct_members(
-        &self,
-        tables: &mut Tables,
-        commit: &Commit,
-        position: &LogPosition,
-    ) -> Result<(), ImportError> {
-        let has_version =
-            tables.get(&Table::Meta).is_some_and(|meta| meta.contains_key(STORAGE_VERSION.as_bytes()));
-        let Some(group) = commit.conf_state.as_ref().filter(|_| !has_version) else {
-            return Ok(());
-        };
-        let listed = std::mem::take(tables.entry(Table::Members).or_default());
-        let rows = tables.entry(Table::Members).or_default();
-        for id in group.voters.iter().chain(&group.learners) {
-            let key = format!("{id:x}");
-            let damaged = |what| self.damaged(Table::Members.name(), key.as_bytes(), what);
-            let is_learner = group.learners.contains(id);
-            let encode = |member| match serde_json::to_vec(&Member { is_learner, ..member }) {
-                Ok(json) => Ok(Bytes::from(json)),
-                Err(_) => Err(damaged("cannot encode the member")),
-            };
-            let known = position.v2_members.iter().find(|member| member.id.0 == *id);
-            let row = match (listed.get(key.as_bytes()), known) {
-                (Some(row), _) => match serde_json::from_slice::<Member>(row) {
-                    Ok(member) if member.is_learner != is_learner => encode(member)?,
-                    _ => row.clone(),
-                },
-                (None, Some(member)) => encode(member.clone())?,
-                // There is no `.snap` file yet, so replaying the log will add all members.
-                (None, None) if position.v2_members.is_empty() => continue,
-                (None, None) => return Err(damaged("no data about this member of the raft group")),
-            };
-            rows.insert(key.into(), row);
-        }
-        Ok(())
     }
 
     fn check_version(&self, version: &str) -> Result<(), ImportError> {

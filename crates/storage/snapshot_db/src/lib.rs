@@ -20,6 +20,7 @@ mod database;
 mod export;
 mod hash;
 mod import;
+mod members;
 mod received;
 mod rewrite;
 mod status;

@@ -7,7 +7,9 @@ use mvcc::Table;
 use proto::etcdserverpb::Member;
 use proto::raftpb::{Snapshot, SnapshotMetadata};
 use serde_json::{Map, Value, json};
+use state_machine::Membership;
 use store::Tables;
+use types::MemberId;
 
 /// Returns the raft snapshot for a state of the store: its position in the log, and its members as a v2
 /// store.
@@ -82,10 +84,13 @@ pub fn encode(
     json!({ "Root": directory("/", top), "CurrentIndex": 0, "CurrentVersion": 2 }).to_string().into_bytes()
 }
 
-/// Reads the members from a v2 store. The list is empty if the data is not valid.
-pub fn members(data: &[u8]) -> Vec<state_machine::Member> {
+/// Reads the members and the removed ones from a v2 store. There are none if the data is not valid.
+pub fn membership(data: &[u8]) -> Membership {
     let tree: Value = serde_json::from_slice(data).unwrap_or_default();
-    let listed = tree["Root"]["Children"]["0"]["Children"]["members"]["Children"].as_object();
+    let children = |directory: &str| {
+        let node = &tree["Root"]["Children"]["0"]["Children"][directory];
+        node["Children"].as_object().into_iter().flatten()
+    };
     let member = |(id, node): (&String, &Value)| {
         let attributes = |name: &str| {
             let json = node["Children"][name]["Value"].as_str().unwrap_or("{}");
@@ -96,7 +101,9 @@ pub fn members(data: &[u8]) -> Vec<state_machine::Member> {
         fields.insert("id".into(), u64::from_str_radix(id, 16).ok()?.into());
         serde_json::from_value(Value::Object(fields)).ok()
     };
-    listed.into_iter().flatten().filter_map(member).collect()
+    let members = children("members").filter_map(member);
+    let removed = children("removed_members").filter_map(|(id, _)| u64::from_str_radix(id, 16).ok());
+    Membership::of_snapshot(members.collect(), removed.map(MemberId).collect())
 }
 
 fn directory(path: &str, children: Map<String, Value>) -> Value {
@@ -133,9 +140,10 @@ mod tests {
             promote_when_ready: false,
         };
         let encoded = encode(std::slice::from_ref(&member), ["1f".to_owned()], Some("3.7.0"));
-        let read = members(&encoded);
-        assert_eq!(read.iter().map(Member::from).collect::<Vec<_>>(), [member]);
-        assert_eq!(members(b"no JSON"), []);
+        let read = membership(&encoded);
+        assert_eq!(read.to_messages(), [member]);
+        assert_eq!(read.removed().collect::<Vec<_>>(), [MemberId(0x1f)]);
+        assert_eq!(membership(b"no JSON").to_messages(), []);
         let tree: Value = serde_json::from_slice(&encoded).unwrap();
         let zero = &tree["Root"]["Children"]["0"]["Children"];
         assert_eq!(zero["version"]["Value"], "3.7.0");

@@ -114,7 +114,7 @@ fn import_uses_given_log_position_unless_the_file_is_newer() {
         index: Some(found + 4),
         term: Some(9),
         conf_state: Some(ConfState { voters: vec![5], ..ConfState::default() }),
-        v2_members: Vec::new(),
+        ..LogPosition::default()
     };
     let commit = import_db(&disk, &position).unwrap();
     assert_eq!((commit.applied_index, commit.term), (found + 4, 9));
@@ -282,12 +282,13 @@ fn import_of_3_5_takes_members_from_the_raft_group() {
         peer_urls: vec![format!("http://{id}")],
         ..state_machine::Member::default()
     };
-    let mut position =
-        LogPosition { v2_members: vec![member(1), member(2), member(9)], ..LogPosition::default() };
-    let error = import_db(&disk, &position).unwrap_err();
+    let position = |ids: &[u64]| LogPosition {
+        logged: state_machine::Membership::of_snapshot(ids.iter().copied().map(member).collect(), vec![]),
+        ..LogPosition::default()
+    };
+    let error = import_db(&disk, &position(&[1, 2, 9])).unwrap_err();
     assert!(error.to_string().contains("key 7"), "the learner is nowhere: {error}");
-    position.v2_members.push(member(7));
-    import_db(&disk, &position).unwrap();
+    import_db(&disk, &position(&[1, 2, 9, 7])).unwrap();
     let snapshot = opened(&disk).store.snapshot().unwrap();
     let rows = &snapshot.tables()[&mvcc::Table::Members];
     let keys: Vec<_> = rows.keys().map(|key| &key[..]).collect();
