@@ -48,8 +48,8 @@ pub fn spawn_periodic_tasks(replica: &Arc<Replica>, on_expiry: OnExpiry) {
 
 pub type OnExpiry = Box<dyn Fn(LeaseId, &ProposalResult) + Send + Sync>;
 
-/// Publishes the name and the client URLs of this member, unless the cluster already knows them. Returns once
-/// this member has applied all entries that were committed before the call.
+/// Publishes the name and the client URLs of this member. Returns once its own list has them, and it has
+/// applied all entries that were committed before the call.
 pub async fn publish(replica: Arc<Replica>) {
     failpoint::hit_async("beforePublishing").await;
     replica.status.wait_leader().await;
@@ -76,7 +76,13 @@ pub async fn publish(replica: Arc<Replica>) {
                     .await
                     .map_or(Ok(false), |result| result.map(|_| true))
             }
-            _ if is_known() => replica.reads().barrier().await.map(|()| is_known()),
+            _ if is_known() => {
+                let is_still_known = replica.reads().barrier().await.map(|()| is_known());
+                if is_still_known == Ok(true) && !replica.other_members().is_empty() {
+                    tasks::spawn(publish_for_others(replica.clone()));
+                }
+                is_still_known
+            }
             _ => tokio::select! {
                 result = propose_publication(&replica, None) => result.map(|_| true),
                 // A snapshot may cover the entry, which this member then never applies. No result would come.
@@ -102,6 +108,15 @@ pub async fn publish(replica: Arc<Replica>) {
         "publish-timeout" = %types::go::duration(replica.request_timeout()),
         "published local member to cluster through raft"
     );
+}
+
+/// Publishes what this member's own list already has. The lists of others may lack it, because Keelson up to
+/// 0.7.0 imported them from the outdated rows of etcd 3.5. The start does not wait for that, so that a
+/// cluster which cannot write still serves reads.
+async fn publish_for_others(replica: Arc<Replica>) {
+    if let Err(error) = propose_publication(&replica, None).await {
+        tracing::debug!(%error, "failed to publish local member again");
+    }
 }
 
 /// Proposes the name and the client URLs of this member. If `origin` is given, the entry also proposes a new
