@@ -3,6 +3,7 @@
 mod archive;
 mod clients;
 mod idle_flags;
+mod listed;
 mod prefixes;
 pub(crate) mod probes;
 mod split;
@@ -69,6 +70,8 @@ pub fn examine(facts: &ClusterFacts) -> Vec<Finding> {
         split::hashes,
         split::leaders,
         split::member_lists,
+        listed::peer_urls,
+        listed::publications,
         tls::peer_schemes,
         tls::handshakes,
         responses,
@@ -200,7 +203,7 @@ fn is_out_of_reach(facts: &ClusterFacts, member: &MemberFacts) -> bool {
 /// The number of voters that respond to the observer, or to which a responding member is connected.
 fn responding_voters(facts: &ClusterFacts) -> usize {
     voters(facts)
-        .filter(|member| !member.name.is_empty())
+        .filter(|member| !member.name.is_empty() || listed::has_run(facts, member))
         .filter(|member| member.failure.is_none() || is_only_witnessed(facts, member))
         .count()
 }
@@ -228,7 +231,7 @@ fn responses(facts: &ClusterFacts) -> Vec<Finding> {
     let has_quorum = has_quorum(facts);
     let gravity = if left > voters / 2 { Warning } else { Critical };
     each_member(facts, |member| match &member.failure {
-        _ if member.name.is_empty() => Some((
+        _ if member.name.is_empty() && !listed::has_run(facts, member) => Some((
             Warning,
             Problem::NeverStarted { id: member.id, is_learner: member.is_learner, has_quorum },
         )),

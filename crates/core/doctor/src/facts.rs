@@ -85,6 +85,9 @@ pub struct MemberFacts {
     pub out_of_service: Option<String>,
     /// The IDs in the member list as this member reports it.
     pub listed: Option<BTreeSet<u64>>,
+    /// What that list says about each member, by ID.
+    #[serde(skip)]
+    pub listed_as: BTreeMap<u64, MemberRow>,
     pub status: Option<StatusFacts>,
     pub measurements: Measurements,
     /// Certificates that the member presents in TLS handshakes, or has configured.
@@ -104,6 +107,14 @@ pub struct MemberFacts {
     pub set_aside: Vec<SetAside>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archive: Option<Archive>,
+}
+
+/// A row of one member's list.
+#[derive(Clone, Debug, Default)]
+pub struct MemberRow {
+    pub peer_urls: BTreeSet<String>,
+    /// Whether the row has a name and a client URL, which a member publishes when it starts.
+    pub is_published: bool,
 }
 
 /// A response to `HashKV`. Hashes can be compared only if their compact revisions are equal.

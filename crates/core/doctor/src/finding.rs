@@ -48,6 +48,13 @@ pub enum Problem {
         /// Each member, and the members that it lists.
         lists: Vec<(String, String)>,
     },
+    /// A member has run, but a list lacks its name or its client URLs.
+    NotPublished,
+    PeerUrlsDiffer {
+        id: u64,
+        /// Each member, and the peer URLs that it lists for member `id`.
+        lists: Vec<(String, String)>,
+    },
     TwoHistories {
         /// The member's English description of the two lineages (descents from a bootstrap or restore) that
         /// have met.
@@ -271,6 +278,8 @@ fn id(problem: &Problem) -> &'static str {
         Problem::NoLeader { .. } => "no-leader",
         Problem::TwoLeaders { .. } => "two-leaders",
         Problem::MemberListsDiffer { .. } => "member-lists-differ",
+        Problem::NotPublished => "not-published",
+        Problem::PeerUrlsDiffer { .. } => "peer-urls-differ",
         Problem::TwoHistories { .. } => "two-histories",
         Problem::DamagedStore => "damaged-store",
         Problem::FilesLost => "files-lost",

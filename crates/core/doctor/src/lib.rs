@@ -33,8 +33,8 @@ mod tls_facts;
 
 pub use checks::{examine, gravity_of_end, relies_on_connections};
 pub use facts::{
-    Alarm, Archive, Certificate, Clock, ClusterFacts, Directory, KeyHash, Measurements, MemberFacts, Port,
-    SetAside, StatusFacts, UrlFailure, connected_peers,
+    Alarm, Archive, Certificate, Clock, ClusterFacts, Directory, KeyHash, Measurements, MemberFacts,
+    MemberRow, Port, SetAside, StatusFacts, UrlFailure, connected_peers,
 };
 pub use finding::{Finding, Gravity, Problem};
 pub use flags::{comparable_flags, setting};

@@ -262,6 +262,30 @@ fn member_lists_must_be_equal() {
     assert_eq!(findings, cluster("member-lists-differ", Warning));
 }
 
+/// The findings if the first and the third member list the second one with these peer URLs, as published or
+/// not.
+fn found_with_rows(rows: [(&str, bool); 2]) -> Vec<(&'static str, Gravity, Vec<String>)> {
+    found(|facts, _| {
+        for (lister, (url, is_published)) in [0, 2].into_iter().zip(rows) {
+            let row = crate::MemberRow { peer_urls: [url.to_owned()].into(), is_published };
+            facts.members[lister].listed_as.insert(2, row);
+        }
+    })
+}
+
+#[test]
+fn member_lists_must_agree_about_each_member() {
+    assert_eq!(found_with_rows([("a", true), ("a", true)]), []);
+    assert_eq!(found_with_rows([("a", true), ("b", true)]), second("peer-urls-differ", Critical));
+    assert_eq!(found_with_rows([("a", true), ("a", false)]), second("not-published", Warning));
+}
+
+#[test]
+fn nameless_member_that_responds_is_not_offered_for_removal() {
+    let findings = found(|facts, at| facts.members[at].name.clear());
+    assert_eq!(findings, [("not-published", Warning, vec!["2".to_owned()])]);
+}
+
 #[test]
 fn damaged_store_is_critical() {
     let plant = |facts: &mut ClusterFacts, at: usize| {

@@ -41,6 +41,20 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             "有成員尚未套用成員變更，或這些伺服器不屬於同一個叢集。",
             "若持續如此，請檢查 --endpoints，並查看清單不同的成員的日誌。",
         ),
+        Problem::NotPublished => Text::new(
+            format!("{member} 已啟動，但有成員清單缺少它的名稱或用戶端 URL"),
+            "帶有 --cluster 的指令與讀取清單的用戶端會漏掉它。以 Keelson 0.7.0 或更早版本從 etcd 3.5 \
+             遷移可能造成此情況。",
+            "若持續如此，請以 Keelson 0.8.0 或更新版本重新啟動該成員，它會再次發布這些資料。",
+        ),
+        Problem::PeerUrlsDiffer { id, lists } => Text::new(
+            format!("各成員列出的 {member} 對等 URL 不一致：{}", pairs(lists)),
+            "持有過時 URL 的成員無法連線到它，下一次重新啟動可能失去多數。",
+            format!(
+                "查出該成員的 --initial-advertise-peer-urls，並為所有成員設定：etcdctl member update {id:x} \
+                 --peer-urls=URLS"
+            ),
+        ),
         Problem::TwoHistories { sides } => Text::new(
             format!("{member} 遇到叢集的另一份歷史"),
             format!("兩方不交換任何資料。它回報：{sides}"),

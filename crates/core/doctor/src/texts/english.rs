@@ -45,6 +45,20 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             "A member has not applied a change of the members yet, or the servers are not one cluster.",
             "If it stays so, check --endpoints, and look at the log of the member with the odd list.",
         ),
+        Problem::NotPublished => Text::new(
+            format!("{member} has started, but a member list lacks its name or client URLs"),
+            "Commands with --cluster, and clients that read the list, miss it. A migration from etcd 3.5 by \
+             Keelson 0.7.0 or older can cause this.",
+            "If it stays so, restart that member with Keelson 0.8.0 or newer, which publishes them again.",
+        ),
+        Problem::PeerUrlsDiffer { id, lists } => Text::new(
+            format!("The members list different peer URLs for {member}: {}", pairs(lists)),
+            "A member with an outdated URL cannot connect to it, and the next restart may cost the quorum.",
+            format!(
+                "Look up that member's --initial-advertise-peer-urls, and set them for all: etcdctl member \
+                 update {id:x} --peer-urls=URLS"
+            ),
+        ),
         Problem::TwoHistories { sides } => Text::new(
             format!("{member} has met another history of the cluster"),
             format!("The two sides exchange nothing. It reports: {sides}"),

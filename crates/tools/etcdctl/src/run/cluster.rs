@@ -155,9 +155,10 @@ fn check_url(url: &str) -> Result<(), Failure> {
 pub async fn endpoint(context: &Context, Endpoints { cluster, command }: Endpoints) -> Result<(), Failure> {
     match command {
         Endpoint::Health => {
-            let endpoints = endpoints(context, cluster).await?;
+            let Selected { endpoints, lacks_a_member } = select(context, cluster).await?;
             let all = join_all(endpoints.into_iter().map(|endpoint| health(context, endpoint))).await;
-            show_health(context, all)
+            show_health(context, all)?;
+            if lacks_a_member { Err(Failure::error("unhealthy cluster")) } else { Ok(()) }
         }
         Endpoint::Status => {
             let call = async |client: Client| client.status_with_notices().await;
@@ -214,14 +215,25 @@ async fn call_each<T>(
     Ok((responses, result))
 }
 
-/// Returns the client URLs of all members if `all_members` is set, else the endpoints that the user gave.
+/// The endpoints that a command works on.
+struct Selected {
+    endpoints: Vec<String>,
+    /// Whether a member that the list calls started is left out, because it has no client URL there.
+    lacks_a_member: bool,
+}
+
 async fn endpoints(context: &Context, all_members: bool) -> Result<Vec<String>, Failure> {
+    Ok(select(context, all_members).await?.endpoints)
+}
+
+/// Selects the client URLs of all members if `all_members` is set, else the endpoints that the user gave.
+async fn select(context: &Context, all_members: bool) -> Result<Selected, Failure> {
     if !all_members {
         let mut endpoints = context.endpoints().await?;
         // If `--endpoints` had an empty entry, keep the entry so that the command fails, as in etcd. Dropping
         // it could leave a member unchecked without notice.
         endpoints.extend(context.has_empty_endpoint().then(String::new));
-        return Ok(endpoints);
+        return Ok(Selected { endpoints, lacks_a_member: false });
     }
     // Any member can list the others. A serializable request also works while there is no leader.
     let client = context.connect_without_leader().await?;
@@ -231,7 +243,18 @@ async fn endpoints(context: &Context, all_members: bool) -> Result<Vec<String>, 
         failure.text.insert_str(0, "failed to fetch endpoints from etcd cluster member list: ");
         failure
     })?;
-    Ok(listed.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+
+    let mut lacks_a_member = false;
+    for member in listed.members.iter().filter(|member| member.client_ur_ls.is_empty()) {
+        eprintln!(
+            "Member {:x} is left out, because the list has no client URL for it. If it has started, run \
+             `etcdctl doctor`.",
+            member.id
+        );
+        lacks_a_member |= !member.name.is_empty();
+    }
+    let endpoints = listed.members.into_iter().flat_map(|member| member.client_ur_ls).collect();
+    Ok(Selected { endpoints, lacks_a_member })
 }
 
 /// etcd's text for a member that serves reads but no writes: listing alarms goes through the raft log.

@@ -4,12 +4,12 @@
 //! leader. If there is no leader, the members at the given endpoints are described from their metrics, which
 //! need no login.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::time::{Duration, Instant};
 
 use client::{Client, User};
-use doctor::KeyHash;
 use doctor::metrics::Metrics;
+use doctor::{KeyHash, MemberRow};
 use futures_util::future::join_all;
 use proto::etcdserverpb::{
     HashKvRequest, Member, MemberListRequest, RangeRequest, ResponseHeader, StatusResponse,
@@ -107,15 +107,18 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Returns the IDs in a server's own member list. Returns `None` for a learner, which does not serve the
-    /// list.
-    pub async fn ids_listed_by(&self, server: &Responding) -> Option<BTreeSet<u64>> {
+    /// Returns a server's own member list, by ID. `None` for a learner, which does not serve the list.
+    pub async fn listed_by(&self, server: &Responding) -> Option<BTreeMap<u64, MemberRow>> {
         if server.status.is_learner || self.is_leaderless {
             return None;
         }
         let client = self.client.as_ref()?.at(&server.endpoint).ok()?;
         let list = client.member_list(MemberListRequest { linearizable: false }).await.ok()?;
-        Some(list.members.iter().map(|member| member.id).collect())
+        let row = |member: &Member| MemberRow {
+            peer_urls: member.peer_ur_ls.iter().map(|url| without_user(url)).collect(),
+            is_published: !member.name.is_empty() && !member.client_ur_ls.is_empty(),
+        };
+        Some(list.members.iter().map(|member| (member.id, row(member))).collect())
     }
 
     /// Requests a member's hash of all keys at `revision`. The call needs the role `root`, and reads the

@@ -183,11 +183,12 @@ async fn member(
     let (http, listed, probes) = match &found {
         Ok(responding) => {
             let http = http_facts(context, responding, authorization);
-            tokio::join!(http, survey.ids_listed_by(responding), probes)
+            tokio::join!(http, survey.listed_by(responding), probes)
         }
         Err(_) => (HttpFacts::default(), None, probes.await),
     };
-    facts.listed = listed;
+    facts.listed = listed.as_ref().map(|list| list.keys().copied().collect());
+    facts.listed_as = listed.unwrap_or_default();
     for probed in probes {
         match probed {
             Ok(certificates) => facts.certificates.extend(certificates),
@@ -219,7 +220,7 @@ async fn member(
 /// Returns the facts about a server that is not in the member list. Its endpoint serves as its name, because
 /// a listed member may have the same member name.
 async fn unlisted(survey: &Survey<'_>, server: Responding) -> MemberFacts {
-    let listed = survey.ids_listed_by(&server).await;
+    let listed = survey.listed_by(&server).await.map(|list| list.into_keys().collect());
     MemberFacts {
         id: server.id(),
         name: without_user(&server.endpoint),
