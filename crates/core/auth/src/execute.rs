@@ -340,6 +340,11 @@ fn stored_password(user: &[u8], plain: &[u8], hashed: &[u8], index: Index) -> Re
         let salt = password::Salt::derived(&[user, &index.to_be_bytes()]);
         return password::hash(plain, password::DEFAULT_COST, salt).map(Bytes::from);
     }
+    hash_of_request(hashed)
+}
+
+/// Decodes a password hash that a request carries.
+pub fn hash_of_request(hashed: &[u8]) -> Result<Bytes, ErrorKind> {
     // Go's decoder ignores line breaks.
     let letters: Vec<u8> = hashed.iter().copied().filter(|c| !matches!(c, b'\r' | b'\n')).collect();
     let decoded = BASE64.decode(letters).map_err(|_| ErrorKind::NoPasswordUser)?;

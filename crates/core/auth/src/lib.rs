@@ -44,7 +44,7 @@ mod request;
 mod token;
 
 pub use effective_permissions::EffectivePermissions;
-pub use execute::hash_in_request;
+pub use execute::{hash_in_request, hash_of_request};
 pub use interval_tree::TreeOrder;
 pub use request::{Request, Response, Row, TokenEffect};
 pub use token::Tokens;

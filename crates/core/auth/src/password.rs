@@ -69,6 +69,11 @@ pub fn verify(password: &[u8], hash: &[u8]) -> bool {
     differ == 0
 }
 
+/// Whether `hash` has the form of a bcrypt hash, so that a password can match it.
+pub fn is_hash(hash: &[u8]) -> bool {
+    std::str::from_utf8(hash).ok().and_then(parse).is_some()
+}
+
 /// Whether a shorter password has the same bcrypt hash. That is possible because bcrypt repeats a password
 /// and its terminating zero byte to fill `BYTES_MAX` bytes.
 fn is_repetition(password: &[u8]) -> bool {

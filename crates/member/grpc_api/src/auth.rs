@@ -100,6 +100,23 @@ impl Auth {
         Ok(auth::hash_in_request(&hash))
     }
 
+    /// Checks a hash that the caller has made. etcd also stores one that no password matches, which locks the
+    /// user out.
+    fn check_hash(&self, hash: String) -> Result<String, Status> {
+        if self.password_length_min > 0 {
+            return Err(Status::invalid_argument(
+                "etcdserver: --auth-min-password-length cannot check hashedPassword; send the password",
+            ));
+        }
+        match auth::hash_of_request(hash.as_bytes()) {
+            Err(error) => Err(status(error)),
+            Ok(decoded) if auth::password::is_hash(&decoded) => Ok(hash),
+            Ok(_) => {
+                Err(Status::invalid_argument("etcdserver: hashedPassword is not a bcrypt hash in Base64"))
+            }
+        }
+    }
+
     /// Names a client that logs in so often that the checks queue up. Its proposals may still be fast.
     fn log_slow_password_check(&self, head: &CallHead, user: &str, took: Duration) {
         if took >= self.replica.config.warning_unary_request_duration {
@@ -213,6 +230,9 @@ impl auth_server::Auth for Auth {
         let password = std::mem::take(&mut user.password);
         user.hashed_password = if user.options.is_some_and(|options| options.no_password) {
             String::new()
+        } else if password.is_empty() && !user.hashed_password.is_empty() {
+            // etcd drops the hash, so that anybody can log in with the empty password.
+            self.check_hash(user.hashed_password)?
         } else {
             self.hash(password).await?
         };
@@ -244,7 +264,9 @@ impl auth_server::Auth for Auth {
         let (head, mut user) = audit::split(request);
         self.access.admit_root(&head).await?;
         let password = std::mem::take(&mut user.password);
-        user.hashed_password = if password.is_empty() && self.password_length_min == 0 {
+        user.hashed_password = if password.is_empty() && !user.hashed_password.is_empty() {
+            self.check_hash(user.hashed_password)?
+        } else if password.is_empty() && self.password_length_min == 0 {
             String::new()
         } else {
             self.hash(password).await?

@@ -32,6 +32,24 @@ pub const DIFFERENCES: &[Difference] = &[
         },
     },
     Difference {
+        name: "no-hash",
+        listed_as: "A `hashedPassword` that is no bcrypt hash is refused",
+        rewrite: |_| {
+            let text = "etcdserver: hashedPassword is not a bcrypt hash in Base64";
+            format!("user_change_password: InvalidArgument {text:?}")
+        },
+    },
+    Difference {
+        name: "added-hash",
+        listed_as: "`UserAdd` without a password stores `hashedPassword`",
+        rewrite: |response| {
+            let refused =
+                "InvalidArgument \"etcdserver: authentication failed, invalid user ID or password\"";
+            let ours = if response.contains(refused) { "revision=5 token=simple" } else { refused };
+            format!("authenticate: {ours}")
+        },
+    },
+    Difference {
         name: "early-headers",
         listed_as: "A stream sends its headers at once",
         rewrite: |response| response.replace("header grpc-", "trailer grpc-"),

@@ -367,7 +367,7 @@ impl Call for AuthUserAddRequest {
                 times => password.repeat(times),
             },
             options: no_password.then_some(UserAddOptions { no_password }),
-            ..Self::default()
+            hashed_password: args.option("hashed")?,
         })
     }
 }
@@ -377,7 +377,7 @@ impl Call for AuthUserChangePasswordRequest {
         Ok(Self {
             name: args.word()?.to_owned(),
             password: args.optional().unwrap_or_default().to_owned(),
-            ..Self::default()
+            hashed_password: args.option("hashed")?,
         })
     }
 }
