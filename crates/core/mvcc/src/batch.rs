@@ -8,7 +8,7 @@ use proto::storepb::Commit;
 use types::Revision;
 
 use crate::record::{self, HEADER_LEN};
-use crate::{KvFields, Table, TableChange};
+use crate::{Digest, KvFields, Table, TableChange};
 
 /// A batch up to this size is copied out when it is sealed, so that its buffer can be reused. A new buffer
 /// would be reallocated several times while growing, and could take up to twice the memory needed.
@@ -43,23 +43,6 @@ pub struct Batch {
     tables: Vec<TableSpan>,
     may_name_leases: bool,
     digest: Digest,
-}
-
-/// A running hash of 64-bit words. Changing any single word changes the hash.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Digest(u64);
-
-impl Digest {
-    pub(crate) fn add(&mut self, word: u64) {
-        self.0 = (self.0.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    }
-
-    /// Returns the hash, with the high bits mixed into the low ones. The mixing is needed because digests are
-    /// summed, and addition never carries high bits into lower ones.
-    pub(crate) fn finish(self) -> u64 {
-        let mixed = (self.0 ^ self.0 >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93);
-        mixed ^ mixed >> 32
-    }
 }
 
 /// Position of a change's record in the arena.

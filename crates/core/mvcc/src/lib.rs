@@ -27,6 +27,7 @@
 
 mod batch;
 mod cost;
+mod digest;
 mod hash;
 mod head;
 mod history;
@@ -44,6 +45,7 @@ mod table;
 mod values;
 
 pub use batch::{Batch, Change, SealedBatch};
+pub use digest::Digest;
 pub use hash::{BUMP_ROW, HashKv, bump_row};
 pub use head::{Head, Put, WriteTxn};
 pub use history::History;

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use mvcc::{Cursor, KvFields, Mvcc, RangeError, ReadError, RestoredChange, Table};
+use mvcc::{Cursor, Digest, KvFields, Mvcc, RangeError, ReadError, RestoredChange, Table};
 use prost::Message;
 use proto::authpb::User;
 use store::{Snapshot, Tables};
@@ -177,8 +177,5 @@ fn word(bytes: &[u8]) -> u64 {
 
 /// Hashes the words. Each bit of the result depends on all of them, so results can be summed into a digest.
 fn mix<const N: usize>(words: [u64; N]) -> u64 {
-    let add = |hash: u64, word: u64| (hash.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    let hash: u64 = words.into_iter().fold(0, add);
-    let mixed = (hash ^ hash >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93);
-    mixed ^ mixed >> 32
+    Digest::of(words).finish()
 }

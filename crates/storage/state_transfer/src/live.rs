@@ -5,6 +5,7 @@
 //! reveal their deletion. Most changes take one byte.
 
 use bytes::Bytes;
+use mvcc::Digest;
 use prost::encoding::{decode_varint, encode_varint};
 use store::ChangeSize;
 use types::Revision;
@@ -41,9 +42,11 @@ pub(crate) struct Checksum(pub u64);
 impl Checksum {
     pub(crate) fn add(&mut self, size: ChangeSize) {
         let ChangeSize { rev, tombstone, kv_len } = size;
+        let mut digest = Digest(self.0);
         for word in [rev.main as u64, rev.sub.into(), (kv_len as u64) << 1 | u64::from(tombstone)] {
-            self.0 = (self.0.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            digest.add(word);
         }
+        self.0 = digest.0;
     }
 }
 
