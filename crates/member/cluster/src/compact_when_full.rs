@@ -8,9 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use cluster_policy::compact_when_full::{Compactor, Decision, Facts, Fill, Obstacle};
-use doctor::metrics::Metrics;
 use parking_lot::Mutex;
 use proto::etcdserverpb::{AlarmType, CompactionRequest, InternalRaftRequest};
 use replica::pacer::Pacer;
@@ -19,8 +17,9 @@ use state_machine::Member;
 use tracing::{info, warn};
 use types::{ErrorKind, MemberId, Term};
 
+use crate::etcd_size::{EtcdSize, etcd_size_of};
 use crate::full_disk::store_size_of;
-use crate::member_client::{MemberClient, Unanswered};
+use crate::member_client::Unanswered;
 
 /// A member looks at its store ten times within the kept time, and at least this often.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -235,14 +234,9 @@ async fn fill_of(replica: &Replica, member: &Member) -> Option<Fill> {
             Some(Fill { bytes: store.bytes, in_use_bytes, quota_bytes: store.quota_bytes? })
         }
         Err(Unanswered::NoSuchPath) => {
-            let client = MemberClient::of(replica);
-            let (_, body) = client.get(&member.client_urls, "/metrics", Bytes::new()).await.ok()?;
-            let metrics = Metrics::parse(std::str::from_utf8(&body).ok()?);
-
             // etcd's file never shrinks, but its free pages are used again. So only the used ones count.
-            let bytes = metrics.value("etcd_mvcc_db_total_size_in_use_in_bytes")? as u64;
-            let quota = metrics.value("etcd_server_quota_backend_bytes").filter(|quota| *quota > 0.0)?;
-            Some(Fill { bytes, in_use_bytes: bytes, quota_bytes: quota as u64 })
+            let EtcdSize { in_use_bytes, quota_bytes, .. } = etcd_size_of(replica, member).await?;
+            Some(Fill { bytes: in_use_bytes, in_use_bytes, quota_bytes: quota_bytes? })
         }
         Err(_) => None,
     }

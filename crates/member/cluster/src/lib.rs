@@ -36,6 +36,7 @@ pub mod damage;
 pub mod donor;
 mod election_timeouts;
 pub mod empty_data_dir;
+mod etcd_size;
 pub mod full_disk;
 pub mod id_check;
 pub mod leader_requests;

@@ -1,8 +1,7 @@
 //! Clears alarm NOSPACE when all members have room again. etcd waits for `etcdctl alarm disarm`.
 //!
 //! Only the leader clears the alarm. It proposes the same log entry as `etcdctl alarm disarm`, so etcd
-//! members understand it. The store size and quota of an etcd member are read from the metrics on its client
-//! port, their only source. The alarm stays if the size of a running member is not known, or if no quorum has
+//! members understand it. The alarm stays if the size of a running member is not known, or if no quorum has
 //! [disk space](super::full_disk). [`RoomTimer`] makes the decision.
 
 use std::sync::Arc;
@@ -11,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_policy::full_disk::QuorumSpace;
 use cluster_policy::quota::{RoomTimer, StoreSize};
-use http::{Response, StatusCode};
+use http::Response;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmMember, AlarmType};
 use replica::{Proposer, Replica, alarm_request};
@@ -19,17 +18,14 @@ use state_machine::Member;
 use tasks::join_all;
 use types::{ErrorKind, MemberId, Term};
 
+use crate::etcd_size::{EtcdSize, etcd_size_of};
 use crate::full_disk::{query_voters, store_size_of};
-use crate::member_client::{MemberClient, Unanswered};
+use crate::member_client::Unanswered;
 use crate::response;
 
 /// The stores are observed ten times per `--nospace-clear-delay`, but the interval stays within these limits.
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-
-/// The gauges with the size of a store and its quota.
-const SIZE_METRIC: &str = "etcd_mvcc_db_total_size_in_bytes";
-const QUOTA_METRIC: &str = "etcd_server_quota_backend_bytes";
 
 /// While this member leads, clears alarm NOSPACE once all members have had room for `--nospace-clear-delay`.
 pub(crate) async fn clear_when_all_have_room(replica: Arc<Replica>) {
@@ -123,9 +119,7 @@ async fn store_sizes(replica: &Replica, alarms: &[AlarmMember]) -> Vec<(MemberId
         let has_raised = alarms.iter().any(|alarm| alarm.member_id == member.id.0);
         match store_size_of(replica, member).await {
             Err(Unanswered::Unreachable) if !has_raised => None,
-            Err(Unanswered::NoSuchPath) => {
-                Some((member.id, size_from_metrics(&MemberClient::of(replica), member).await))
-            }
+            Err(Unanswered::NoSuchPath) => Some((member.id, size_of_etcd(replica, member).await)),
             size => Some((member.id, size.ok())),
         }
     });
@@ -133,50 +127,12 @@ async fn store_sizes(replica: &Replica, alarms: &[AlarmMember]) -> Vec<(MemberId
     join_all(sizes).await.into_iter().flatten().chain([own]).collect()
 }
 
-async fn size_from_metrics(client: &MemberClient, member: &Member) -> Option<StoreSize> {
-    let metrics = client.get(&member.client_urls, "/metrics", Bytes::new()).await;
-    let (_, metrics) = metrics.ok().filter(|(status, _)| *status == StatusCode::OK)?;
-    parse_metrics(std::str::from_utf8(&metrics).ok()?)
-}
-
-/// Reads the size of a store from etcd's metrics. A negative quota means that there is none.
-fn parse_metrics(text: &str) -> Option<StoreSize> {
-    let metrics = doctor::metrics::Metrics::parse(text);
-    let value = |name: &str| metrics.value(name).filter(|value| value.is_finite());
-    let quota = value(QUOTA_METRIC).filter(|quota| *quota != 0.0)?;
-    Some(StoreSize {
-        bytes: value(SIZE_METRIC)? as u64,
-        quota_bytes: (quota > 0.0).then_some(quota as u64),
-        is_disk_full: false,
-    })
+async fn size_of_etcd(replica: &Replica, member: &Member) -> Option<StoreSize> {
+    let EtcdSize { bytes, quota_bytes, .. } = etcd_size_of(replica, member).await?;
+    Some(StoreSize { bytes, quota_bytes, is_disk_full: false })
 }
 
 /// Serves [`STORE_SIZE_PATH`](crate::full_disk::STORE_SIZE_PATH).
 pub fn store_size(replica: &Replica) -> Response<Bytes> {
     response::json(replica, &replica.store_size())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nospace_reads_store_sizes_from_metrics_of_go_members() {
-        let metrics = |quota: &str| {
-            format!(
-                "# HELP etcd_mvcc_db_total_size_in_bytes Total size of the underlying database.\n\
-                 # TYPE etcd_mvcc_db_total_size_in_bytes gauge\n\
-                 etcd_mvcc_db_total_size_in_bytes 1.6384e+07\n\
-                 etcd_mvcc_db_total_size_in_use_in_bytes 24576\n{quota}"
-            )
-        };
-        let quota = |text| parse_metrics(&metrics(text)).map(|store| (store.bytes, store.quota_bytes));
-        let size = 16_384_000;
-        assert_eq!(quota("etcd_server_quota_backend_bytes 2.147483648e+09\n"), Some((size, Some(2 << 30))));
-        assert_eq!(quota("etcd_server_quota_backend_bytes -1\n"), Some((size, None)));
-        // The member has not set its quota yet.
-        assert_eq!(quota("etcd_server_quota_backend_bytes 0\n"), None);
-        assert_eq!(quota("etcd_server_quota_backend_bytes NaN\n"), None);
-        assert_eq!(quota(""), None);
-    }
 }
