@@ -18,14 +18,14 @@ use bytes::Bytes;
 use cluster_policy::lineage::Lineage;
 use disk::{Disk, Pinned};
 use mvcc::{Mvcc, Table};
-use proto::raftpb::{Snapshot, SnapshotMetadata};
+use proto::raftpb::{Entry, Snapshot, SnapshotMetadata};
 use proto::storepb::Commit;
 use proto::walpb;
 use state_transfer::{Received, TransferRefusal, decode_state, encode_position};
 use store::{IntactPart, Store, Tables};
 use thiserror::Error;
 use types::{ClusterId, Index, MemberId};
-use wal::{SnapDir, Wal};
+use wal::{SnapDir, UnopenedWal, Wal};
 
 use crate::state::apply_entries;
 use crate::survey::{ReadLog, is_of_restore};
@@ -130,51 +130,40 @@ impl Refetch {
         // Release the log's lock, because the log is read again below, from an earlier snapshot.
         drop(log.wal);
 
-        let store = Store::read(disk.clone(), &dir.store(), store::Options::default());
-        if matches!(store, Ok(None)) {
-            // The store is missing if the member crashed between the two renames at the end of this function.
-            // If the new store is complete, only the second rename is left to do.
-            let commit = Store::last_commit(&*disk, &dir.fetched_store()).ok().flatten();
-            if commit.is_none_or(|it| it.applied_index < end) {
-                return Ok(false);
-            }
-            return removal::move_to_free_name(&*disk, &dir.fetched_store(), &dir.store()).map(|()| true);
-        }
-
-        // `short` is a store that is intact, but ends before the log begins. It needs the log from the last
-        // snapshot that it has reached. Any other store needs the whole log.
-        let short = store.ok().flatten().filter(|it| it.commit().applied_index < end);
+        // An intact store that ends before the log begins is `short`. It needs the log from the last snapshot
+        // that it has reached. Any other store needs the whole log.
+        let short = match Store::read(disk.clone(), &dir.store(), store::Options::default()) {
+            Ok(None) => return finish_interrupted_rebuild(&*disk, &dir, end),
+            Ok(Some(store)) if store.commit().applied_index < end => Some(store),
+            Ok(Some(_)) | Err(_) => None,
+        };
         let from = short.as_ref().map_or(0, |it| it.commit().applied_index);
-        let (earlier, later): (Vec<_>, Vec<_>) = log.recorded.iter().partition(|it| it.index <= from);
-        let Some(start) = earlier.into_iter().max_by_key(|it| it.index) else {
+        let Some(older) = OlderLog::read(&disk, &dir, &log.recorded, from) else {
             return Ok(false);
         };
-        let Ok(wal) = Wal::read(disk.clone(), &dir.wal(), start) else {
-            return Ok(false);
-        };
-        let entries = &wal.replay.entries;
-        let until = |index| &entries[..entries.partition_point(|entry| entry.index <= index)];
-        let last = |index| until(index).last().map_or((start.index, start.term), |it| (it.index, it.term));
-
-        // Each later snapshot must be the result of entries in the log. That is not so if a snapshot from the
-        // leader has replaced entries, or if the keys came from a restored backup.
-        let is_in_log = |it: &&walpb::Snapshot| last(it.index) == (it.index, it.term) && !is_of_restore(it);
 
         let old = Store::read_intact_part(&*disk, &dir.store()).ok().flatten();
-        let reached = short.as_ref().map(|it| it.commit());
-        let reached = reached.or(old.as_ref().map(|it| &it.commit)).cloned();
-        // The log must have the last entry that the old store applied, because the disk that damaged the
-        // store may also have lost the end of the log.
-        let reached = reached.filter(|it| last(it.applied_index) == (it.applied_index, it.term));
-        let Some(reached) = reached.filter(|_| later.iter().all(is_in_log)) else {
-            return Ok(false);
+        let reached = match (&short, &old) {
+            (Some(short), _) => short.commit().clone(),
+            (None, Some(old)) => old.commit.clone(),
+            // Nothing shows what the old store had.
+            (None, None) => return Ok(false),
         };
+
+        // The disk that damaged the store may also have lost the end of the log.
+        let has_last_applied_entry = older.has(reached.applied_index, reached.term);
+        // A snapshot from the leader replaces entries, and the keys of a restored backup are in none.
+        let mut later_snapshots = log.recorded.iter().filter(|it| it.index > from);
+        let explains_snapshots = later_snapshots.all(|it| older.has(it.index, it.term) && !is_of_restore(it));
+        if !has_last_applied_entry || !explains_snapshots {
+            return Ok(false);
+        }
 
         let apply = |path: &Path, applied: &mut dyn FnMut(&Store, &Commit)| -> Result<(), StorageError> {
             let (store, recovered) = Store::open(disk.clone(), path, store::Options::default())?;
             let files = LineageFiles::with_store(disk.clone(), &dir, path);
             files.save(&lineage).map_err(StorageError::Lineage)?;
-            let entries = until(end.max(reached.applied_index));
+            let entries = older.until(end.max(reached.applied_index));
             Ok(apply_entries(options, &store, recovered, entries, |commit| applied(&store, commit))?)
         };
 
@@ -227,6 +216,47 @@ impl Refetch {
         let next_term = self.term_at(state.index.saturating_add(1));
         state.index > committed && next_term.is_none_or(|next| next < state.term)
     }
+}
+
+/// The log from an earlier snapshot on than the one with which a start would begin.
+struct OlderLog {
+    start: walpb::Snapshot,
+    wal: UnopenedWal,
+}
+
+impl OlderLog {
+    /// Reads the log from the last of the `recorded` snapshots that is not after entry `from`. Returns `None`
+    /// if the files no longer go back that far.
+    fn read(disk: &Arc<dyn Disk>, dir: &DataDir, recorded: &[walpb::Snapshot], from: Index) -> Option<Self> {
+        let start = recorded.iter().filter(|it| it.index <= from).max_by_key(|it| it.index)?;
+        let wal = Wal::read(disk.clone(), &dir.wal(), start).ok()?;
+        Some(OlderLog { start: start.clone(), wal })
+    }
+
+    /// The entries up to and including `index`.
+    fn until(&self, index: Index) -> &[Entry] {
+        let entries = &self.wal.replay.entries;
+        &entries[..entries.partition_point(|entry| entry.index <= index)]
+    }
+
+    /// Whether the log has this entry, or begins directly after it.
+    fn has(&self, index: Index, term: u64) -> bool {
+        match self.until(index).last() {
+            Some(entry) => (entry.index, entry.term) == (index, term),
+            None => (self.start.index, self.start.term) == (index, term),
+        }
+    }
+}
+
+/// Does the second of the two renames with which [`Refetch::rebuild`] ends, after a crash between them has
+/// left no store. Returns false if there is no new store that reaches entry `end`.
+fn finish_interrupted_rebuild(disk: &dyn Disk, dir: &DataDir, end: Index) -> Result<bool, StorageError> {
+    let commit = Store::last_commit(disk, &dir.fetched_store()).ok().flatten();
+    let is_complete = commit.is_some_and(|it| it.applied_index >= end);
+    if is_complete {
+        removal::move_to_free_name(disk, &dir.fetched_store(), &dir.store())?;
+    }
+    Ok(is_complete)
 }
 
 /// Whether the `new` store at `commit` matches what the `old` store had at the same index. They differ if the
