@@ -96,8 +96,16 @@ fn executables(messages: &str) -> BTreeMap<String, PathBuf> {
 /// The directory with the real etcd's [`NAMES`]: `KEELSON_REFERENCE`, else the one that
 /// `cargo xtask reference` fills.
 pub fn reference() -> PathBuf {
-    let fetched = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/reference");
     std::env::var_os("KEELSON_REFERENCE").map_or_else(fetched, PathBuf::from)
+}
+
+/// The directory with the etcd of Debian 12 or 13, which `cargo xtask reference` fills.
+pub fn of_debian(release: u32) -> PathBuf {
+    fetched().join(format!("debian-{release}"))
+}
+
+fn fetched() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/reference")
 }
 
 /// Writes an executable shell script.

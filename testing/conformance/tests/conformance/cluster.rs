@@ -18,12 +18,14 @@ use conformance::script;
 use conformance::trial::{self, Trial, TrialResult, number};
 use testkit::tools::Tools;
 
+mod crowded_store;
 mod elections;
 mod full_store;
 mod health;
 mod lagging_peers;
 mod migration;
 mod missing_changes;
+mod older_etcd;
 mod renewals;
 mod slow_disk;
 mod users;
@@ -68,6 +70,8 @@ fn default_trials() -> Vec<Trial> {
         ours,
         |_| Ok(vec![Fault::LoseQuorum]),
     ));
+    trials.extend(crowded_store::trials());
+    trials.extend(older_etcd::trials());
     trials.extend(elections::trials());
     trials.extend(health::trials());
     trials.extend(renewals::trials());

@@ -19,11 +19,13 @@ mod client;
 mod expiry;
 mod listeners;
 mod own_files;
+mod released_ca;
 mod rotation;
 mod secret;
 
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = secret::trials();
+    trials.extend(released_ca::trials());
     for (name, variant) in [
         ("listeners_accept_only_valid_certificates", Variant::Standard),
         ("listeners_check_allowed_names", Variant::AllowedNames),

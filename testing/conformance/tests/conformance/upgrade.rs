@@ -21,7 +21,7 @@ use testkit::tools::Tools;
 const OLD_REVISION: &str = "--rev=4200";
 
 /// The commits of the releases with an archive, from 0.3.0 on.
-const WITH_ARCHIVE: [&str; 4] = ["e0dc78a6", "bf17849c", "046bd7d2", "1b4b43ac"];
+const WITH_ARCHIVE: [&str; 5] = ["e0dc78a6", "bf17849c", "046bd7d2", "1b4b43ac", "9e4bdb42"];
 
 pub(crate) fn trials() -> Vec<Trial> {
     let data_is_complete = |commit: &'static str| {

@@ -1,0 +1,298 @@
+//! Migrations from the etcd of Debian's stable releases, whose database has outdated rows about members.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use conformance::cluster::Cluster;
+use conformance::cluster::kept_data::KeptData;
+use conformance::cluster::network::Network;
+use conformance::command::{convert_to_etcd, etcdctl, run_on_thread};
+use conformance::trial::{Trial, TrialError, TrialResult};
+use futures_util::future::try_join_all;
+use grpc::etcdserverpb::auth_client::AuthClient;
+use grpc::etcdserverpb::cluster_client::ClusterClient;
+use grpc::etcdserverpb::kv_client::KvClient;
+use proto::authpb::Permission;
+use proto::etcdserverpb::*;
+use serde_json::Value;
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use testkit::tools::Tools;
+use testkit::{binaries, eventually, http};
+
+/// etcd 3.5 keeps this many entries before its raft snapshot. A member that needs more gets the snapshot.
+const CATCH_UP_ENTRIES: usize = 5000;
+
+pub(crate) fn trials() -> Vec<Trial> {
+    vec![
+        Trial::new("migration_from_debian_13_takes_the_members_from_the_log", async |tools| {
+            let (mut cluster, mut kept_data) = cluster_with_a_past(tools, &[]).await?;
+            migrate(tools, &mut cluster, &mut kept_data).await
+        })
+        .with_etcd(),
+        Trial::new("migration_from_debian_13_takes_the_members_from_snapshots", async |tools| {
+            let (mut cluster, mut kept_data) = cluster_with_a_past(tools, &["--snapshot-count=1000"]).await?;
+            add_keelson_by_snapshot(tools, &mut cluster).await?;
+            migrate(tools, &mut cluster, &mut kept_data).await
+        })
+        .with_etcd(),
+        Trial::new("migration_keeps_what_only_older_releases_store", keep_what_later_releases_do_not_store)
+            .with_etcd(),
+        Trial::new("backup_that_etcdctl_3_4_has_restored_is_served", restore_by_3_4).with_etcd(),
+        Trial::new("outdated_member_list_is_reported_and_mended_as_advised", mend_outdated_list),
+    ]
+}
+
+fn program(debian_release: u32, name: &str) -> TrialResult<PathBuf> {
+    let path = binaries::of_debian(debian_release).join(name);
+    if path.exists() { Ok(path) } else { Err(TrialError::Unsupported("run `cargo xtask reference`".into())) }
+}
+
+/// Returns three members of etcd 3.5.16, of which one was added as a learner on 3.4, and one on 3.5. The
+/// third has moved to another peer URL. The first member of the cluster is removed.
+async fn cluster_with_a_past(tools: &Tools, flags: &[&str]) -> TrialResult<(Cluster, KeptData)> {
+    let (etcd_3_4, etcd_3_5) = (program(12, "etcd")?, program(13, "etcd")?);
+    let flags: Vec<String> = flags.iter().chain(&["--bcrypt-cost=4"]).map(ToString::to_string).collect();
+    let mut cluster = Cluster::start(Network::relayed()?, &[&etcd_3_4, &etcd_3_4], &flags).await?;
+    let added = cluster.add(&etcd_3_4, true).await?;
+    cluster.promote(added).await?;
+    let kept_data = KeptData::create(tools, &cluster).await?;
+
+    for number in cluster.running() {
+        restart_as(&mut cluster, number, &etcd_3_5).await?;
+    }
+    eventually("the cluster is at version 3.5", async || {
+        let versions = get(cluster.address(0), "/version").await?;
+        if versions["etcdcluster"] == "3.5.0" { Ok(()) } else { Err(versions.to_string()) }
+    })
+    .await?;
+
+    move_to_another_peer_url(&mut cluster, 1).await?;
+    let added = cluster.add(&etcd_3_5, true).await?;
+    cluster.promote(added).await?;
+    cluster.remove(0).await?;
+    Ok((cluster, kept_data))
+}
+
+/// etcd 3.4.23 accepts a permission for an empty range, and drops a deletion at the compact revision, as the
+/// first releases of 3.5 do.
+async fn keep_what_later_releases_do_not_store(tools: &Tools) -> TrialResult {
+    let mut cluster = Cluster::start(Network::relayed()?, &[&program(12, "etcd")?], &[]).await?;
+    let role = AuthRoleAddRequest { name: "nothing".into() };
+    cluster.call(0, role, async |at, request| AuthClient::new(at).role_add(request).await).await?;
+    let perm = Permission { key: "b".into(), range_end: "a".into(), ..Permission::default() };
+    let grant = AuthRoleGrantPermissionRequest { name: "nothing".into(), perm: Some(perm) };
+    cluster.call(0, grant, async |at, it| AuthClient::new(at).role_grant_permission(it).await).await?;
+
+    put(&cluster, 0, "deleted").await?;
+    let delete = DeleteRangeRequest { key: "deleted".into(), ..Default::default() };
+    let deleted = cluster.call(0, delete, async |at, it| KvClient::new(at).delete_range(it).await).await?;
+    let compact = CompactionRequest { revision: deleted.header.unwrap().revision, physical: true };
+    cluster.call(0, compact, async |at, request| KvClient::new(at).compact(request).await).await?;
+
+    restart_as(&mut cluster, 0, &program(13, "etcd")?).await?;
+    put(&cluster, 0, "kept").await?;
+    let hash_in_etcd = cluster.wait_for_equal_hashes().await?;
+    restart_as(&mut cluster, 0, &tools.ours).await?;
+    assert_eq!(cluster.wait_for_equal_hashes().await?, hash_in_etcd);
+    let role = etcdctl(tools, cluster.address(0), &["role", "get", "nothing"]).await?;
+    assert!(role.contains("[b, a)"), "{role}");
+    Ok(())
+}
+
+async fn put(cluster: &Cluster, number: usize, key: &'static str) -> Result<(), String> {
+    eventually("a put succeeds", async || {
+        let request = PutRequest { key: key.into(), ..Default::default() };
+        let done = cluster.call(number, request, async |at, request| KvClient::new(at).put(request).await);
+        done.await.map(drop).map_err(|status| status.to_string())
+    })
+    .await
+}
+
+async fn restart_as(cluster: &mut Cluster, number: usize, binary: &Path) -> Result<(), String> {
+    cluster.stop(number).await?;
+    cluster.server_mut(number).set_binary(binary);
+    cluster.launch(number).await
+}
+
+async fn move_to_another_peer_url(cluster: &mut Cluster, number: usize) -> TrialResult {
+    cluster.stop(number).await?;
+    let server = cluster.server_mut(number);
+    let moved = MemberConfig::discovered(server.name(), server.ports);
+    server.set_member(MemberConfig { advertised_port: Ports::next(), ..moved });
+
+    let request = MemberUpdateRequest { id: cluster.id(number), peer_ur_ls: vec![peer_url(cluster, number)] };
+    eventually("the peer URL is updated", async || {
+        let update = async |at, request| ClusterClient::new(at).member_update(request).await;
+        cluster.call(0, request.clone(), update).await.map_err(|status| status.to_string())
+    })
+    .await?;
+    Ok(cluster.launch(number).await?)
+}
+
+fn peer_url(cluster: &Cluster, number: usize) -> String {
+    cluster.server(number).peer_url()
+}
+
+/// Adds a Keelson member, to which the leader has to send a snapshot.
+async fn add_keelson_by_snapshot(tools: &Tools, cluster: &mut Cluster) -> TrialResult {
+    const WRITERS: usize = 50;
+    let leader = cluster.leader().await?;
+    put(cluster, leader, "filler").await?;
+    let write = async |_| {
+        for _ in 0..(CATCH_UP_ENTRIES + 1100) / WRITERS {
+            put(cluster, leader, "filler").await?;
+        }
+        Ok::<_, String>(())
+    };
+    try_join_all((0..WRITERS).map(write)).await?;
+
+    let added = cluster.add(&tools.ours, false).await?;
+    assert!(cluster.server(added).has_logged("applied snapshot"), "{}", cluster.server(added).log_end());
+    eventually("the new member lists what the leader lists", async || {
+        let (own, leaders) = (list(cluster, added).await?, list(cluster, leader).await?);
+        let is_complete = own.as_array().into_iter().flatten().all(|member| member["name"].is_string());
+        if own == leaders && is_complete { Ok(()) } else { Err(format!("{own}\n{leaders}")) }
+    })
+    .await?;
+    Ok(())
+}
+
+async fn add_learner_that_never_starts(cluster: &Cluster) -> Result<(), String> {
+    let peer_ur_ls = vec![format!("http://127.0.0.1:{}", Ports::next())];
+    let request = MemberAddRequest { peer_ur_ls, is_learner: true, ..Default::default() };
+    eventually("a learner is added", async || {
+        let add = async |at, request| ClusterClient::new(at).member_add(request).await;
+        match cluster.call(1, request.clone(), add).await {
+            // An earlier attempt has succeeded, but its response was lost.
+            Err(status) if status.message().contains("Peer URLs already exists") => Ok(()),
+            added => added.map(drop).map_err(|status| status.to_string()),
+        }
+    })
+    .await
+}
+
+/// Replaces each etcd member, and checks that all members still list what etcd listed.
+async fn migrate(tools: &Tools, cluster: &mut Cluster, kept_data: &mut KeptData) -> TrialResult {
+    add_learner_that_never_starts(cluster).await?;
+    let listed = list(cluster, 1).await?;
+    let members = listed.as_array().unwrap();
+    let is_published = |member: &&Value| member["name"].is_string() && member["clientURLs"].is_array();
+    assert_eq!(members.iter().filter(is_published).count(), cluster.running().len(), "{listed}");
+    assert_eq!(members.iter().filter(|member| member["isLearner"] == true).count(), 1, "{listed}");
+    assert!(members.iter().any(|member| member["peerURLs"][0] == peer_url(cluster, 1)), "{listed}");
+
+    for number in 1..=3 {
+        restart_as(cluster, number, &tools.ours).await?;
+        wait_for_list(cluster, &listed).await?;
+        put(cluster, number, "migrated").await?;
+    }
+
+    kept_data.check(tools, cluster, 1).await?;
+    cluster.wait_for_equal_hashes().await?;
+    Ok(())
+}
+
+async fn get(address: std::net::SocketAddr, path: &str) -> Result<Value, String> {
+    let response = http::request(address, "GET", path, "").await.map_err(|error| error.to_string())?;
+    serde_json::from_slice(&response.body).map_err(|error| error.to_string())
+}
+
+/// A member's own list, from its peer port, which needs no login.
+async fn list(cluster: &Cluster, number: usize) -> Result<Value, String> {
+    let ports = cluster.server(number).ports;
+    get(ports.at(ports.peer), "/members").await
+}
+
+async fn wait_for_list(cluster: &Cluster, expected: &Value) -> TrialResult {
+    for number in cluster.running() {
+        eventually("a member lists what is expected", async || {
+            let listed = list(cluster, number).await?;
+            if listed == *expected { Ok(()) } else { Err(format!("m{}: {listed}\n{expected}", number + 1)) }
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// That tool resets the database's index, but leaves its term.
+async fn restore_by_3_4(tools: &Tools) -> TrialResult {
+    let original = Server::start(&tools.ours, &[]).await?;
+    let backup = original.directory().join("backup.db").display().to_string();
+    etcdctl(tools, original.address(), &["put", "key", "restored"]).await?;
+    etcdctl(tools, original.address(), &["snapshot", "save", &backup]).await?;
+
+    let ports = Ports::free();
+    let mut restored = Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))?;
+    let flags = [
+        format!("--data-dir={}", restored.data_dir().display()),
+        format!("--name={}", restored.name()),
+        format!("--initial-cluster={}", ports.initial_cluster()),
+        format!("--initial-advertise-peer-urls={}", restored.peer_url()),
+    ];
+    let mut words = vec!["snapshot", "restore", &backup];
+    words.extend(flags.iter().map(String::as_str));
+    run_on_thread(&program(12, "etcdctl")?, &words).await?;
+
+    restored.launch().await?;
+    assert_eq!(etcdctl(tools, restored.address(), &["get", "key"]).await?, "key\nrestored\n");
+    let members = etcdctl(tools, restored.address(), &["member", "list"]).await?;
+    assert_eq!(members.lines().count(), 1, "{members}");
+    assert!(members.contains(&restored.peer_url()), "{members}");
+    Ok(())
+}
+
+/// The first member's list lacks the client URLs, and has another peer URL for the third member. Keelson up
+/// to 0.7.0 imported such lists.
+async fn mend_outdated_list(tools: &Tools) -> TrialResult {
+    let tools = &tools.with_our_tools();
+    let mut cluster = Cluster::start(Network::relayed()?, &[&*tools.ours; 3], &[]).await?;
+    eventually("the cluster is at version 3.7", async || {
+        let versions = get(cluster.address(0), "/version").await?;
+        if versions["storage"] == "3.7.0" { Ok(()) } else { Err(versions.to_string()) }
+    })
+    .await?;
+    put(&cluster, 0, "key").await?;
+    let expected = list(&cluster, 0).await?;
+    cluster.move_leader(1).await?;
+    cluster.stop(0).await?;
+
+    let data_dir = cluster.server(0).data_dir();
+    convert_to_etcd(tools, &data_dir, None).await?;
+    let right_url = peer_url(&cluster, 2);
+    // Nothing listens at this address of the loopback range.
+    let former_url = right_url.replacen("://127.0.", "://127.1.", 1);
+    assert_ne!(former_url, right_url);
+    let mut database = fs::read(data_dir.join("member/snap/db"))?;
+    overwrite(&mut database, "clientURLs", "unknownKey");
+    overwrite(&mut database, &right_url, &former_url);
+    fs::write(data_dir.join("member/snap/db"), database)?;
+    cluster.launch(0).await?;
+
+    let health = etcdctl(tools, cluster.address(0), &["endpoint", "health", "--cluster"]).await.unwrap_err();
+    assert!(health.contains(&format!("Member {:x} is left out", cluster.id(1))), "{health}");
+    let endpoints: Vec<String> = cluster.addresses().iter().map(ToString::to_string).collect();
+    let mut doctor = std::process::Command::new(&tools.etcdctl);
+    doctor.args(["doctor", "-w", "json", "--endpoints", &endpoints.join(",")]);
+    let findings = String::from_utf8(tokio::task::spawn_blocking(move || doctor.output()).await??.stdout)?;
+    let id = format!("{:x}", cluster.id(2));
+    for part in ["not-published", "peer-urls-differ", &format!("etcdctl member update {id} --peer-urls=")] {
+        assert!(findings.contains(part), "{part} is not in {findings}");
+    }
+
+    etcdctl(tools, cluster.address(1), &["member", "update", &id, "--peer-urls", &right_url]).await?;
+    for number in [1, 2] {
+        restart_as(&mut cluster, number, &tools.ours).await?;
+        put(&cluster, number, "key").await?;
+    }
+    wait_for_list(&cluster, &expected).await
+}
+
+/// Replaces a text by one of the same length, wherever it is.
+fn overwrite(file: &mut [u8], old: &str, new: &str) {
+    for start in 0..=file.len() - old.len() {
+        if file[start..].starts_with(old.as_bytes()) {
+            file[start..start + old.len()].copy_from_slice(new.as_bytes());
+        }
+    }
+}
