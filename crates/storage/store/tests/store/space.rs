@@ -185,8 +185,8 @@ struct Churn {
 
 const QUOTA: u64 = 400_000;
 
-/// Fills `live_percent` of [`QUOTA`] with values that do not compress. Then it updates as many random keys,
-/// and compacts after each hundredth of the quota.
+/// Fills `live_percent` of [`QUOTA`] with values that do not compress. Then it updates twice as many random
+/// keys, and compacts after each hundredth of the quota.
 fn update_at_random(live_percent: u64, quota_bytes: Option<u64>) -> Churn {
     const RECORD_BYTES: u64 = 1000;
     let disk = SimDisk::new();
@@ -207,7 +207,7 @@ fn update_at_random(live_percent: u64, quota_bytes: Option<u64>) -> Churn {
     let mut keys = 0;
     while fixture.store.size_in_use() + 2 * RECORD_BYTES < QUOTA * live_percent / 100 {
         put(&mut fixture, Some(keys), keys);
-        fixture.apply(1);
+        compact(&mut fixture);
         fixture.sync();
         keys += 1;
     }
