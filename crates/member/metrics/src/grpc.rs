@@ -1,5 +1,6 @@
 //! Metrics of gRPC calls by method. Crates `call_middleware` and `proxy` update them.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use types::{CODE_NAMES, Code};
@@ -53,6 +54,8 @@ const LABELS: [&str; 4] = ["grpc_type", "grpc_service", "grpc_method", "grpc_cod
 pub struct Method {
     service: &'static str,
     name: &'static str,
+    /// See [`MethodTotals::name`].
+    unique_name: &'static str,
     call_type: &'static str,
     always_shown: bool,
     pub counts: Sharded<Counts>,
@@ -64,6 +67,8 @@ pub struct Method {
 /// The call totals of one method since the process started.
 #[derive(Clone, Debug, Default)]
 pub struct MethodTotals {
+    /// Identifies the method. If an earlier service has a method of the same name, it begins with the
+    /// service, as in `Archive/Status`.
     pub name: &'static str,
     /// For a unary method, the number of finished calls. For a stream, the number of received messages.
     pub requests: u64,
@@ -139,10 +144,20 @@ impl Method {
             codes.map(|code| self.count(|counts| &counts.handled[code])).sum()
         };
         MethodTotals {
-            name: self.name,
+            name: self.unique_name,
             requests: if self.is_unary() { handled(|_| true) } else { self.count(|counts| &counts.received) },
             errors: handled(|code| code != 0 && code != Code::Canceled as usize),
             latencies: self.latencies.counts(),
+        }
+    }
+}
+
+fn qualify_repeated_names(methods: &mut [Method]) {
+    let mut names = BTreeSet::new();
+    for method in methods {
+        if !names.insert(method.name) {
+            let service = method.service.rsplit('.').next().unwrap_or_default();
+            method.unique_name = format!("{service}/{}", method.name).leak();
         }
     }
 }
@@ -161,6 +176,7 @@ impl Grpc {
         let method = |service, name, call_type, always_shown| Method {
             service,
             name,
+            unique_name: name,
             call_type,
             always_shown,
             counts: Sharded::new(Counts::default),
@@ -172,6 +188,7 @@ impl Grpc {
             let typed = names.split(' ').map(|word| word.split_once(':').unwrap_or((word, UNARY)));
             methods.extend(typed.map(|(name, call_type)| method(service, name, call_type, always_shown)));
         }
+        qualify_repeated_names(&mut methods);
         // The last entry counts all calls of unknown methods. Only the bytes of their messages are exported.
         methods.push(method("", "", UNARY, false));
         let methods: &'static [Method] = methods.leak();

@@ -108,3 +108,38 @@ impl Samples {
         now.log_syncs.since(&before.log_syncs).quantile_secs(0.99)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::sync::atomic::Ordering::Relaxed;
+
+    use metrics::grpc::Grpc;
+
+    use super::*;
+
+    #[test]
+    fn rates_keep_apart_the_methods_of_two_services_that_have_the_same_name() {
+        let grpc = Grpc::new(false);
+        let call = |path: &str, times: u64| {
+            let counts = grpc.find(path).counts.local();
+            for counter in [&counts.started, &counts.received, &counts.handled[0]] {
+                counter.fetch_add(times, Relaxed);
+            }
+        };
+        let mut samples = Samples::default();
+        call("/etcdserverpb.Maintenance/Status", 9);
+        call("/etcdserverpb.Watch/Watch", 9);
+        samples.push(Sample { methods: grpc.totals(), ..Sample::default() });
+
+        call("/keelson.v1.Archive/Status", 2);
+        call("/keelson.v1.Progress/Watch", 2);
+        call("/grpc.health.v1.Health/Watch", 2);
+        samples.push(Sample { at_ms: 2000, methods: grpc.totals(), ..Sample::default() });
+
+        let rates = samples.requests();
+        assert!(rates.iter().all(|rate| rate.per_sec == 1.0), "{rates:?}");
+        let names = BTreeSet::from_iter(rates.iter().map(|rate| rate.method));
+        assert_eq!(names, ["Archive/Status", "Health/Watch", "Progress/Watch"].into());
+    }
+}
