@@ -11,6 +11,9 @@
 //! written to. Otherwise the writes before the next census, and those of short-lived keys, would be counted
 //! under its parent.
 //!
+//! If these are too many, the places go in turns to the largest, the most written, and the largest of the
+//! first level. So idle directories can't hide a small one that gets the writes.
+//!
 //! Each key is counted under the longest selected prefix that it begins with, so the statistics of all
 //! prefixes add up to those of the store. [`Usage`] keeps the statistics of the last hour, and computes rates
 //! and growth.
@@ -30,5 +33,5 @@ pub mod quota;
 mod usage;
 
 pub use census::{Census, Size, directory};
-pub use prefixes::{PREFIXES_MAX, Prefixes};
+pub use prefixes::{PREFIXES_MAX, Prefixes, top_levels};
 pub use usage::{Activity, Growth, PrefixUsage, Usage};

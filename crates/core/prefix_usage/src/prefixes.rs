@@ -1,12 +1,19 @@
 //! Selects the prefixes to report, and finds the prefix under which a key is counted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::census::{Census, Size, directory, parent};
 
 /// Maximum number of reported prefixes. Keys under other prefixes are counted under their nearest reported
 /// ancestor.
 pub const PREFIXES_MAX: usize = 64;
+
+/// A census leaves this many places free for prefixes that are written to before the next census.
+const FREE_PLACES: usize = 8;
+
+/// Of the free places, this many are only for the first level. A burst of writes to many new directories
+/// would otherwise take all, and leave later writes without any name.
+const FIRST_LEVEL_PLACES: usize = 3;
 
 /// Directories up to this depth are reported even if they are small, as far as `PREFIXES_MAX` allows.
 pub(crate) const LEVELS: usize = 2;
@@ -51,8 +58,9 @@ impl Prefixes {
         Prefixes { names, above, shared_len, heads }
     }
 
-    /// Selects the prefixes to report for a census, by the rules in the crate's documentation.
-    pub fn select(census: &Census) -> Self {
+    /// Selects the prefixes to report for a census, by the rules in the crate's documentation. `written` has
+    /// the prefixes with recent writes, the most written first.
+    pub fn select(census: &Census, written: &[&[u8]]) -> Self {
         let mut totals = BTreeMap::<&[u8], Size>::new();
         for (path, size) in census.directories() {
             let above = std::iter::successors(Some(path), |path| parent(path));
@@ -61,7 +69,7 @@ impl Prefixes {
         let weight = |path: &[u8]| totals.get(path).map_or(0, |size| size.weight());
         let half = weight(b"") / 2;
         let is_split = |path: &[u8]| level(path) < LEVELS || weight(path) > half;
-        let mut selected: Vec<&[u8]> = totals
+        let mut largest: Vec<&[u8]> = totals
             .keys()
             .copied()
             .filter(|path| {
@@ -69,33 +77,39 @@ impl Prefixes {
                 !path.is_empty() && *path != b"/" && above.all(is_split)
             })
             .collect();
-        selected.sort_by_key(|path| std::cmp::Reverse(weight(path)));
-        selected.truncate(PREFIXES_MAX - 1);
-        selected.push(b"");
-        selected.sort_unstable();
-        Prefixes::new(selected.into_iter().map(<[u8]>::to_vec).collect())
+        largest.sort_by_key(|path| std::cmp::Reverse(weight(path)));
+        let first_level = Vec::from_iter(largest.iter().copied().filter(|path| level(path) == 1));
+
+        let rankings = [&largest[..], written, &first_level[..]];
+        let in_turns = (0..PREFIXES_MAX).flat_map(|rank| rankings.map(|ranking| ranking.get(rank)));
+        let mut selected = BTreeSet::from([Vec::new()]);
+        for path in in_turns.flatten() {
+            if selected.len() < PREFIXES_MAX - FREE_PLACES {
+                selected.insert(path.to_vec());
+            }
+        }
+        Prefixes::new(selected.into_iter().collect())
     }
 
     /// Returns the key's prefix of at most `LEVELS` directory levels, if that prefix is not listed yet and
     /// the list has room. `number` is the result of [`find`](Self::find) for the key.
     pub fn unlisted<'k>(&self, key: &'k [u8], number: usize) -> Option<&'k [u8]> {
         let listed = &self.names[number];
-        if self.len() >= PREFIXES_MAX || level(listed) >= LEVELS {
+        let levels = levels_with_room(self.len());
+        if level(listed) >= levels {
             return None;
         }
-        let path = directory(key);
-        let ends = (1..path.len()).filter(|at| path[*at] == b'/');
-        let end = ends.take(LEVELS).last()?;
-        (end >= listed.len()).then(|| &path[..=end])
+        Some(top_levels(key, levels)).filter(|name| name.len() > listed.len())
     }
 
-    /// Returns these prefixes plus those of `more`, up to `PREFIXES_MAX` in total.
+    /// Returns these prefixes plus those of `more`, up to `PREFIXES_MAX` in total. When few places are left,
+    /// only the first level of a prefix is added.
     pub(crate) fn with<'a>(&self, more: impl IntoIterator<Item = &'a [u8]>) -> Self {
         let mut names = self.names.clone();
         for name in more {
-            if let Err(at) = names.binary_search_by(|known| known[..].cmp(name))
-                && names.len() < PREFIXES_MAX
-            {
+            // Without room, this is the empty prefix, which is always listed.
+            let name = top_levels(name, levels_with_room(names.len()));
+            if let Err(at) = names.binary_search_by(|known| known[..].cmp(name)) {
                 names.insert(at, name.to_vec());
             }
         }
@@ -145,6 +159,22 @@ impl Prefixes {
     }
 }
 
+/// The depth up to which another prefix can be added to a list of `len` prefixes.
+fn levels_with_room(len: usize) -> usize {
+    match PREFIXES_MAX - len {
+        0 => 0,
+        1..=FIRST_LEVEL_PLACES => 1,
+        _ => LEVELS,
+    }
+}
+
+/// Returns the directory of `key`, cut after at most `levels` levels.
+pub fn top_levels(key: &[u8], levels: usize) -> &[u8] {
+    let path = directory(key);
+    let ends = (1..path.len()).filter(|at| path[*at] == b'/');
+    ends.take(levels).last().map_or(&[], |end| &path[..=end])
+}
+
 /// Returns the first eight bytes, zero-padded, as a big-endian number, which sorts like the bytes.
 fn head(bytes: &[u8]) -> u64 {
     let mut head = [0; 8];
@@ -175,7 +205,7 @@ mod tests {
     }
 
     fn selected(keys: &[(&str, u64)]) -> Vec<String> {
-        let prefixes = Prefixes::select(&census(keys));
+        let prefixes = Prefixes::select(&census(keys), &[]);
         let text = |name: &[u8]| String::from_utf8(name.to_vec()).unwrap();
         prefixes.names().map(text).collect()
     }
@@ -215,7 +245,7 @@ mod tests {
 
     #[test]
     fn unlisted_prefix_of_a_key_has_at_most_two_levels() {
-        let prefixes = Prefixes::select(&census(&[("/a/b/1", 1)]));
+        let prefixes = Prefixes::select(&census(&[("/a/b/1", 1)]), &[]);
         for (key, expected) in [
             ("/a/b/c/1", None),
             ("/a/1", None),
@@ -231,11 +261,16 @@ mod tests {
         let many: Vec<_> = (0..100).map(|number| format!("/{number}/")).collect();
         let full = prefixes.with(many.iter().map(|name| name.as_bytes()));
         assert_eq!((full.len(), full.unlisted(b"/x/1", 0)), (PREFIXES_MAX, None));
+
+        let burst: Vec<_> = (0..100).map(|number| format!("/t/{number}/")).collect();
+        let nearly_full = prefixes.with(burst.iter().map(|name| name.as_bytes()));
+        assert_eq!(nearly_full.names().nth(nearly_full.find(b"/t/99/1")), Some(&b"/t/"[..]));
+        assert_eq!(nearly_full.unlisted(b"/x/y/1", 0), Some(&b"/x/"[..]));
     }
 
     #[test]
     fn prefix_of_a_range_contains_all_its_keys() {
-        let prefixes = Prefixes::select(&census(&[("/a/b/1", 1), ("/a/c/1", 1)]));
+        let prefixes = Prefixes::select(&census(&[("/a/b/1", 1), ("/a/c/1", 1)]), &[]);
         let found = |first: &str, end: &str| {
             let at = prefixes.find_range(first.as_bytes(), end.as_bytes());
             prefixes.names().nth(at).unwrap().to_vec()
@@ -253,7 +288,7 @@ mod tests {
         fn prefixes_add_up_to_the_store(keys in prop::collection::vec("(/|[ab]){1,8}", 0..60)) {
             let keys: Vec<_> = keys.iter().map(|key| (&key[..], key.len() as u64)).collect();
             let census = census(&keys);
-            let prefixes = Prefixes::select(&census);
+            let prefixes = Prefixes::select(&census, &[]);
             let names: Vec<_> = prefixes.names().collect();
             prop_assert!(names.is_sorted() && names.len() <= PREFIXES_MAX);
             let mut model = vec![Size::default(); names.len()];

@@ -100,7 +100,7 @@ impl Usage {
 
     /// Adds a new count of all keys, and selects the reported prefixes again.
     pub fn add_census(&mut self, now_ms: u64, mut census: Census) {
-        self.select(Prefixes::select(&census).with(self.recently_written()));
+        self.select(Prefixes::select(&census, &self.recently_written()));
         self.sizes = self.prefixes.sizes(&census);
         let newest = self.censuses.back().map(|(at_ms, _)| *at_ms);
         if newest.is_none_or(|at_ms| at_ms + KEPT_EVERY_MS <= now_ms) {
@@ -113,17 +113,15 @@ impl Usage {
         }
     }
 
-    /// Returns the prefixes of the first `LEVELS` levels that were written to in about the last `RATE_MS`.
-    fn recently_written(&self) -> impl Iterator<Item = &[u8]> {
-        let writes =
-            |totals: Option<&Totals>, number: usize| totals.map(|totals| totals.by_prefix[number].writes);
-        let is_written =
-            move |number| writes(self.totals.front(), number) != writes(self.totals.back(), number);
-        self.prefixes
-            .names()
-            .enumerate()
-            .filter(move |(number, name)| level(name) <= LEVELS && is_written(*number))
-            .map(|(_, name)| name)
+    /// Returns the prefixes of the first `LEVELS` levels that were written to in about the last `RATE_MS`,
+    /// the most written first.
+    fn recently_written(&self) -> Vec<&[u8]> {
+        let (Some(before), Some(now)) = (self.totals.front(), self.totals.back()) else {
+            return Vec::new();
+        };
+        let activity = before.by_prefix.iter().zip(&now.by_prefix);
+        let writes = activity.map(|(before, now)| now.writes - before.writes);
+        most_written(self.prefixes.names().zip(writes).filter(|(name, _)| level(name) <= LEVELS))
     }
 
     /// Switches to new prefixes, and moves the existing counts over to them.
@@ -150,7 +148,8 @@ impl Usage {
         if writes.is_empty() {
             return;
         }
-        self.select(self.prefixes.with(writes.keys().map(Vec::as_slice)));
+        let counts = writes.iter().map(|(name, written)| (&name[..], written.writes));
+        self.select(self.prefixes.with(most_written(counts)));
         let prefixes = self.prefixes.clone();
         let mut activity = vec![Activity::default(); prefixes.len()];
         for (name, written) in writes {
@@ -233,6 +232,13 @@ impl Usage {
     }
 }
 
+/// Sorts prefixes by their numbers of writes, the highest first, and drops those without any.
+fn most_written<'a>(writes: impl Iterator<Item = (&'a [u8], u64)>) -> Vec<&'a [u8]> {
+    let mut written = Vec::from_iter(writes.filter(|(_, writes)| *writes > 0));
+    written.sort_by_key(|(_, writes)| std::cmp::Reverse(*writes));
+    written.into_iter().map(|(name, _)| name).collect()
+}
+
 impl PrefixUsage {
     fn new(prefix: &[u8]) -> Self {
         PrefixUsage { prefix: prefix.to_vec(), ..PrefixUsage::default() }
@@ -282,6 +288,58 @@ mod tests {
         let grown = usage.grew_most(600_000).unwrap();
         assert_eq!(grown.prefix, b"/a/b/");
         assert_eq!(grown.growth.unwrap().bytes, 3000);
+    }
+
+    /// Counts writes as a member does, and returns the prefix with the most writes after half a minute.
+    fn busiest(stored: &[(&str, u64, u64)], writes_per_sec: &[(&str, u64)]) -> (String, f64) {
+        let mut usage = Usage::default();
+        for second in 0..=40 {
+            let now_ms = second * 1000;
+            if second % 5 == 0 {
+                usage.add_census(now_ms, census(stored));
+            }
+            let prefixes = usage.prefixes().clone();
+            let mut listed = vec![Activity::default(); prefixes.len()];
+            let mut unlisted = BTreeMap::<_, Activity>::new();
+            for (key, writes) in writes_per_sec {
+                let number = prefixes.find(key.as_bytes());
+                match prefixes.unlisted(key.as_bytes(), number) {
+                    Some(name) => unlisted.entry(name.to_vec()).or_default().writes += writes,
+                    None => listed[number].writes += writes,
+                }
+            }
+            usage.add_activity(now_ms, &prefixes, &listed);
+            usage.add_unlisted(now_ms, &unlisted);
+        }
+        let report = usage.report(40_000);
+        assert_eq!(report[0].prefix, b"/blobs/", "the largest prefix keeps its place");
+        let busiest = report.into_iter().max_by_key(|usage| usage.writes_per_sec as u64).unwrap();
+        (String::from_utf8(busiest.prefix).unwrap(), busiest.writes_per_sec)
+    }
+
+    #[test]
+    fn small_busy_prefix_is_reported_beside_many_larger_ones() {
+        for parent in ["/tenants/", "/"] {
+            let tenants = Vec::from_iter((0..1000).map(|number| format!("{parent}t{number:03}/")));
+            let mut stored = Vec::from_iter(tenants.iter().map(|name| (&name[..], 1, 2000)));
+            stored.extend([("/blobs/", 1, 1 << 30), ("/service/pg-ha/", 4, 900)]);
+            for written_tenants in [0, 100] {
+                let mut writes = Vec::from_iter(tenants[..written_tenants].iter().map(|name| (&name[..], 1)));
+                writes.push(("/service/pg-ha/status", 200));
+                assert_eq!(busiest(&stored, &writes), ("/service/pg-ha/".to_owned(), 200.0), "{parent}");
+            }
+        }
+    }
+
+    #[test]
+    fn small_idle_prefix_of_the_first_level_is_reported_beside_many_larger_ones() {
+        let tenants = Vec::from_iter((0..1000).map(|number| format!("/tenants/t{number:03}/")));
+        let mut stored = Vec::from_iter(tenants.iter().map(|name| (&name[..], 1, 2000)));
+        stored.push(("/service/pg-ha/", 4, 90));
+        let mut usage = Usage::default();
+        usage.add_census(0, census(&stored));
+        let service = usage.report(0).into_iter().find(|usage| usage.prefix == b"/service/");
+        assert_eq!(service.map(|usage| usage.size), Some(Size { keys: 4, bytes: 90 }));
     }
 
     #[test]

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use metrics::Sharded;
 use mvcc::{Cursor, Mvcc, ReadError};
 use parking_lot::{Mutex, MutexGuard};
-use prefix_usage::{Activity, Census, PREFIXES_MAX, PrefixUsage, Prefixes, Size, Usage, directory};
+use prefix_usage::{
+    Activity, Census, PREFIXES_MAX, PrefixUsage, Prefixes, Size, Usage, directory, top_levels,
+};
 
 use crate::pacer::Pacer;
 
@@ -43,6 +45,10 @@ impl ThreadCounts {
         let activity = match self.prefixes.unlisted(key, number) {
             Some(name) if self.unlisted.len() < PREFIXES_MAX => {
                 self.unlisted.entry(name.to_vec()).or_default()
+            }
+            // There are too many new directories. Their first level still says more than the empty prefix.
+            Some(name) if number == 0 && self.unlisted.len() < 2 * PREFIXES_MAX => {
+                self.unlisted.entry(top_levels(name, 1).to_vec()).or_default()
             }
             _ => self.of_prefix(number),
         };
