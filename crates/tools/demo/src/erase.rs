@@ -38,7 +38,7 @@ pub(crate) async fn erase_and_restore(client: Client, report: impl Fn(String)) -
         client.put(PutRequest { key, value, ..PutRequest::default() }).await?;
     }
     report(format!("{} keys are back from the archive", keys.len()));
-    report(format!("as by: etcdctl undo --prefix '' --rev {}", revision - 1));
+    report(format!("the same as: etcdctl undo --prefix '' --rev {}", revision - 1));
     Ok(())
 }
 

@@ -10,27 +10,27 @@ type Family = (&'static str, &'static str, &'static str, fn(&PrefixUsage) -> f64
 
 const FAMILIES: [Family; 6] = [
     ("keelson_prefix_keys", "gauge", "Keys with this prefix.", |usage| usage.size.keys as f64),
-    ("keelson_prefix_bytes", "gauge", "Bytes of their current values, before compression.", |usage| {
-        usage.size.bytes as f64
-    }),
+    (
+        "keelson_prefix_bytes",
+        "gauge",
+        "Bytes of the current values of keys with this prefix, before compression.",
+        |usage| usage.size.bytes as f64,
+    ),
     ("keelson_prefix_watchers", "gauge", "Watchers of keys with this prefix on this member.", |usage| {
         usage.watchers as f64
     }),
     (
         "keelson_prefix_reads_total",
         "counter",
-        "Ranges with this prefix that were read from this member.",
+        "Range requests to this member for keys with this prefix.",
         |usage| usage.total.reads as f64,
     ),
     ("keelson_prefix_writes_total", "counter", "Puts and deletions of keys with this prefix.", |usage| {
         usage.total.writes as f64
     }),
-    (
-        "keelson_prefix_written_bytes_total",
-        "counter",
-        "Bytes of the records that these have written.",
-        |usage| usage.total.written_bytes as f64,
-    ),
+    ("keelson_prefix_written_bytes_total", "counter", "Bytes written to keys with this prefix.", |usage| {
+        usage.total.written_bytes as f64
+    }),
 ];
 
 pub(crate) fn write(usages: &[PrefixUsage], out: &mut Text) {

@@ -156,7 +156,7 @@ fn members(report: &TopReport, width: usize) -> Vec<Line> {
     // Narrow terminals show fewer columns, so that names remain readable.
     let mut columns = vec![
         ("MEMBER", 0),
-        ("STATE", 8),
+        ("STATE", 9),
         ("SERVER", 7),
         ("VERSION", 7),
         ("LAG", 6),
@@ -165,7 +165,7 @@ fn members(report: &TopReport, width: usize) -> Vec<Line> {
         ("DATABASE", 8),
         ("QUOTA", 5),
     ];
-    if width >= 105 {
+    if width >= 106 {
         columns.extend([("CLIENTS", 7), ("WATCHES", 7), ("LEASES", 6), ("KEELSON", 7)]);
     }
     let first = first_width(&columns, width);
@@ -217,7 +217,7 @@ fn state(report: &MemberReport) -> (&'static str, Style) {
     let has_leader = !matches!(report.member.leader.trim_start_matches('0'), "");
     match report {
         MemberReport { failure: Some(_), .. } => ("down", Style::Red),
-        _ if !has_leader => ("leadless", Style::Red),
+        _ if !has_leader => ("no leader", Style::Red),
         MemberReport { is_leader: true, .. } => ("leader", Style::BoldGreen),
         _ if report.member.is_learner => ("learner", Style::Yellow),
         _ => ("follower", Style::Green),
@@ -375,7 +375,7 @@ fn footer(report: &TopReport, view: &View) -> Line {
             filter => format!("filter: {filter}"),
         },
         if view.panel.is_some() { "next table" } else { "one table" },
-        if view.is_paused { "go on" } else { "pause" },
+        if view.is_paused { "resume" } else { "pause" },
     );
     match &report.hint {
         // Put the hint before the key bindings, so that a narrow terminal cuts off the bindings instead.

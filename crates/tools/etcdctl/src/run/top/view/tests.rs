@@ -72,10 +72,10 @@ fn top_fits_on_a_small_terminal() {
         screen[..5],
         [
             "etcdctl top  1200 requests/s, revision 0, 2 of 3 members respond, leader etcd1",
-            "MEMBER            STATE     SERVER VERSION    LAG    SYNC  MEMORY DATABASE QUOTA",
-            "etcd1             leader   Keelson   3.7.1      0  1.8 ms   45 MB   500 MB   25%",
-            "etcd2             follower Keelson   3.7.1      0  1.8 ms   45 MB   500 MB   25%",
-            "etcd3             down      connection refused",
+            "MEMBER           STATE      SERVER VERSION    LAG    SYNC  MEMORY DATABASE QUOTA",
+            "etcd1            leader    Keelson   3.7.1      0  1.8 ms   45 MB   500 MB   25%",
+            "etcd2            follower  Keelson   3.7.1      0  1.8 ms   45 MB   500 MB   25%",
+            "etcd3            down       connection refused",
         ]
     );
     for title in ["REQUESTS", "PREFIXES", "USERS AND ADDRESSES", "SLOWEST REQUESTS"] {
