@@ -8,6 +8,7 @@
 //!   LeaseTable  id -> granted TTL, checkpointed remaining TTL      every member, changed only by apply
 //!               attached keys, both ways                           (a function of the log)
 //!   Clock       id -> deadline, queue of deadlines                 the leader only, rebuilt on promotion
+//!   renewals    id -> time and client of the last renewal          the member that the client called
 //! ```
 //!
 //! Nothing expires by itself: the leader finds that a deadline has passed and **proposes** a revoke. The
@@ -25,6 +26,7 @@
 //!
 //! * A key is attached to at most one lease, and that lease exists.
 //! * On the leader every lease has exactly one deadline and one position in the queue; on other members none.
+//! * Only leases that exist have a last renewal.
 //!
 //! # Sources
 //!
@@ -33,6 +35,8 @@
 
 mod clock;
 mod facts;
+mod lapses;
+mod renewers;
 
 use std::sync::Arc;
 
@@ -40,6 +44,10 @@ use types::{ErrorKind, LeaseId};
 
 use clock::Clock;
 use facts::LeaseTable;
+use renewers::ServedRenewals;
+
+pub use lapses::{LapseReports, Lapses};
+pub use renewers::{Lapse, Renewer, ServedRenewal};
 
 /// The largest TTL that can be granted, in seconds. It keeps deadlines in nanoseconds within 63 bits.
 pub const TTL_SECS_MAX: i64 = 9_000_000_000;
@@ -133,6 +141,7 @@ pub struct Lessor {
     facts: LeaseTable,
     /// The deadlines. `Some` only while this member is the leader.
     clock: Option<Clock>,
+    served: ServedRenewals,
 }
 
 /// Changes of the replicated state. Only the apply loop calls these methods, with the same calls in the same
@@ -140,13 +149,14 @@ pub struct Lessor {
 impl Lessor {
     /// A lessor without leases, not primary.
     pub fn new(config: Config) -> Self {
-        Lessor { config, facts: LeaseTable::default(), clock: None }
+        Lessor { config, facts: LeaseTable::default(), clock: None, served: ServedRenewals::default() }
     }
 
     /// Replaces all leases with `leases`, which have no keys attached yet, and drops all deadlines.
     pub fn restore(&mut self, leases: impl IntoIterator<Item = Lease>) {
         self.facts = LeaseTable::new(leases);
         self.clock = None;
+        self.served = ServedRenewals::default();
     }
 
     /// Grants a lease. A `ttl_secs` below the minimum, including a negative one, is raised to the minimum.
@@ -164,7 +174,7 @@ impl Lessor {
         }
 
         if let Some(clock) = &mut self.clock {
-            clock.set(id, deadline_ms(now_ms, lease.ttl_secs));
+            clock.grant(id, deadline_ms(now_ms, lease.ttl_secs));
         }
         Ok(lease)
     }
@@ -175,6 +185,7 @@ impl Lessor {
         if let Some(clock) = &mut self.clock {
             clock.remove(id);
         }
+        self.served.remove(id);
         Ok(keys)
     }
 
@@ -222,6 +233,11 @@ impl Lessor {
         self.facts.iter()
     }
 
+    /// The leases with IDs greater than `after`, or all for `None`, ordered by id.
+    pub fn after(&self, after: Option<LeaseId>) -> impl Iterator<Item = Lease> {
+        self.facts.after(after)
+    }
+
     pub fn len(&self) -> usize {
         self.facts.len()
     }
@@ -264,7 +280,7 @@ impl Lessor {
         if deadlines.len() >= SPREAD_FROM {
             spread(&mut deadlines);
         }
-        self.clock = Some(Clock::new(deadlines));
+        self.clock = Some(Clock::new(now_ms, deadlines));
     }
 
     /// Drops all deadlines, because this member no longer leads.
@@ -277,11 +293,9 @@ impl Lessor {
     pub fn renew(&mut self, id: LeaseId, now_ms: u64) -> Result<Renewed, RenewError> {
         let clock = self.clock.as_mut().ok_or(RenewError::NotPrimary)?;
         let lease = self.facts.get(id).ok_or(RenewError::NotFound)?;
-        if clock.deadline_ms(id).is_none_or(|deadline| deadline <= now_ms) {
+        if !clock.renew(id, now_ms, deadline_ms(now_ms, lease.ttl_secs)) {
             return Err(RenewError::Expired);
         }
-
-        clock.set(id, deadline_ms(now_ms, lease.ttl_secs));
         Ok(Renewed { ttl_secs: lease.ttl_secs, clear_checkpoint: lease.remaining_secs > 0 })
     }
 
@@ -346,6 +360,9 @@ impl Lessor {
     /// Checks the invariants listed in the crate's header. O(n).
     pub fn check(&self) -> Result<(), String> {
         self.facts.check()?;
+        if let Some(id) = self.served.leases().find(|id| self.facts.get(*id).is_none()) {
+            return Err(format!("lease {id} has a last renewal, but does not exist"));
+        }
         match &self.clock {
             Some(clock) => clock.check(self.facts.iter().map(|lease| lease.id)),
             None => Ok(()),

@@ -1,6 +1,6 @@
 //! `etcdserverpb.Lease`.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use auth::Principal;
 use call_middleware::access::{self, Access, CallHead};
@@ -9,9 +9,11 @@ use call_middleware::admission::{Admission, write_coalescing};
 use call_middleware::{audit, status, traces};
 use cluster::leader_requests::{self, ForwardLimit};
 use cluster::renewals::Renewals;
+use connections::ClientLoad;
 use futures_util::StreamExt;
 use grpc::Reply;
 use grpc::etcdserverpb::lease_server;
+use lease::Renewer;
 use proto::etcdserverpb::{
     InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
     LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
@@ -106,6 +108,7 @@ impl lease_server::Lease for Leases {
             renewals: self.renewals.clone(),
             permissions: self.permissions.clone(),
             head,
+            renewer: OnceLock::new(),
         });
         let renewals = requests.map({
             let call = call.clone();
@@ -170,6 +173,8 @@ struct KeepAliveCall {
     renewals: Arc<Renewals>,
     permissions: Arc<LeasePermissions>,
     head: CallHead,
+    /// The client, as of its first successful renewal.
+    renewer: OnceLock<Arc<Renewer>>,
 }
 
 impl KeepAliveCall {
@@ -184,16 +189,29 @@ impl KeepAliveCall {
         let _span = traces::begin_span(&self.head, "lease_renew", || [("id", Value::IntValue(id))]);
         write_coalescing::count_read();
 
-        self.permissions.may_renew(&self.head, LeaseId(id)).await.map_err(status)?;
+        let user = self.permissions.may_renew(&self.head, LeaseId(id)).await.map_err(status)?;
 
         // Take the header first. A later one could report a successful renewal with a revision at which the
         // lease is already revoked.
         let header = self.replica.header(0);
         let ttl = match self.renewals.renew(LeaseId(id)).await {
-            Ok(ttl) => ttl,
+            Ok(ttl) => {
+                let renewer = self.renewer.get_or_init(|| self.describe_client(user.as_deref()));
+                self.replica.leases().note_renewal(LeaseId(id), renewer);
+                ttl
+            }
             Err(ErrorKind::LeaseNotFound) => 0,
             Err(error) => return Err(status(error)),
         };
         Ok(LeaseKeepAliveResponse { header: Some(header), id, ttl })
+    }
+
+    fn describe_client(&self, user: Option<&[u8]>) -> Arc<Renewer> {
+        let connection = self.head.extensions().get::<Arc<ClientLoad>>();
+        self.replica.leases().share_renewer(Renewer {
+            user: user.unwrap_or_default().into(),
+            certificate: connection.and_then(|connection| connection.certificate.clone()),
+            address: access::remote(&self.head).map(|remote| remote.ip()),
+        })
     }
 }

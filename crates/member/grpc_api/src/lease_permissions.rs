@@ -38,11 +38,12 @@ impl LeasePermissions {
         LeasePermissions { access, lag: Mutex::default() }
     }
 
-    /// Checks that the caller may write all keys of a lease, which is the condition for renewing it.
-    pub(crate) async fn may_renew(&self, head: &CallHead, id: LeaseId) -> Result<(), ErrorKind> {
+    /// Checks that the caller may write all keys of a lease, which is the condition for renewing it. Returns
+    /// the caller's user name, or `None` while authentication is off.
+    pub(crate) async fn may_renew(&self, head: &CallHead, id: LeaseId) -> Result<Option<Bytes>, ErrorKind> {
         let replica = &self.access.replica;
         if !replica.status.auth_enabled() {
-            return Ok(());
+            return Ok(None);
         }
 
         // Root needs no current data, because it may write any key.
@@ -50,13 +51,13 @@ impl LeasePermissions {
         if !replica.status.raft().leads && !self.access.identify(head).await.is_ok_and(is_root) {
             self.try_to_catch_up(id).await;
         }
-        if self.may_write_keys(head, id).await.is_ok() {
-            return Ok(());
+        if let Ok(user) = self.may_write_keys(head, id).await {
+            return Ok(Some(user));
         }
 
         // Refuse only on current data, because the permission may just have been granted.
         replica.reads().barrier().await?;
-        self.may_write_keys(head, id).await
+        self.may_write_keys(head, id).await.map(Some)
     }
 
     /// Waits until this member has applied all acknowledged writes, unless that takes too long for the lease.
@@ -79,10 +80,11 @@ impl LeasePermissions {
 
     /// The auth revision of a JWT matters only where a key is checked, as in etcd. So a change of other users
     /// does not end root's stream, and a lagging member accepts a token that is newer than its data.
-    async fn may_write_keys(&self, head: &CallHead, id: LeaseId) -> Result<(), ErrorKind> {
+    async fn may_write_keys(&self, head: &CallHead, id: LeaseId) -> Result<Bytes, ErrorKind> {
         let replica = &self.access.replica;
         let identity = self.access.require_user(head).await?;
-        replica.leases().caller(&replica.status.auth(), &identity).may_write_keys_of(id)
+        replica.leases().caller(&replica.status.auth(), &identity).may_write_keys_of(id)?;
+        Ok(identity.user)
     }
 
     /// Checks that the caller may read these keys of a lease.

@@ -24,6 +24,7 @@ mod disk_pace;
 pub mod file_loss;
 mod gauges;
 pub mod job_progress;
+pub mod lapse_log;
 mod large_changes;
 pub mod lineages;
 pub mod loops;

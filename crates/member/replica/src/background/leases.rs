@@ -29,6 +29,7 @@ const CHECKPOINTS_PER_ENTRY: usize = 1000;
 pub(crate) async fn expire_leases(replica: Arc<Replica>, report: impl Fn(LeaseId, &ProposalResult) + Sync) {
     loop {
         tasks::next_period(EXPIRY_INTERVAL).await;
+        replica.leases.lapses.flush(replica.now_ms());
 
         // Read the term first. If another election follows, it gives all leases new deadlines, and the
         // revocations of this term are refused.
@@ -63,12 +64,20 @@ fn may_revoke_together(replica: &Replica, leases: &[LeaseId]) -> bool {
 
 /// Revokes a lease that has expired according to the leader of `term`.
 async fn revoke(replica: &Replica, term: Term, lease: LeaseId, report: &impl Fn(LeaseId, &ProposalResult)) {
+    // Describe the lease first, because the revocation removes it.
+    let lapse = replica.lessor.lock().lapse(lease, replica.now_ms());
+
     let request =
         InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id: lease.0 }), ..Default::default() };
     let result = replica.proposals().propose_as(Proposer::Leader(term), request).await;
 
     match &result {
-        Ok(_) => replica.metrics.debugging_server_lease_expired_total.inc(),
+        Ok(_) => {
+            replica.metrics.debugging_server_lease_expired_total.inc();
+            if let Some(lapse) = lapse {
+                replica.leases.lapses.add(lapse, replica.now_ms());
+            }
+        }
         // Nothing to report: the client has revoked the lease, another member leads, or this member is
         // stopping. After any other error, the lessor lists the lease as expired again, so the revocation is
         // retried.

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use auth::{Auth, Principal};
-use lease::{Lessor, RenewError, Renewed};
+use lease::{Lessor, RenewError, Renewed, Renewer};
 use parking_lot::Mutex;
 use state_machine::authorize::Caller;
 use types::LeaseId;
 
+use crate::lapse_log::LapseLog;
 use crate::request_ids::RequestIds;
 
 /// Reads and renews leases.
@@ -19,6 +20,7 @@ pub struct Leases {
     pub(crate) election_timeout: Duration,
     /// Lease times count from here.
     pub(crate) started: Instant,
+    pub lapses: LapseLog,
 }
 
 impl Leases {
@@ -31,6 +33,16 @@ impl Leases {
     /// arrived.
     pub fn renew(&self, id: LeaseId) -> Result<Renewed, RenewError> {
         self.lessor.lock().renew(id, self.now_ms())
+    }
+
+    /// Returns the shared copy of `renewer`, for [`note_renewal`](Self::note_renewal).
+    pub fn share_renewer(&self, renewer: Renewer) -> Arc<Renewer> {
+        self.lessor.lock().share_renewer(renewer)
+    }
+
+    /// Notes for operators that a client of this member has just renewed a lease.
+    pub fn note_renewal(&self, id: LeaseId, renewer: &Arc<Renewer>) {
+        self.lessor.lock().note_renewal(id, renewer, self.now_ms());
     }
 
     /// If this member leads, gives all leases their full time again, as after an election.

@@ -15,6 +15,7 @@ use crate::changes_sender::ChangeSources;
 use crate::compactions::Compactions;
 use crate::comparisons::Comparisons;
 use crate::gauges::register_gauges;
+use crate::lapse_log::LapseLog;
 use crate::lineages::Lineages;
 use crate::loops::raft::{Driver, Outputs, RaftLoop};
 use crate::loops::watch::{self as watch_loop, WatchLoop};
@@ -122,8 +123,13 @@ pub(crate) fn create(
         reads: reads.clone(),
         raft_group: raft_group.clone(),
     };
-    let leases =
-        Leases { lessor: data.lessor.clone(), ids, election_timeout: config.election_timeout, started };
+    let leases = Leases {
+        lessor: data.lessor.clone(),
+        ids,
+        election_timeout: config.election_timeout,
+        started,
+        lapses: LapseLog::default(),
+    };
 
     let prefix_quotas = PrefixQuotas::new(&config.prefix_quotas, &data.mvcc);
     let joined = options.bootstrap.as_ref().filter(|it| !it.is_new_cluster);

@@ -1,0 +1,90 @@
+//! Logs the expiry of leases that were being renewed, and keeps the latest ones for the console.
+
+use std::collections::VecDeque;
+
+use lease::{Lapse, LapseReports, Lapses};
+use parking_lot::Mutex;
+use prefix_usage::directory;
+
+/// The number of reports that are kept. Each response about this member's state has all of them.
+const KEPT_MAX: usize = 24;
+
+/// The expiries that this member has reported as the leader.
+#[derive(Default)]
+pub struct LapseLog {
+    reports: Mutex<LapseReports>,
+    kept: Mutex<VecDeque<LoggedLapses>>,
+}
+
+#[derive(Clone, Debug)]
+pub struct LoggedLapses {
+    /// Seconds since 1970.
+    pub time: u64,
+    /// Its `shared_prefix` is a directory.
+    pub lapses: Lapses,
+}
+
+impl LapseLog {
+    /// The latest reports, the oldest first.
+    pub fn latest(&self) -> Vec<LoggedLapses> {
+        self.kept.lock().iter().cloned().collect()
+    }
+
+    /// Adds an expired lease whose revocation has taken effect.
+    pub(crate) fn add(&self, lapse: Lapse, now_ms: u64) {
+        let single = self.reports.lock().add(lapse, now_ms);
+        if let Some(single) = single {
+            self.report(single);
+        }
+    }
+
+    /// Reports the sum of a mass expiry, if one is due.
+    pub(crate) fn flush(&self, now_ms: u64) {
+        let sum = self.reports.lock().take_sum(now_ms);
+        if let Some(sum) = sum {
+            self.report(sum);
+        }
+    }
+
+    fn report(&self, mut lapses: Lapses) {
+        lapses.shared_prefix = lapses.shared_prefix.map(|prefix| directory(&prefix).to_vec());
+        log(&lapses);
+
+        let mut kept = self.kept.lock();
+        if kept.len() == KEPT_MAX {
+            kept.pop_front();
+        }
+        kept.push_back(LoggedLapses { time: tasks::unix_time().as_secs(), lapses });
+    }
+}
+
+fn log(Lapses { first, leases, keys, shared_prefix }: &Lapses) {
+    let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
+    let directory = shared_prefix.as_deref().map(text);
+    // The ID has the form of `etcdctl lease list`, so that a search finds it.
+    let id = format!("{:016x}", first.id.0);
+    if *leases > 1 {
+        tracing::warn!(
+            leases,
+            keys,
+            directory,
+            "first-lease-id" = id,
+            "more leases expired because their renewals stopped"
+        );
+        return;
+    }
+
+    let silence = format!("{:.1}s", first.silent_ms as f64 / 1e3);
+    let renewer = first.renewer.as_deref();
+    tracing::warn!(
+        "lease-id" = id,
+        ttl = format!("{}s", first.ttl_secs),
+        keys,
+        directory,
+        "since-last-renewal" = first.was_renewed.then_some(&silence),
+        "no-renewal-since-election" = (!first.was_renewed).then_some(&silence),
+        user = renewer.filter(|renewer| !renewer.user.is_empty()).map(|renewer| text(&renewer.user)),
+        "remote-addr" = renewer.and_then(|renewer| renewer.address).map(|address| address.to_string()),
+        "a lease expired because its renewals stopped"
+    );
+}
