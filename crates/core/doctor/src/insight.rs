@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::leases::ExpiredLeases;
 use crate::{Archive, Directory, Finding, Gravity, Language, MemberFacts, SetAside, Text, TlsFacts};
 
 /// A member's report about its own state. Members also fetch each other's reports.
@@ -74,6 +75,9 @@ pub struct MemberReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit_dropped: Option<u64>,
     pub leases: u64,
+    /// The latest expiries of renewed leases while this member was the leader, the oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub expired_leases: Vec<ExpiredLeases>,
     #[serde(skip_serializing_if = "TlsFacts::is_empty")]
     pub tls: TlsFacts,
     /// Set if the member has met a peer of another lineage (descended from a different bootstrap or restore):

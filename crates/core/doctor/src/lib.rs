@@ -24,6 +24,7 @@ mod facts;
 mod finding;
 mod flags;
 pub mod insight;
+pub mod leases;
 pub mod metrics;
 mod notice;
 mod probes;

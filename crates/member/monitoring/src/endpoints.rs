@@ -94,7 +94,14 @@ impl HttpEndpoints {
         let route = Route::of(request.uri.path());
         let is_monitoring = matches!(
             route,
-            Some(Route::Health | Route::Checks | Route::Metrics | Route::Insight | Route::Links)
+            Some(
+                Route::Health
+                    | Route::Checks
+                    | Route::Metrics
+                    | Route::Insight
+                    | Route::Links
+                    | Route::Leases
+            )
         );
         if !(is_monitoring && endpoints.known_hosts.has_host_of(request))
             && let Some(refusal) = endpoints.request_checks.refuse_host(request)
@@ -105,9 +112,9 @@ impl HttpEndpoints {
             Method::OPTIONS => Response::default(),
             _ => endpoints.route(request).await,
         };
-        // No CORS headers for these routes: they show key names or URLs, which a web page has no other way to
-        // read while the gateway is off.
-        if !matches!(route, Some(Route::Insight | Route::Overview | Route::Links)) {
+        // No CORS headers for these routes: they show keys, users or URLs, which a web page has no other way
+        // to read while the gateway is off.
+        if !matches!(route, Some(Route::Insight | Route::Overview | Route::Links | Route::Leases)) {
             self.allow_origin(request.headers.get(ORIGIN), response.headers_mut());
         }
         response
@@ -155,9 +162,13 @@ impl Inner {
             },
             Route::Metrics => self.scrape(&grant),
             Route::Debug => self.debug(request).await,
-            Route::Insight | Route::Overview | Route::Links | Route::Report | Route::Console(_) => {
-                self.member.respond_as_keelson(route, request, grant).await
-            }
+            Route::Insight
+            | Route::Overview
+            | Route::Links
+            | Route::Leases
+            | Route::Report
+            | Route::LeaseReports
+            | Route::Console(_) => self.member.respond_as_keelson(route, request, grant).await,
             // The port's router serves these routes itself, so their requests arrive here only if the routes
             // are disabled.
             Route::Gateway | Route::Members => not_found(),

@@ -16,7 +16,7 @@ mod charts;
 mod disks;
 mod events;
 mod findings;
-
+pub(crate) mod leases;
 mod members;
 pub(crate) mod metrics;
 mod peer_tls;

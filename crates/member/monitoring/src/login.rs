@@ -53,8 +53,8 @@ pub(crate) async fn identify(
     request: &Parts,
 ) -> Result<(Login, Principal), LoginError> {
     let Some(header) = request.headers.get(AUTHORIZATION) else {
-        let is_for_tools =
-            port == Port::Client && matches!(route, Route::Insight | Route::Overview | Route::Links);
+        let is_for_tools = port == Port::Client
+            && matches!(route, Route::Insight | Route::Overview | Route::Links | Route::Leases);
         let name = certificate_user(access, request).filter(|_| is_for_tools);
         return with_login(
             access,

@@ -125,21 +125,28 @@ impl Policy {
             | (Route::Members, Port::Peer) => Decision::Serve,
             (Route::Metrics, Port::Client | Port::Metrics) if self.public_prefix_metrics => Decision::Serve,
             (Route::Metrics, Port::Client | Port::Metrics) | (Route::Insight, Port::Metrics) => figures,
-            (Route::Insight | Route::Overview | Route::Links, Port::Client) => all_or_nothing(details),
+            (Route::Insight | Route::Overview | Route::Links | Route::Leases, Port::Client) => {
+                all_or_nothing(details)
+            }
             // As in etcd, the debug routes need no login.
             (Route::Debug, Port::Client) => all_or_nothing(client),
             (Route::Console(route), Port::Metrics) if self.console => match route {
                 ConsoleRoute::Page => Decision::Serve,
                 ConsoleRoute::State => figures,
                 ConsoleRoute::Login => all_or_nothing(client),
+                ConsoleRoute::Leases => all_or_nothing(details),
                 ConsoleRoute::Keys(_) => all_or_nothing(client.and(match caller.login {
                     Login::NoUsers => Err(Denial::NeedsUsers),
                     Login::Anonymous => Err(Denial::NeedsLogin),
                     Login::User | Login::Root => Ok(()),
                 })),
             },
-            (Route::Report, Port::Peer) if caller.has_tls && self.peers_need_certificates => Decision::Serve,
-            (Route::Report, Port::Peer) => figures,
+            (Route::Report | Route::LeaseReports, Port::Peer)
+                if caller.has_tls && self.peers_need_certificates =>
+            {
+                Decision::Serve
+            }
+            (Route::Report | Route::LeaseReports, Port::Peer) => figures,
             _ => Decision::NotFound,
         }
     }

@@ -15,6 +15,8 @@ use cluster::versions::{DOWNGRADE_ENABLED, OLDEST_PATH};
 
 /// The path of [`Route::Report`] on the peer port.
 pub(crate) const REPORT_PATH: &str = "/keelson/report";
+/// The path of [`Route::LeaseReports`] on the peer port.
+pub(crate) const LEASE_REPORTS_PATH: &str = "/keelson/report/leases";
 
 /// The handler of a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,11 +34,15 @@ pub enum Route {
     Overview,
     /// The result of new connections to the other members, for `etcdctl member ok-to-stop`.
     Links,
+    /// Who has renewed some leases through this member, for `etcdctl lease list --long`.
+    Leases,
     /// The client API as JSON. Like gRPC calls, its requests are authorized by their handlers.
     Gateway,
     Console(ConsoleRoute),
     /// The state of this member, for the console of another member.
     Report,
+    /// The same as [`Route::Leases`], for the console of another member.
+    LeaseReports,
     /// Raft, and the requests of `PeerEndpoints` in crate `server`.
     Members,
 }
@@ -47,6 +53,7 @@ pub enum ConsoleRoute {
     Page,
     State,
     Login,
+    Leases,
     Keys(KeysRoute),
 }
 
@@ -72,18 +79,21 @@ pub const ROUTES: &[(&str, Route)] = &[
     ("/keelson/insight", Route::Insight),
     ("/keelson/overview", Route::Overview),
     (doctor::LINKS_PATH, Route::Links),
+    ("/keelson/leases", Route::Leases),
     ("/v3/*", Route::Gateway),
     ("/v3beta/*", Route::Gateway),
     ("/", Route::Console(ConsoleRoute::Page)),
     ("/console", Route::Console(ConsoleRoute::Page)),
     ("/console/state", Route::Console(ConsoleRoute::State)),
     ("/console/login", Route::Console(ConsoleRoute::Login)),
+    ("/console/leases", Route::Console(ConsoleRoute::Leases)),
     ("/console/keys", keys(KeysRoute::List)),
     ("/console/key", keys(KeysRoute::Value)),
     ("/console/history", keys(KeysRoute::History)),
     ("/console/changes", keys(KeysRoute::Changes)),
     ("/console/*", Route::Console(ConsoleRoute::Page)),
     (REPORT_PATH, Route::Report),
+    (LEASE_REPORTS_PATH, Route::LeaseReports),
     ("/raft", Route::Members),
     ("/raft/*", Route::Members),
     ("/keelson/changes", Route::Members),

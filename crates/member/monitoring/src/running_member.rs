@@ -122,6 +122,9 @@ impl MemberStatus for RunningMember {
             Route::Insight => json(&insight::InsightReport::of(&self.console.insight, shows_details)),
             Route::Overview => console::state::respond(&self.console, request, grant.hidden).await,
             Route::Links => json(&self.console.insight.links.report(&self.replica).await),
+            Route::Leases | Route::LeaseReports => {
+                insight::leases::respond(&self.replica, request, shows_details)
+            }
             Route::Report => {
                 json(&insight::with_details(insight::member_report(&self.console.insight), shows_details))
             }

@@ -8,10 +8,11 @@
 //! | path | response |
 //! |---|---|
 //! | `state?since=` | the overview, with the points of the charts after that time |
-//! | `keys?prefix=&search=&after=` | a [`Page`] of directories and keys |
+//! | `keys?prefix=&search=&in=&after=` | a [`Page`] of directories and keys. With `in=values`, the search reads values instead of names |
 //! | `key?key=&revision=` | a [`Value`], now or at a revision. PUT and DELETE change it: see [`guarded_write`] |
 //! | `history?key=` | the [`Version`]s of a key since it was created or the last compaction |
 //! | `changes?prefix=&since=` | the [`Changes`] after a revision |
+//! | `leases?after=` | a [`LeasePage`] |
 //!
 //! `etcdctl console` serves additional paths, for the history of changes and for undo.
 //!
@@ -19,10 +20,12 @@
 
 mod files;
 mod keys;
+mod leases;
 mod listing;
 mod query;
 
 pub use files::{JAVASCRIPT, add_security_headers, file};
 pub use keys::{Changes, VERSIONS_MAX, Value, Version, Written, guarded_write};
+pub use leases::{LEASES_MAX, LeasePage, LeaseRow};
 pub use listing::{Listing, Page, ranges_under};
 pub use query::{Query, base64};

@@ -1,9 +1,10 @@
-//! Lists the keys and directories directly under a prefix, or searches all keys under it. This module does no
-//! I/O: the caller reads the keys and passes them in.
+//! Lists the keys and directories directly under a prefix, or searches the names or the values of all keys
+//! under it. This module does no I/O: the caller reads the keys and passes them in.
 
 use std::ops::Bound;
 
 use bytes::Bytes;
+use memchr::memmem::Finder;
 use serde::Serialize;
 use types::{ErrorKind, KeyRange};
 
@@ -13,6 +14,8 @@ use crate::{Query, base64};
 const ENTRIES_MAX: usize = 200;
 /// The maximum number of keys that a search examines for one page. The next page continues after them.
 const SEARCHED_KEYS_MAX: usize = 100_000;
+/// A search ends its page when it has examined this many bytes.
+const SEARCHED_BYTES_MAX: usize = 16 << 20;
 
 /// A row of the listing: a key, or a directory that stands for all keys under it.
 #[derive(Debug, PartialEq, Serialize)]
@@ -29,6 +32,8 @@ pub struct Page {
     next: Option<String>,
     /// The number of keys under the prefix that the user may read.
     count: i64,
+    /// The number of keys that a search has examined for this page.
+    searched: usize,
     revision: i64,
 }
 
@@ -36,12 +41,14 @@ pub struct Page {
 /// first keys of the range that `wanted` returns, and passes them to [`add`](Self::add).
 pub struct Listing {
     prefix: Vec<u8>,
-    /// The substring to search for in keys, ignoring case. Empty when listing a directory.
-    search: Vec<u8>,
+    /// Finds the text to search for, in lower case. The text is empty when listing a directory.
+    search: Finder<'static>,
+    is_in_values: bool,
     ranges: Vec<KeyRange>,
     /// The cursor: all keys before it have been handled.
     from: Vec<u8>,
     searched_keys: usize,
+    searched_bytes: usize,
     entries: Vec<Entry>,
     is_full: bool,
 }
@@ -51,11 +58,13 @@ impl Listing {
     pub fn new(query: &Query, readable: &[KeyRange]) -> Result<Self, ErrorKind> {
         let prefix = query.bytes("prefix")?;
         Ok(Listing {
-            search: query.bytes("search")?,
+            search: Finder::new(&query.bytes("search")?.to_ascii_lowercase()).into_owned(),
+            is_in_values: query.text("in") == "values",
             ranges: ranges_under(&prefix, readable),
             from: query.bytes("after")?,
             prefix,
             searched_keys: 0,
+            searched_bytes: 0,
             entries: Vec::new(),
             is_full: false,
         })
@@ -70,7 +79,12 @@ impl Listing {
     /// Whether the listing is a search, which must examine every key. A directory listing skips each
     /// subdirectory after its first key, so it gains less from large reads.
     pub fn is_search(&self) -> bool {
-        !self.search.is_empty()
+        !self.search.needle().is_empty()
+    }
+
+    /// Whether [`add`](Self::add) needs the values of the keys.
+    pub fn needs_values(&self) -> bool {
+        self.is_search() && self.is_in_values
     }
 
     pub fn wanted(&self) -> Option<KeyRange> {
@@ -79,9 +93,9 @@ impl Listing {
         (!self.is_full).then(|| span(start, end_of(range)))
     }
 
-    /// Adds the first keys, in order, of the range that `wanted` returned. Passing no keys means that the
-    /// range is empty.
-    pub fn add<'a>(&mut self, keys: impl IntoIterator<Item = &'a [u8]>) {
+    /// Adds the first keys and values, in order, of the range that `wanted` returned. Passing no keys means
+    /// that the range is empty.
+    pub fn add<'a>(&mut self, keys: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) {
         let mut keys = keys.into_iter().peekable();
         if keys.peek().is_none() {
             match self.wanted().as_ref().and_then(end_of) {
@@ -89,25 +103,29 @@ impl Listing {
                 None => self.ranges.clear(),
             }
         }
-        for key in keys {
+        for (key, value) in keys {
             if key < &self.from[..] {
                 continue;
             }
-            self.is_full = self.entries.len() == ENTRIES_MAX || self.searched_keys == SEARCHED_KEYS_MAX;
+            self.is_full = self.entries.len() == ENTRIES_MAX
+                || self.searched_keys == SEARCHED_KEYS_MAX
+                || self.searched_bytes >= SEARCHED_BYTES_MAX;
             match self.is_full {
                 true => return,
-                false if self.is_search() => self.add_if_found(key),
+                false if self.is_search() => {
+                    self.add_if_found(key, if self.is_in_values { value } else { key })
+                }
                 false => self.add_entry(key),
             }
         }
     }
 
-    fn add_if_found(&mut self, key: &[u8]) {
-        let mut parts = key.windows(self.search.len());
-        if parts.any(|part| part.eq_ignore_ascii_case(&self.search)) {
+    fn add_if_found(&mut self, key: &[u8], text: &[u8]) {
+        if self.search.find(&text.to_ascii_lowercase()).is_some() {
             self.entries.push(Entry { name: base64(key), is_directory: false });
         }
         self.searched_keys += 1;
+        self.searched_bytes += text.len();
         self.from = [key, &[0]].concat();
     }
 
@@ -126,7 +144,13 @@ impl Listing {
     }
 
     pub fn into_page(self, count: i64, revision: i64) -> Page {
-        Page { next: self.is_full.then(|| base64(&self.from)), entries: self.entries, count, revision }
+        Page {
+            next: self.is_full.then(|| base64(&self.from)),
+            entries: self.entries,
+            count,
+            searched: self.searched_keys,
+            revision,
+        }
     }
 }
 
@@ -202,7 +226,7 @@ mod tests {
             let mut listing = Listing::new(&Query::of(&uri), readable).unwrap();
             while let Some(wanted) = listing.wanted() {
                 let keys = keys.iter().map(|key| key.as_bytes());
-                listing.add(keys.filter(|key| wanted.contains(key)).take(batch));
+                listing.add(keys.filter(|key| wanted.contains(key)).take(batch).map(|key| (key, &[][..])));
             }
             let page = listing.into_page(0, 0);
             let name = |entry: &Entry| String::from_utf8(STANDARD.decode(&entry.name).unwrap()).unwrap();
@@ -244,5 +268,21 @@ mod tests {
         let lengths = |pages: Vec<Vec<String>>| Vec::from_iter(pages.iter().map(Vec::len));
         assert_eq!(lengths(search(&keys[..401], "k/", "")), [200, 200, 1]);
         assert_eq!(lengths(search(&keys[..400], "k/", "k")), [200, 200]);
+    }
+
+    #[test]
+    fn search_in_values_ignores_names_and_reads_a_bounded_amount_for_a_page() {
+        let large = vec![b'x'; SEARCHED_BYTES_MAX];
+        let pairs: [(&[u8], &[u8]); 4] =
+            [(b"a", br#"{"role":"Primary"}"#), (b"primary", b"{}"), (b"q", &large), (b"r", b"primary")];
+        let uri = format!("/?in=values&search={}", base64(b"priMARY")).parse().unwrap();
+        let mut listing = Listing::new(&Query::of(&uri), &[KeyRange::All]).unwrap();
+        assert!(listing.needs_values());
+
+        listing.add(pairs);
+        assert_eq!(listing.wanted(), None);
+        let page = listing.into_page(4, 1);
+        assert_eq!(page.entries, [Entry { name: base64(b"a"), is_directory: false }]);
+        assert_eq!((page.searched, page.next), (3, Some(base64(b"q\0"))));
     }
 }

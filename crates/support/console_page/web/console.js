@@ -5,6 +5,7 @@ import { byId, element } from "./elements.js";
 import { OFFSET, ZONE, clock, encode, toBase64 } from "./format.js";
 import { HistoryView } from "./history.js";
 import { KeyBrowser } from "./keys.js";
+import { hideLeases, showLeases } from "./leases.js";
 import { showOverview } from "./overview.js";
 import { etcdctl } from "./session.js";
 import { setTexts, texts } from "./texts.js";
@@ -30,6 +31,8 @@ const remembered = (name) => {
 let login = null;
 // The `KeyBrowser` of that user.
 let keys = null;
+// `{user, keys}` of a login that has expired while its editor had a draft. It continues when that user logs in again.
+let interrupted = null;
 
 // Problems
 
@@ -97,8 +100,11 @@ async function requestAs({ authorization }, path, query, options = {}) {
 }
 
 /** Asks whether to change something. The question has to be answered first. `action` is the text of the button. */
-function confirmChange(question, action) {
+async function confirmChange(question, action, details = []) {
   const dialog = byId("confirm-dialog");
+  // The back button works during a question, and one click must not answer two.
+  if (dialog.open) return false;
+  byId("confirm-details").replaceChildren(...details);
   byId("confirm-action").textContent = action;
   byId("confirm-question").textContent = question;
   dialog.returnValue = "";
@@ -108,7 +114,7 @@ function confirmChange(question, action) {
   });
 }
 
-const VIEWS = ["overview", "keys", "history"];
+const VIEWS = ["overview", "keys", "leases", "history"];
 const past = etcdctl && new HistoryView((path, query, options) => requestAs({}, path, { ...query, offset: OFFSET }, options));
 byId("history-note").hidden = Boolean(past);
 byId("history-form").hidden = !past;
@@ -124,11 +130,27 @@ function showView() {
   showKeys();
   if (shownView() === "keys") keys?.followAddress();
   if (shownView() === "history") past?.followAddress();
+  refreshLeases();
+}
+
+async function refreshLeases() {
+  if (shownView() !== "leases" || !state) return;
+  // etcdctl lists leases with its user's permissions. A member shows them with the other details.
+  const reason = !etcdctl && DETAILS[state.details];
+  if (reason) hideLeases(texts[reason]);
+  else await showLeases((...request) => requestAs(login ?? {}, ...request));
 }
 
 /** The member whose state etcdctl is asked for. */
 let wantedMember = textParameter("member");
-window.addEventListener("hashchange", () => {
+window.addEventListener("beforeunload", (event) => {
+  if (keys?.hasDraft() || interrupted) event.preventDefault();
+});
+window.addEventListener("hashchange", async ({ oldURL }) => {
+  if (keys && !await keys.closeEditor()) {
+    window.history.pushState(null, "", oldURL);
+    return;
+  }
   showView();
   if (!textParameter("member") || textParameter("member") === wantedMember) return;
   wantedMember = textParameter("member");
@@ -150,7 +172,7 @@ function showKeys() {
   byId("keys-browser").hidden = !login;
   byId("keys-note").hidden = Boolean(login);
   const reason = CLOSED[state?.details] ?? (state?.is_auth_enabled === false ? "keysNeedAuth" : "keysNeedLogin");
-  byId("keys-note").textContent = `${texts[reason]} ${texts.useEtcdctl}`;
+  byId("keys-note").textContent = interrupted ? texts.draftIsKept(interrupted.user.name) : `${texts[reason]} ${texts.useEtcdctl}`;
   keys?.allowWrites(etcdctl?.canWrite ?? Boolean(state?.can_write));
 }
 
@@ -192,6 +214,7 @@ async function refresh() {
     if (login !== user) return;
     if (failure.status === 401 && user) {
       // The token has expired.
+      interrupted = keys.hasDraft() ? { user, keys } : null;
       setLogin(null);
       await refresh();
       return;
@@ -209,6 +232,7 @@ async function keepRefreshing() {
   if (hasLeader()) {
     await replacePassword();
     if (shownView() === "keys") await keys?.refresh();
+    await refreshLeases();
   }
   clearTimeout(timer);
   timer = setTimeout(keepRefreshing, REFRESH_MS);
@@ -226,16 +250,24 @@ function setLogin(user) {
   byId("keys-browser").replaceChildren();
   byId("confirm-dialog").close();
   byId("confirm-question").textContent = "";
+  byId("confirm-details").replaceChildren();
   byId("login-form").reset();
-  if (user) {
+  hideLeases();
+  if (user && user.name === interrupted?.user.name) {
+    // The view's requests use the earlier object.
+    login = Object.assign(interrupted.user, user);
+    keys = interrupted.keys;
+    keys.attach();
+  } else if (user) {
     keys = new KeyBrowser(byId("keys-browser"), (...request) => requestAs(user, ...request), confirmChange);
     if (shownView() === "keys") keys.followAddress();
   } else {
     const members = state.members.map((member) => (
-      { ...member, client_urls: [], peer_urls: [], report: member.report && { ...member.report, console_url: null } }
+      { ...member, client_urls: [], peer_urls: [], report: member.report && { ...member.report, console_url: null, expired_leases: [] } }
     ));
     state = { ...state, members, details: "needs_login", findings: [], prefixes: [], callers: [], slow: [] };
   }
+  if (user) interrupted = null;
   show();
 }
 
@@ -256,11 +288,12 @@ async function replacePassword() {
   const user = login;
   if (!user?.authorization.startsWith("Basic ")) return;
   const authorization = await authenticate(user.authorization).catch(() => null);
-  if (authorization && login === user) setLogin({ ...user, authorization });
+  if (authorization) user.authorization = authorization;
 }
 
-byId("login").addEventListener("click", () => {
+byId("login").addEventListener("click", async () => {
   if (login) {
+    if (keys.hasDraft() && !await keys.closeEditor()) return;
     setLogin(null);
     // The URL may name a key.
     location.replace(`#${shownView()}`);
@@ -311,6 +344,7 @@ byId("language").addEventListener("click", () => {
   remember("language", language);
   setLanguage(language);
   if (shownView() === "history") past?.load();
+  refreshLeases();
 });
 byId("theme").addEventListener("click", () => {
   const theme = document.documentElement.dataset.theme === "dark" ? "light" : "dark";

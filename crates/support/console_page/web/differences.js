@@ -2,10 +2,12 @@
 
 import { button, code, element, muted } from "./elements.js";
 import { encode, nameText, toBase64, toBytes } from "./format.js";
+import { indented, isJson } from "./json-text.js";
+import { changedLines } from "./sequences.js";
 import { texts } from "./texts.js";
 
 const LEVELS = { added: "good", changed: "warn", deleted: "bad", create: "good", update: "warn", delete: "bad" };
-const LINE_CLASSES = { "+": "good", "-": "bad", "@": "muted", "\\": "muted" };
+const LINE_CLASSES = { "+": "good", "-": "bad", "@": "muted", "\\": "muted", "…": "muted" };
 
 /** A selection is `{kind, text}`, where the latter is bytes. */
 export const selectionQuery = ({ kind, text }) => ({ kind, text: toBase64(text) });
@@ -26,6 +28,15 @@ export function diffLines({ kind, lines, more_lines: more, is_masked: isMasked }
   const shown = element("div", {}, element("pre", { className: "diff", tabIndex: 0 }, ...rows, more ? muted(texts.moreLines(more)) : ""));
   if (isMasked) shown.append(button(texts.showSecret, () => shown.replaceWith(difference(reveal, "shown")), "offer"));
   return shown;
+}
+
+/** Shows the lines in which two texts differ. JSON is compared indented, unless only its white space differs. */
+export function valueDifference(before, after) {
+  if (before === after) return element("p", { className: "muted" }, texts.sameValue);
+  const both = isJson(before) && isJson(after) ? [indented(before), indented(after)] : [];
+  const found = both[0] === both[1] ? changedLines(before, after) : changedLines(...both);
+  const visible = (line) => line.split("\t").map((part) => nameText(encode(part))).join("\t");
+  return diffLines({ ...found, lines: found.lines.map(visible) });
 }
 
 export function failureNote(failure) {

@@ -1,4 +1,4 @@
-// The list of directories and keys with a prefix, or of the keys below it that contain a text.
+// The list of directories and keys with a prefix, or of the keys below it whose names or values contain a text.
 
 import { button, element, focusable, moveInList, muted, replaceKeepingFocus } from "./elements.js";
 import { encode, nameText, toBase64, toBytes } from "./format.js";
@@ -8,7 +8,7 @@ import { texts } from "./texts.js";
 const PAGE_ENTRIES = 200;
 
 export class KeyList {
-  /** `on` has the functions `open(name, isDirectory)`, `up()` and `more()`. */
+  /** `on` has the functions `open(name, isDirectory)`, `up()`, `more()` and `switchSearch()`. */
   constructor(request, on) {
     Object.assign(this, { request, on, prefix: new Uint8Array(), search: "", entries: [], next: null, count: null, loads: 0 });
     this.summary = element("p", { className: "muted count" });
@@ -18,12 +18,14 @@ export class KeyList {
     this.list.addEventListener("focusin", (event) => this.makeTabStop(event.target));
     this.more = button("", on.more);
     this.more.hidden = true;
-    this.root = element("div", {}, this.summary, this.list, this.more);
+    this.otherSearch = button("", on.switchSearch, "offer");
+    this.otherSearch.hidden = true;
+    this.root = element("div", {}, this.summary, this.list, this.more, this.otherSearch);
   }
 
   /** Shows other keys. Returns their revision, or nothing if a later call has taken over. */
-  open(prefix, search) {
-    this.wanted = { prefix, search };
+  open(prefix, search, isInValues) {
+    this.wanted = { prefix, search, isInValues };
     return this.load([], "", PAGE_ENTRIES);
   }
 
@@ -38,21 +40,25 @@ export class KeyList {
 
   async load(known, after, least) {
     const turn = (this.loads += 1);
-    const { prefix, search } = this.wanted;
+    const { prefix, search, isInValues } = this.wanted;
+    const query = { prefix: toBase64(prefix), search: toBase64(encode(search)), in: isInValues ? "values" : "names" };
+    let searched = 0;
     let entries = known;
     let page = { next: after };
     this.isLoading = true;
     try {
       // A search may find nothing on a page, and more on the next.
       while (page.next !== null && entries.length < least) {
-        page = await this.request("keys", { prefix: toBase64(prefix), search: toBase64(encode(search)), after: page.next });
+        page = await this.request("keys", { ...query, after: page.next });
         if (turn !== this.loads) return null;
         entries = [...entries, ...page.entries];
+        searched += page.searched;
+        if (isInValues) this.summary.textContent = texts.searchingValues(searched);
       }
     } finally {
       if (turn === this.loads) this.isLoading = false;
     }
-    Object.assign(this, { prefix, search, entries, next: page.next, count: page.count });
+    Object.assign(this, { prefix, search, isInValues, entries, next: page.next, count: page.count });
     this.show();
     return page.revision;
   }
@@ -85,16 +91,20 @@ export class KeyList {
       entry.tabIndex = -1;
       return element("li", {}, focusable(`${isDirectory ? "directory" : "key"} ${base64}`, entry));
     });
+    const place = this.isInValues ? "values" : "names";
     const position = this.buttons().indexOf(document.activeElement);
-    const none = element("li", { className: "muted" }, this.search ? texts.noMatches : texts.noKeys);
+    const none = element("li", { className: "muted" }, this.search ? texts.noMatches[place] : texts.noKeys);
     replaceKeepingFocus(this.list, ...(items.length ? items : [none]));
     // The entry that had the focus is deleted.
     if (position >= 0 && !this.list.contains(document.activeElement)) this.buttons()[Math.min(position, items.length - 1)]?.focus();
     this.mark(this.marked && toBytes(this.marked));
     this.makeTabStop(this.list.querySelector(":focus") ?? this.list.querySelector("[aria-current]") ?? this.buttons()[0]);
-    this.summary.textContent = this.search ? texts.matches(items.length, Boolean(this.next), this.count) : texts.keyCount(this.count);
+    this.summary.textContent = this.search
+      ? `${texts.matches(items.length, Boolean(this.next), this.count)} · ${texts.searched[place]}` : texts.keyCount(this.count);
     this.more.textContent = texts.more;
     this.more.hidden = !this.next;
+    this.otherSearch.textContent = this.isInValues ? texts.searchNames : texts.searchValues;
+    this.otherSearch.hidden = !this.search;
   }
 
   buttons() {

@@ -3,12 +3,14 @@
 import { link } from "./address.js";
 import { Chart } from "./charts.js";
 import { button, byId, code, element, focusable, muted, replaceKeepingFocus } from "./elements.js";
-import { bytes, clock, latency, moment, number, period, rate } from "./format.js";
+import { bytes, clock, encode, latency, moment, nameText, number, period, rate } from "./format.js";
+import { leaseTime, renewerText } from "./leases.js";
 import { etcdctl } from "./session.js";
 import { texts } from "./texts.js";
 
 let state = null;
 let sorting = { column: "size", descending: true };
+let arePrefixesFolded = true;
 
 // Tables
 
@@ -123,12 +125,23 @@ const EVENT_LEVELS = {
   elected: "warn", added: "warn", replaced: "warn", removed: "warn", promoted: "warn",
 };
 
+function describeExpiry(expiry) {
+  const text = texts[expiry.leases > 1 ? "leasesExpired" : "leaseExpired"]({
+    ...expiry, directory: nameText(encode(expiry.directory)), ttl: leaseTime(expiry.ttl_secs), silence: leaseTime(expiry.silent_secs),
+    renewer: expiry.renewer && renewerText(expiry.renewer),
+  });
+  return { time: expiry.time, level: "warn", text };
+}
+
 /** The events as `{time, level, text}`, without kinds that only later releases know. */
 function describeEvents() {
-  return (state.events ?? []).filter(({ kind }) => kind in texts.events).map((event) => ({
+  const own = (state.events ?? []).filter(({ kind }) => kind in texts.events).map((event) => ({
     time: event.time, level: EVENT_LEVELS[event.kind] ?? "note",
     text: texts.events[event.kind]({ ...event, period: period(event.down_secs ?? 0) }),
   }));
+  // Only the member that led at the time knows an expiry.
+  const expiries = state.members.flatMap((member) => member.report?.expired_leases ?? []);
+  return [...own, ...expiries.map(describeExpiry)].sort((a, b) => a.time - b.time);
 }
 
 function showEvents(events) {
@@ -174,6 +187,21 @@ function showQuotas() {
   table("quotas", [["prefix"], ["size", "number"], ["newKeys", "number"]], rows);
 }
 
+/** The folded table has this many rows in its order, and the busiest prefixes besides. */
+const PREFIX_ROWS = 10;
+const BUSY_PREFIX_ROWS = 5;
+
+function foldPrefixes(usages) {
+  const load = (usage) => usage.writes_per_sec + usage.reads_per_sec;
+  const busiest = usages.filter(load).sort((a, b) => load(b) - load(a)).slice(0, BUSY_PREFIX_ROWS);
+  return usages.filter((usage, at) => at < PREFIX_ROWS || busiest.includes(usage));
+}
+
+byId("fold-prefixes").addEventListener("click", () => {
+  arePrefixesFolded = !arePrefixesFolded;
+  showPrefixes();
+});
+
 function showPrefixes() {
   const values = {
     prefix: (usage) => usage.prefix, keys: (usage) => usage.keys, size: (usage) => usage.bytes,
@@ -185,8 +213,11 @@ function showPrefixes() {
   const usages = [...(state.prefixes ?? [])];
   usages.sort((a, b) => direction * (value(a) < value(b) ? -1 : value(a) > value(b) ? 1 : 0));
   const largest = Math.max(1, ...usages.map((usage) => usage.bytes));
-  const rows = usages.map((usage) => {
-    const name = usage.prefix ? code(usage.prefix) : muted(texts.noDirectory);
+  const folded = foldPrefixes(usages);
+  byId("fold-prefixes").hidden = folded.length === usages.length;
+  byId("fold-prefixes").textContent = arePrefixesFolded ? texts.allPrefixes(usages.length) : texts.fewerPrefixes;
+  const rows = (arePrefixesFolded ? folded : usages).map((usage) => {
+    const name = usage.prefix ? code(usage.prefix) : muted(texts.otherKeys);
     const growth = usage.growth_bytes_per_hour;
     return element(
       "tr", {}, element("td", { className: "name" }, name, meter(usage.bytes / largest)),

@@ -1,5 +1,7 @@
 // All texts of the page.
 
+import { etcdctl } from "./session.js";
+
 const digits = (count) => count.toLocaleString("en");
 const counted = (count, one, several = `${one}s`) => `${digits(count)} ${count === 1 ? one : several}`;
 
@@ -30,6 +32,19 @@ const TEXTS = {
       alarm_cleared: ({ member, alarm }) => `Alarm ${alarm} was cleared for ${member}`,
       compacted: ({ revision }) => `The history before revision ${revision} was compacted`,
     },
+    leaseExpired({ id, ttl, silence, was_renewed: wasRenewed, renewer, keys, directory }) {
+      const cause = wasRenewed ? `its last renewal${renewer ? ` by ${renewer}` : ""}` : "an election, with no renewal since";
+      return `${id ? `Lease ${id}` : "A lease"} (TTL ${ttl}) expired ${silence} after ${cause}. ${this.keysLost(keys, directory)}`;
+    },
+    leasesExpired({ leases, keys, directory }) {
+      return `${digits(leases)} more leases expired because their renewals stopped. ${this.keysLost(keys, directory)}`;
+    },
+    keysLost: (keys, directory) => `That deleted ${counted(keys, "key")}${directory ? ` in ${directory}` : "."}`,
+    leasesTitle: "Leases", leaseId: "Lease", timeLeft: "Time left", lastRenewal: "Last renewal", unknownRenewer: "client unknown",
+    leaseCount: (count) => counted(count, "lease"), firstPage: "First page", nextPage: "Next page",
+    seconds: (secs) => `${digits(secs)} s`, ofTtl: (ttl) => `of ${ttl}`, ago: (time) => `${time} ago`,
+    silentMembers: (names) => `Clients that renew through ${names.join(", ")} are not shown. That needs Keelson 0.8.0 on a member that responds, and ${
+      etcdctl ? "the role root" : "etcdctl console or certificates between the members"}.`,
     archive: "Archive", archiveFrom: "Restores from", archiveTo: "Up to", lastCheck: "Last check", unknownTime: "time unknown",
     checkPassed: "Passed", checkFailed: "Failed", notChecked: "None yet", revision: (revision) => `revision ${revision}`,
     downSince: (time) => `since ${time}`, ofQuota: (percent, quota) => `${percent} % of ${quota}`,
@@ -42,7 +57,7 @@ const TEXTS = {
     thisMember: "this member", entries: (count) => counted(count, "entry", "entries"),
     prefixQuotas: "Prefixes nearest to their quotas", newKeys: "New keys", keysAccepted: "accepted", keysRefused: "refused",
     prefix: "Prefix", keys: "Keys", size: "Size", growth: "Growth, last hour", writes: "Writes/s", reads: "Reads/s",
-    watchers: "Watchers", noDirectory: "(keys without a directory)",
+    watchers: "Watchers", otherKeys: "(other keys)", allPrefixes: (count) => `Show all ${count} prefixes`, fewerPrefixes: "Show fewer",
     method: "Method", perSec: "Per second", median: "Median", p99: "p99", errors: "Errors/s",
     address: "Address", traffic: "Traffic", certificate: (name) => `certificate ${name}`, anonymous: "–",
     time: "Time", key: "Key", took: "Took", local: "local socket",
@@ -60,11 +75,15 @@ const TEXTS = {
     notServing: "This member cannot serve requests",
     notServingCause: "It does not reach the leader, or it is overloaded.",
     overview: "Overview", keysTitle: "Keys", path: "Path", top: "All keys", more: "More", noKeys: "There is no key that you may read.",
-    search: "Search, or type a name and press Enter", noMatches: "No key contains this text.", keyItself: "(key)",
+    search: "Search, or type a name and press Enter", keyItself: "(key)",
+    noMatches: { names: "No name contains this text.", values: "No value contains this text." },
+    searched: { names: "names were searched", values: "values were searched" },
+    searchValues: "Search the values instead", searchNames: "Search the names instead",
+    searchingValues: (count) => `Searching… ${counted(count, "value")} read`,
     keyCount: (count) => counted(count, "key"),
     matches: (found, hasMore, count) => `${hasMore ? "At least " : ""}${digits(found)} of ${counted(count, "key")}`,
     keyboard: "Keyboard: / searches, ↑ and ↓ move, → or Enter opens, ← goes up.",
-    selectKey: "Select a key to see its value.", changes: "Changes here", noChanges: "None since you opened this page.",
+    selectKey: "Select a key to see its value.", changes: "Changes here", noChanges: "None since you opened this directory.",
     partialChanges: "Not all changes are listed: there were too many at once, or they are compacted.",
     written: "written", deleted: "deleted", history: "Version", lease: "lease",
     versionOf: (version, revision) => `version ${version}, revision ${revision}`,
@@ -75,8 +94,13 @@ const TEXTS = {
     askCreate: (key) => `Create ${key}? Programs that watch it read it at once.`,
     exists: "Not written: this key exists already. Open it to change it.",
     changedMeanwhile: "Not written: the key has changed since you opened it. Open it again.",
+    draftIsOutdated: "Not written: the key has changed since you opened it. Your text is still in the editor. Copy what you need, and open the key again.",
+    draftIsKept: (user) => `Your login has expired. Log in as ${user} again to continue with your unsaved text.`,
+    askDiscard: "Discard what you have typed? It is not saved.", discard: "Discard", writeAnyway: "Write it anyway",
+    invalidJson: (reason) => `This is not valid JSON: ${reason}`,
+    onlyIndented: "Indented only for editing. The value keeps its own spacing; to change that, edit it as Text.",
     mixedLineEnds: "This value cannot be edited here: its lines have different ends (CR, LF, CRLF), which the editor would not keep.",
-    formats: { yaml: "YAML", text: "Text", json: "JSON", hex: "Hex" },
+    formats: { yaml: "YAML", text: "Text", json: "JSON", hex: "Hex", changes: "Changes" },
     historyTitle: "History", selectBy: "Select by", name: "Name", since: "From", until: "To", now: "now", justNow: "just now", close: "Close",
     historyNeedsEtcdctl: "The command etcdctl console shows changes over time, with differences and undo.",
     selections: { prefix: "Prefix", pattern: "Pattern", key: "Key", namespace: "Kubernetes namespace" },
@@ -170,6 +194,19 @@ const TEXTS = {
       alarm_cleared: ({ member, alarm }) => `${member} 的 ${alarm} 警報已解除`,
       compacted: ({ revision }) => `已壓縮修訂 ${revision} 之前的歷史`,
     },
+    leaseExpired({ id, ttl, silence, was_renewed: wasRenewed, renewer, keys, directory }) {
+      const cause = wasRenewed ? `距${renewer ? ` ${renewer} ` : ""}上次續約 ${silence}` : `選舉後 ${silence}內沒有續約`;
+      return `${id ? `租約 ${id}` : "一個租約"}（TTL ${ttl}）已到期，${cause}。${this.keysLost(keys, directory)}`;
+    },
+    leasesExpired({ leases, keys, directory }) {
+      return `另有 ${digits(leases)} 個租約因停止續約而到期。${this.keysLost(keys, directory)}`;
+    },
+    keysLost: (keys, directory) => `因此刪除了${directory ? ` ${directory} 中的` : ""} ${digits(keys)} 個鍵。`,
+    leasesTitle: "租約", leaseId: "租約", timeLeft: "剩餘時間", lastRenewal: "上次續約", unknownRenewer: "用戶端不明",
+    leaseCount: (count) => `${digits(count)} 個租約`, firstPage: "第一頁", nextPage: "下一頁",
+    seconds: (secs) => `${digits(secs)} 秒`, ofTtl: (ttl) => `共 ${ttl}`, ago: (time) => `${time}前`,
+    silentMembers: (names) => `未顯示透過 ${names.join("、")} 續約的用戶端。成員必須執行 Keelson 0.8.0 且有回應，並且需要${
+      etcdctl ? " root 角色" : "使用 etcdctl console，或在成員之間使用憑證"}。`,
     archive: "封存", archiveFrom: "最早可還原到", archiveTo: "最晚可還原到", lastCheck: "上次檢查", unknownTime: "時間不明",
     checkPassed: "通過", checkFailed: "失敗", notChecked: "尚未檢查", revision: (revision) => `修訂 ${revision}`,
     downSince: (time) => `自 ${time} 起`, ofQuota: (percent, quota) => `配額 ${quota} 的 ${percent}%`,
@@ -182,7 +219,7 @@ const TEXTS = {
     thisMember: "此成員", entries: (count) => `${digits(count)} 筆`,
     prefixQuotas: "最接近配額的前綴", newKeys: "新鍵", keysAccepted: "接受", keysRefused: "拒絕",
     prefix: "前綴", keys: "鍵", size: "大小", growth: "一小時內的增長", writes: "寫入/秒", reads: "讀取/秒",
-    watchers: "監看者", noDirectory: "（沒有目錄的鍵）",
+    watchers: "監看者", otherKeys: "（其他鍵）", allPrefixes: (count) => `顯示全部 ${count} 個前綴`, fewerPrefixes: "顯示較少",
     method: "方法", perSec: "每秒", median: "中位數", p99: "p99", errors: "錯誤/秒",
     address: "位址", traffic: "流量", certificate: (name) => `憑證 ${name}`, anonymous: "–",
     time: "時間", key: "鍵", took: "耗時", local: "本機通訊端",
@@ -200,11 +237,15 @@ const TEXTS = {
     notServing: "此成員無法處理請求",
     notServingCause: "它連不到領導者，或負載過高。",
     overview: "總覽", keysTitle: "鍵", path: "路徑", top: "所有鍵", more: "更多", noKeys: "沒有您可以讀取的鍵。",
-    search: "搜尋，或輸入名稱後按 Enter", noMatches: "沒有鍵包含這段文字。", keyItself: "（鍵）",
+    search: "搜尋，或輸入名稱後按 Enter", keyItself: "（鍵）",
+    noMatches: { names: "沒有名稱包含這段文字。", values: "沒有值包含這段文字。" },
+    searched: { names: "已搜尋名稱", values: "已搜尋值" },
+    searchValues: "改為搜尋值", searchNames: "改為搜尋名稱",
+    searchingValues: (count) => `搜尋中… 已讀取 ${digits(count)} 個值`,
     keyCount: (count) => `${digits(count)} 個鍵`,
     matches: (found, hasMore, count) => `${digits(count)} 個鍵中${hasMore ? "至少" : ""}有 ${digits(found)} 個符合`,
     keyboard: "鍵盤：/ 搜尋，↑ 與 ↓ 移動，→ 或 Enter 開啟，← 回上一層。",
-    selectKey: "選擇一個鍵以查看其值。", changes: "此處的變更", noChanges: "開啟此頁面後沒有變更。",
+    selectKey: "選擇一個鍵以查看其值。", changes: "此處的變更", noChanges: "開啟此目錄後沒有變更。",
     partialChanges: "並未列出所有變更：同時發生的變更太多，或已被壓縮。",
     written: "寫入", deleted: "刪除", history: "版本", lease: "租約",
     versionOf: (version, revision) => `第 ${version} 版，修訂 ${revision}`,
@@ -215,8 +256,13 @@ const TEXTS = {
     askCreate: (key) => `要建立 ${key} 嗎？監看它的程式會立即讀到。`,
     exists: "未寫入：此鍵已存在。請開啟它以進行變更。",
     changedMeanwhile: "未寫入：此鍵在您開啟後已變更。請重新開啟。",
+    draftIsOutdated: "未寫入：此鍵在您開啟後已變更。您的文字仍在編輯器中，請複製需要的部分，再重新開啟此鍵。",
+    draftIsKept: (user) => `登入已過期。請再以 ${user} 登入，以繼續編輯尚未儲存的文字。`,
+    askDiscard: "要捨棄您輸入的內容嗎？它尚未儲存。", discard: "捨棄", writeAnyway: "仍要寫入",
+    invalidJson: (reason) => `這不是有效的 JSON：${reason}`,
+    onlyIndented: "縮排只用於編輯。值會保留原有的空白；若要變更空白，請以「文字」格式編輯。",
     mixedLineEnds: "無法在此編輯這個值：各行的行尾不同（CR、LF、CRLF），編輯器無法保留。",
-    formats: { yaml: "YAML", text: "文字", json: "JSON", hex: "十六進位" },
+    formats: { yaml: "YAML", text: "文字", json: "JSON", hex: "十六進位", changes: "變更" },
     historyTitle: "歷史", selectBy: "選取方式", name: "名稱", since: "從", until: "到", now: "現在", justNow: "剛才", close: "關閉",
     historyNeedsEtcdctl: "指令 etcdctl console 會顯示歷次變更，並可比較差異與復原。",
     selections: { prefix: "前綴", pattern: "樣式", key: "鍵", namespace: "Kubernetes 命名空間" },

@@ -1,5 +1,7 @@
 // Finds out what a value is, and formats it as text, JSON or hexadecimal bytes. The server makes the YAML of Kubernetes' objects.
 
+import { indented } from "./json-text.js";
+
 /** Begins the values of Kubernetes, before a protobuf message with type and content. */
 const KUBERNETES = [0x6b, 0x38, 0x73, 0x00];
 /** More bytes than that are not shown in hexadecimal. */
@@ -21,28 +23,6 @@ export function exactText(bytes) {
 export function lineEnd(text) {
   const [first = "\n", other] = new Set(text.match(/\r\n|\r|\n/g));
   return other ? null : first;
-}
-
-/** Deeper levels of JSON are not indented further, so that the text does not grow with the square of their number. */
-const INDENT_LEVELS_MAX = 32;
-
-/** Indents valid JSON. Only white space changes: parsing would round numbers, and drop or reorder members. */
-function indented(json) {
-  let depth = 0;
-  const newLine = () => `\n${"  ".repeat(Math.min(depth, INDENT_LEVELS_MAX))}`;
-  return json.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
-    if (token === "{" || token === "[") {
-      depth += 1;
-      return token + newLine();
-    }
-    if (token === "}" || token === "]") {
-      depth -= 1;
-      return newLine() + token;
-    }
-    if (token === ",") return token + newLine();
-    if (token === ":") return ": ";
-    return token.startsWith('"') ? token : token.replace(/\s/g, "");
-  });
 }
 
 /** The fields of a protobuf message with bytes, by their numbers; the first of each. */

@@ -378,7 +378,11 @@ pub enum Lease {
         keys: bool,
     },
     /// Lists all leases
-    List,
+    List {
+        /// Include the time left, the keys, and the user and address of the last renewal.
+        #[arg(long, short)]
+        long: bool,
+    },
     /// Renews a lease until the command is stopped: keep-alive <lease>
     KeepAlive {
         #[arg(hide = true)]

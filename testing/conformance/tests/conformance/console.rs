@@ -3,11 +3,13 @@
 mod browsing;
 mod findings;
 mod history;
+mod leases;
 mod local;
 mod new_key;
 mod no_quorum;
 mod overview;
 mod pictures;
+mod small_json;
 mod stored_values;
 
 use std::net::SocketAddr;
@@ -54,6 +56,11 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("history_reads_times_in_the_zone_that_it_shows", history::time_zone),
         Trial::new("history_undoes_the_deletion_of_a_namespace", history::namespace),
         Trial::new("history_has_times_and_reads_the_archive", history::from_the_archive),
+        Trial::new("shows_who_holds_a_lease_and_its_expiry", leases::holder_and_expiry),
+        Trial::new("mass_expiry_of_leases_is_summed_up", leases::mass_expiry),
+        Trial::new("long_list_of_leases_works_with_etcd", leases::listed_by_etcd).with_etcd(),
+        Trial::new("shows_load_and_history_of_small_json", small_json::load_and_history),
+        Trial::new("searches_values_and_edits_json", small_json::search_and_editor),
         Trial::new("pictures", pictures::of_the_overview),
         Trial::new("pictures_of_history", pictures::of_the_history),
     ]
@@ -182,12 +189,12 @@ async fn permitted_keys(tools: &Tools) -> TrialResult {
     click(&browser, ".entries button", "config/").await?;
     click(&browser, ".entries button", "1").await?;
     browser.wait_for(&shows("permitted-value")).await?;
-    click(&browser, ".path button", "All keys").await?;
-    browser.wait_for(&shows("/app/")).await?;
-    assert!(!browser.text().await?.contains("/other/"), "ann sees a key that her role does not permit");
     let root = ["--user=root:rootpw", "put", "/app/config/1", "new-value"];
     etcdctl(tools, server.address(), &root).await?;
     browser.wait_for(&shows("new-value")).await?;
+    click(&browser, ".path button", "All keys").await?;
+    browser.wait_for(&shows("/app/")).await?;
+    assert!(!browser.text().await?.contains("/other/"), "ann sees a key that her role does not permit");
     Ok(())
 }
 

@@ -17,6 +17,8 @@ use crate::routes::KeysRoute;
 
 /// Number of keys that a search reads per batch.
 const SEARCH_BATCH_KEYS: usize = 1000;
+/// Maximum bytes of a batch with values, unless it has only one key.
+const SEARCH_BATCH_BYTES: u64 = 1 << 20;
 /// Maximum bytes of MVCC history that one request to `/console/changes` reads.
 const HISTORY_BYTES_MAX: usize = 4 << 20;
 
@@ -53,15 +55,17 @@ fn list(access: &Access, identity: &Principal, query: &Query) -> Result<HttpResp
         .map(|range| view.count(range, Wait::Yes))
         .sum::<Result<i64, _>>()
         .map_err(kind)?;
-    let limit = if listing.is_search() { SEARCH_BATCH_KEYS } else { 1 };
+    let keys_only = !listing.needs_values();
     while let Some(range) = listing.wanted() {
-        let found = view.chunk(&range, true, &mut Cursor::default(), limit, Wait::Yes).map_err(kind)?;
-        let keys: Vec<_> = found
-            .iter()
-            .map(|kv| KvRef::parse(kv).map(|kv| kv.key_bytes()))
-            .collect::<Result<_, _>>()
-            .map_err(|_| ErrorKind::Corrupt)?;
-        listing.add(keys.iter().map(|key| &key[..]));
+        let mut cursor = Cursor::default();
+        let mut limit = if listing.is_search() { SEARCH_BATCH_KEYS } else { 1 };
+        if !keys_only {
+            limit = view.chunk_limit(&range, false, &cursor, limit, SEARCH_BATCH_BYTES).map_err(kind)?;
+        }
+        let found = view.chunk(&range, keys_only, &mut cursor, limit, Wait::Yes).map_err(kind)?;
+        let pairs: Vec<_> =
+            found.iter().map(KvRef::parse).collect::<Result<_, _>>().map_err(|_| ErrorKind::Corrupt)?;
+        listing.add(pairs.iter().map(|kv| (kv.key(), kv.value())));
     }
     Ok(json(&listing.into_page(count, view.revision())))
 }

@@ -4,12 +4,13 @@ use std::time::SystemTime;
 
 use call_middleware::printable;
 use doctor::insight::{CallerRate, MemberReport, SlowRequest};
+use doctor::leases::ExpiredLeases;
 use prefix_usage::PrefixUsage;
 use serde::Serialize;
 use settings::{KEELSON_VERSION, VERSION};
 
 use super::samples::RequestRate;
-use super::{Insight, disks, peer_tls, prefix_quotas};
+use super::{Insight, disks, leases, peer_tls, prefix_quotas};
 
 /// The state and load of this member, as `/keelson/insight` returns them.
 #[derive(Serialize)]
@@ -97,6 +98,7 @@ pub(crate) fn with_details(mut report: MemberReport, shows_details: bool) -> Mem
         report.unused_quota_rules.clear();
         report.archive = report.archive.map(doctor::Archive::without_details);
         report.console_url = None;
+        report.expired_leases.iter_mut().for_each(ExpiredLeases::remove_details);
         report.tls = report.tls.without_details();
         disks::without_paths(&mut report.directories);
         disks::with_names_only(&mut report.set_aside);
@@ -151,6 +153,7 @@ pub(crate) fn member_report(insight: &Insight) -> MemberReport {
         is_root_password_unused: call_middleware::first_user::is_password_unused(&insight.replica),
         audit_dropped: insight.audit.dropped_lines(),
         leases: insight.replica.leases().view().len() as u64,
+        expired_leases: leases::expiries(&insight.replica),
         tls: peer_tls::facts(insight),
         two_histories,
         archive: insight.archiver.as_ref().map(|archiver| archiver.facts()),

@@ -49,6 +49,7 @@ fn expected(path: &'static str) -> (&'static str, &'static str, &'static [Port],
         "/readyz/*" => ("GET", "/readyz/non_learner", MONITORING, Nobody),
         "/metrics" | "/keelson/insight" => ("GET", path, MONITORING, Administrators),
         "/keelson/overview" | "/keelson/links" => ("GET", path, CLIENT, Administrators),
+        "/keelson/leases" => ("GET", "/keelson/leases?ids=7", CLIENT, Administrators),
         "/debug/vars" => ("GET", path, CLIENT, Clients),
         "/debug/pprof/*" => ("GET", "/debug/pprof/cmdline", CLIENT, Clients),
         "/v3/*" => ("POST", "/v3/kv/range", CLIENT, Tokens),
@@ -56,12 +57,14 @@ fn expected(path: &'static str) -> (&'static str, &'static str, &'static [Port],
         "/" | "/console" => ("GET", path, METRICS, Nobody),
         "/console/*" => ("GET", "/console/", METRICS, Nobody),
         "/console/state" => ("GET", path, METRICS, Administrators),
+        "/console/leases" => ("GET", path, METRICS, Administrators),
         "/console/login" => ("POST", path, METRICS, Passwords),
         "/console/keys" => ("GET", path, METRICS, Users),
         "/console/key" => ("GET", "/console/key?key=L2NhbmFyeS8x", METRICS, Users),
         "/console/history" => ("GET", "/console/history?key=L2NhbmFyeS8x", METRICS, Users),
         "/console/changes" => ("GET", "/console/changes?since=1", METRICS, Users),
         "/keelson/report" => ("GET", path, PEER, Members),
+        "/keelson/report/leases" => ("GET", "/keelson/report/leases?ids=7", PEER, Members),
         "/raft/*" => ("GET", "/raft/probing", PEER, Nobody),
         "/members/promote/*" => ("GET", "/members/promote/1", PEER, Nobody),
         "/raft" | "/members" | "/members/hashkv" | "/leases" | "/leases/internal" | "/downgrade/enabled"
@@ -75,8 +78,10 @@ fn expected(path: &'static str) -> (&'static str, &'static str, &'static [Port],
 /// The only key is `/canary/1`.
 const KEY: &str = r#"{"key":"L2NhbmFyeS8x"}"#;
 
-/// The key's prefix as text and in Base64, its history, a token, and the links to other members.
-const SECRETS: [&str; 5] = ["/canary/", "L2NhbmFy", r#"[{"revision""#, r#""token""#, r#""links":"#];
+/// The key's prefix as text and in Base64, its history, a token, the links to other members, and the client
+/// of a lease.
+const SECRETS: [&str; 6] =
+    ["/canary/", "L2NhbmFy", r#"[{"revision""#, r#""token""#, r#""links":"#, r#""renewer":{"#];
 
 const ROOT: &str = r#"{"name":"root","password":"pw"}"#;
 const ANN: &str = r#"{"name":"ann","password":"pw"}"#;
@@ -120,6 +125,8 @@ impl Member {
         server.launch().await.unwrap();
         let member = Member { server, client, certificates: directory };
         member.call("kv/put", KEY).await;
+        member.call("lease/grant", r#"{"ID":7,"TTL":3600}"#).await;
+        member.call("lease/keepalive", r#"{"ID":7}"#).await;
         let is_counted = async || {
             let metrics = text(&member.send(LOCAL, "GET", "/metrics", "").await);
             metrics.contains(SECRETS[0]).then_some(()).ok_or(String::new())

@@ -7,8 +7,10 @@
 mod entrance;
 mod history;
 mod keys;
+mod leases;
 mod lost;
 mod overview;
+mod rewrites;
 mod undo;
 
 use std::convert::Infallible;
@@ -159,6 +161,7 @@ impl Console<'_> {
             ("GET", "key") => json(&keys::value(self.client().await?, query).await?),
             ("GET", "history") => json(&keys::versions(self.client().await?, query).await?),
             ("GET", "changes") => json(&keys::changes(self.client().await?, user, query).await?),
+            ("GET", "leases") => json(&leases::page(self.context, self.client().await?, query).await?),
             ("PUT", "key") => {
                 let value = Limited::new(body, BODY_BYTES_MAX)
                     .collect()

@@ -1,5 +1,8 @@
 //! The `lease` commands.
 
+pub mod holders;
+mod long_list;
+
 use std::ffi::OsString;
 
 use proto::etcdserverpb::{
@@ -38,7 +41,8 @@ pub async fn run(context: &Context, lease: Lease) -> Result<(), Failure> {
             let response = context.connect().await?.lease_time_to_live(request).await;
             context.show(&Output::TimeToLive(response.map_err(connection_failure)?, keys))
         }
-        Lease::List => {
+        Lease::List { long: true } => long_list::run(context).await,
+        Lease::List { long: false } => {
             let client = context.connect_without_leader().await?;
             let response = client.lease_leases(LeaseLeasesRequest {}).await;
             context.show(&Output::Leases(response.map_err(connection_failure)?))

@@ -3,7 +3,7 @@
 //!
 //! | path | response |
 //! |---|---|
-//! | `past?kind=&text=&since=&until=&only=` | the newest changes in a period; `only` is `deletions`, `all`, or empty for all but renewals and events |
+//! | `past?kind=&text=&since=&until=&only=` | the newest changes in a period; `only` is `deletions`, `all`, or empty for all but [rewrites](super::rewrites) and Kubernetes' routine |
 //! | `diff?kind=&text=&since=&until=&secrets=` | the keys that differ between its start and its end |
 //!
 //! `text` is encoded in Base64. Depending on `kind`, it is a prefix, a key, a pattern or a namespace. A
@@ -20,6 +20,7 @@ use undo::kubernetes::{self, Namespace, object_name};
 use undo::{Change, Diff, Form, KeyState, Moment, Period, Secrets, Selection, Source, unified_diff};
 
 use super::permissions;
+use super::rewrites::{Rewrites, Verdict, is_rewrite};
 use crate::failure::Failure;
 use crate::run::moments::present;
 
@@ -129,17 +130,27 @@ pub async fn changes(
     let (mut changes, mut has_more, mut compacted, mut warning, mut hidden) =
         (Vec::new(), false, None, None, 0_u64);
     for part in parts {
+        let hides_routine = only != "all" && !(part.is_single_key() && parts.len() == 1);
+        let mut rewrites = Rewrites::default();
         let mut keep = |found: Change| {
-            let is_renewal = found.kv.lease != 0 && found.kv.version > 1;
-            let is_routine = is_renewal || kubernetes::is_routine(kubernetes_prefix, &found.kv.key);
-            let is_hidden = is_routine && only != "all" && !(part.is_single_key() && parts.len() == 1);
+            let verdict = if hides_routine { rewrites.judge(&found.kv) } else { Verdict::Change };
+            let is_hidden = verdict == Verdict::Rewrite
+                || hides_routine && kubernetes::is_routine(kubernetes_prefix, &found.kv.key);
             hidden += u64::from(is_hidden);
             let is_shown = !is_hidden && (found.is_deletion || only != "deletions");
-            is_shown.then(|| (found.kv.mod_revision, change(&found)))
+            is_shown.then(|| (found.kv.mod_revision, change(&found), found.kv.key, verdict))
         };
         let read = async |period| undo::newest_changes(&source, part, period, CHANGES_MAX, &mut keep).await;
         let newest = in_period(client, part, query, read).await?;
-        changes.extend(newest.changes);
+        for (revision, change, key, verdict) in newest.changes {
+            // A full list stays full, because the page continues before its oldest change.
+            let is_in_doubt = verdict == Verdict::Unknown && !newest.has_more;
+            if is_in_doubt && is_rewrite(client, &key, revision).await {
+                hidden += 1;
+            } else {
+                changes.push((revision, change));
+            }
+        }
         has_more |= newest.has_more;
         compacted = compacted.max(newest.coverage.compacted);
         warning = warning.or(newest.coverage.warning);

@@ -10,6 +10,7 @@ use console_page::{
 use proto::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
 use proto::mvccpb::event::EventType;
 use types::{ErrorKind, KeyRange};
+use undo::{KeyState, Selection};
 
 use super::permissions::readable;
 use crate::failure::Failure;
@@ -56,15 +57,43 @@ pub async fn list(client: &Client, user: Option<&str>, query: &Query) -> Result<
         }
     }
     while let Some(range) = listing.wanted() {
+        if listing.needs_values() {
+            search_values(client, &range, revision, &mut listing).await?;
+            continue;
+        }
         let request = RangeRequest {
             keys_only: true,
             limit: if listing.is_search() { SEARCH_BATCH_KEYS } else { LIST_BATCH_KEYS },
             revision,
             ..on_wire(&range).into()
         };
-        listing.add(client.range(request).await?.kvs.iter().map(|pair| &pair.key[..]));
+        listing.add(pairs(&client.range(request).await?));
     }
     Ok(listing.into_page(count, revision))
+}
+
+/// Passes the keys and values of `range` to `listing`, until the range ends or the listing's page is full.
+async fn search_values(
+    client: &Client,
+    range: &KeyRange,
+    revision: i64,
+    listing: &mut Listing,
+) -> Result<(), Failure> {
+    let Range { key, range_end } = on_wire(range);
+    // These pages adapt their length to the size of the values.
+    let mut pages = KeyState::in_cluster(client, &Selection::range(key, range_end), revision).pages(false);
+    while listing.wanted().is_some_and(|rest| range.contains(rest.start())) {
+        match pages.next().await? {
+            Some(page) if page.kvs.is_empty() => {}
+            Some(page) => listing.add(pairs(&page)),
+            None => listing.add([]),
+        }
+    }
+    Ok(())
+}
+
+fn pairs(response: &RangeResponse) -> impl Iterator<Item = (&[u8], &[u8])> {
+    response.kvs.iter().map(|pair| (&pair.key[..], &pair.value[..]))
 }
 
 fn read_key(query: &Query) -> Result<RangeRequest, Failure> {

@@ -1,0 +1,73 @@
+//! Serves a page of leases, with what all members know about their renewals.
+
+use bytes::Bytes;
+use cluster::member_client::MemberClient;
+use connections::response::HttpResponse;
+use console_page::{LEASES_MAX, LeasePage, LeaseRow, Query};
+use doctor::leases::{LeaseReport, last_renewal, query};
+use http::StatusCode;
+use http::request::Parts;
+use lease::Lease;
+use replica::Replica;
+use types::LeaseId;
+
+use crate::insight;
+use crate::response::json;
+use crate::routes::LEASE_REPORTS_PATH;
+
+pub(crate) async fn respond(replica: &Replica, request: &Parts) -> HttpResponse {
+    let after = LeasePage::start(&Query::of(&request.uri)).map(LeaseId);
+    let mut leases: Vec<Lease> = replica.leases().view().after(after).take(LEASES_MAX + 1).collect();
+    let next = (leases.len() > LEASES_MAX).then(|| leases[LEASES_MAX - 1].id.0);
+    leases.truncate(LEASES_MAX);
+
+    let ids = Vec::from_iter(leases.iter().map(|lease| lease.id.0));
+    let (reports, silent_members) = all_reports(replica, &ids).await;
+
+    let rows = leases.iter().map(|lease| row(replica, lease, &reports)).collect();
+    let count = replica.leases().view().len();
+    json(&LeasePage::new(rows, count, next, silent_members))
+}
+
+fn row(replica: &Replica, lease: &Lease, reports: &[LeaseReport]) -> LeaseRow {
+    // Lock for one lease at a time, because the lock blocks the apply loop.
+    let lessor = replica.leases().view();
+    let keys = lessor.keys(lease.id).map(|key| &key[..]);
+    let mut row = LeaseRow::new(lease.id.0, lease.ttl_secs, lessor.keys(lease.id).count(), keys);
+    drop(lessor);
+
+    let of_lease = reports.iter().filter(|report| report.id == lease.id.0);
+    row.remaining_secs = of_lease.filter_map(|report| report.remaining_secs).max();
+    row.renewal = last_renewal(lease.id.0, reports);
+    row
+}
+
+/// Returns the reports of all members, and the names of those that have withheld their clients.
+async fn all_reports(replica: &Replica, ids: &[i64]) -> (Vec<LeaseReport>, Vec<String>) {
+    if ids.is_empty() {
+        return (Vec::new(), Vec::new());
+    }
+
+    let client = MemberClient::of(replica);
+    let path = format!("{LEASE_REPORTS_PATH}?{}", query(ids.iter().copied()));
+    let mut others = replica.status.replicated().members.clone();
+    // Learners refuse renewals.
+    others.retain(|member| member.id != replica.id.0 && !member.is_learner);
+    let requests =
+        others.iter().map(async |member| match client.get(&member.peer_ur_ls, &path, Bytes::new()).await {
+            Ok((StatusCode::OK, body)) => serde_json::from_slice::<Vec<LeaseReport>>(&body).ok(),
+            _ => None,
+        });
+    let responses = tasks::join_all(requests).await;
+
+    let hides_client = |report: &LeaseReport| report.served_ms_ago.is_some() && report.renewer.is_none();
+    let mut reports = insight::leases::reports(replica, ids, true);
+    let mut silent_members = Vec::new();
+    for (member, response) in others.iter().zip(responses) {
+        if response.as_ref().is_none_or(|reports| reports.iter().any(hides_client)) {
+            silent_members.push(member.name.clone());
+        }
+        reports.extend(response.unwrap_or_default());
+    }
+    (reports, silent_members)
+}
