@@ -39,6 +39,9 @@ spec:
   readme: |
     # Keelson
 
+    **Every service of the project gets root's password, in `KEELSON_ROOT_PASSWORD`.** To prevent that, delete `expose: true`
+    below this variable, or use `keelson-cluster.yaml`.
+
     One member: for development, and for data that can be made again. It has etcd 3.7's API, so etcd's clients work unchanged.
 
     | port | id | for |
@@ -55,8 +58,7 @@ spec:
     **Keep port forwarding off: it would publish port 2379, which has no encryption.** For clients outside the
     project, deploy keelson-gateway.yaml. It publishes only port 2382.
 
-    Data is in the volume `data` of each member. To add a member, run `etcdctl member add`, and create a
-    service with the same `KEELSON_TLS_SECRET` and the variables that it prints, such as `ETCD_INITIAL_CLUSTER_STATE=existing`.
+    Data is in the volume `data` of each member. To add a member, use `keelson-member.yaml`.
   services:
     - name: etcd1
       icon: https://raw.githubusercontent.com/cncf/artwork/master/projects/etcd/icon/color/etcd-icon-color.svg
@@ -166,6 +168,9 @@ localization:
     readme: |
       # Keelson
 
+      **專案內的每個服務都會從 `KEELSON_ROOT_PASSWORD` 取得 root 的密碼。** 若要避免，請刪除這個變數底下的 `expose: true`，
+      或改用 `keelson-cluster.yaml`。
+
       單一成員：適合開發，或資料可以重建的情況。使用 etcd 3.7 的 API，etcd 的用戶端皆可直接使用。
 
       | 連接埠 | id | 用途 |
@@ -182,5 +187,4 @@ localization:
       **請保持連接埠轉送關閉：它會公開沒有加密的連接埠 2379。**
       專案外的用戶端請部署 keelson-gateway.yaml。它只公開連接埠 2382。
 
-      資料存放在各成員的 `data` 磁碟區。要新增成員，請執行 `etcdctl member add`，再以相同的 `KEELSON_TLS_SECRET` 和它印出的變數
-      （例如 `ETCD_INITIAL_CLUSTER_STATE=existing`）建立一個服務。
+      資料存放在各成員的 `data` 磁碟區。要新增成員，請使用 `keelson-member.yaml`。

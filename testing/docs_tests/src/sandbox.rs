@@ -8,6 +8,7 @@ use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
+use std::time::Duration;
 
 use crate::page::{Block, Kind};
 use crate::programs::Programs;
@@ -27,7 +28,7 @@ const HOSTS: [(&str, &str); 10] = [
 ];
 
 /// Timeout for a script. The slowest takes a quarter of it on a busy machine.
-const PATIENCE_SECS: &str = "240";
+pub const PATIENCE: Duration = Duration::from_secs(240);
 
 const PRELUDE: &str = include_str!("prelude.sh");
 
@@ -39,7 +40,7 @@ pub fn address(host: &str) -> Option<&'static str> {
 
 /// Why there can be no sandbox on this machine, if so.
 pub fn lacks() -> Option<String> {
-    let tried = unshare().args(["ip", "link", "set", "lo", "up"]).output();
+    let tried = unshare(PATIENCE).args(["ip", "link", "set", "lo", "up"]).output();
     match tried {
         Ok(output) if output.status.success() => None,
         Ok(output) => Some(format!("no namespaces here: {}", String::from_utf8_lossy(&output.stderr).trim())),
@@ -47,9 +48,9 @@ pub fn lacks() -> Option<String> {
     }
 }
 
-fn unshare() -> Command {
+fn unshare(patience: Duration) -> Command {
     let mut command = Command::new("timeout");
-    command.args(["-s", "KILL", PATIENCE_SECS, "unshare"]);
+    command.args(["-s", "KILL", &patience.as_secs().to_string(), "unshare"]);
     command.args([
         "--user",
         "--map-root-user",
@@ -65,10 +66,20 @@ fn unshare() -> Command {
 
 /// Runs what comes first and then the blocks of a page, and compares what they print.
 pub fn run(programs: &Programs, prelude: &str, blocks: &[Block]) -> Result<(), String> {
+    run_within(PATIENCE, programs, prelude, blocks)
+}
+
+/// Like [`run`], with another timeout.
+pub fn run_within(
+    patience: Duration,
+    programs: &Programs,
+    prelude: &str,
+    blocks: &[Block],
+) -> Result<(), String> {
     let folder = tempfile::tempdir().map_err(|error| error.to_string())?;
     let here = folder.path();
     prepare(here, &script(prelude, blocks)).map_err(|error| error.to_string())?;
-    let output = shell(programs, here).output().map_err(|error| error.to_string())?;
+    let output = shell(patience, programs, here).output().map_err(|error| error.to_string())?;
     if !output.status.success() {
         return Err(failure(here, &output, blocks));
     }
@@ -88,8 +99,8 @@ fn prepare(here: &Path, script: &str) -> std::io::Result<()> {
     fs::write(here.join("script"), script)
 }
 
-fn shell(programs: &Programs, here: &Path) -> Command {
-    let mut command = unshare();
+fn shell(patience: Duration, programs: &Programs, here: &Path) -> Command {
+    let mut command = unshare(patience);
     let path = std::env::var("PATH").unwrap_or_default();
     // Variables of the machine must not reach the servers.
     command

@@ -346,6 +346,8 @@ fn variables() -> Told {
         "deploy/kubernetes/statefulset.yaml",
     ]);
     files.extend([
+        "deploy/zeabur/keelson-cluster.yaml",
+        "deploy/zeabur/keelson-member.yaml",
         "deploy/zeabur/keelson-1.yaml",
         "deploy/zeabur/keelson-3.yaml",
         "deploy/zeabur/keelson-5.yaml",

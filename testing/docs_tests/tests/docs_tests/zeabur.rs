@@ -6,12 +6,16 @@
 //! | `KEELSON_ZEABUR_TEMPLATES` | another directory with the templates, such as a release |
 //! | `KEELSON_ZEABUR_SCHEMA` | the directory `schema` of the repository `zeabur/zeabur`, to validate them |
 //! | `KEELSON_ZEABUR_PAUSE` | seconds between the starts of services, up to 90 |
+//! | `KEELSON_PATRONI` | adds the long trials with real [`patroni`]; `cargo xtask patroni` sets it |
 
 mod guide;
+mod patroni;
 mod platform;
+mod section;
 
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 use std::{env, fs};
 
 use docs_tests::members::{text, yaml};
@@ -23,11 +27,12 @@ use regex::Regex;
 use serde_json::{Value, json};
 
 use platform::{Project, TLS_SECRET, items, quoted};
+use section::Section;
 
 type Outcome = Result<(), Failed>;
 type Scenario = (&'static str, fn(&Programs) -> Outcome);
 
-const TEMPLATES: [&str; 4] = ["1", "3", "5", "gateway"];
+const TEMPLATES: [&str; 6] = ["cluster", "member", "gateway", "1", "3", "5"];
 
 /// It has characters that a shell, a URL or a variable reference could mistake.
 const PASSWORD: &str = "open se$ame's: &1";
@@ -36,7 +41,7 @@ const PORTS_GUIDE: &str = include_str!("zeabur/ports-guide.sh");
 
 const GUIDE: &str = "docs/operating/zeabur.md";
 
-const SCENARIOS: [Scenario; 11] = [
+const SCENARIOS: [Scenario; 13] = [
     ("zeabur_members_start_apart_and_restart_at_once", start_and_restart),
     ("zeabur_templates_serve_the_ports_guide", templates_serve),
     ("zeabur_service_of_the_ports_pages_forms_a_cluster", ports_pages),
@@ -48,6 +53,8 @@ const SCENARIOS: [Scenario; 11] = [
     ("zeabur_backup_file_is_saved_and_restored", guide::backup_file),
     ("zeabur_running_cluster_turns_on_tls", guide::turn_on_tls),
     ("zeabur_user_for_patroni_has_only_its_namespace", guide::patroni),
+    ("zeabur_new_cluster_serves_patroni_and_no_other_service", guide::new_cluster),
+    ("zeabur_added_member_keeps_its_data", guide::add_member),
 ];
 
 /// `lacks` says why the servers can't run on this machine, if so.
@@ -62,6 +69,7 @@ pub(crate) fn trials(programs: &'static Result<Programs, String>, lacks: &Option
         .with_ignored_flag(env::var_os("KEELSON_ZEABUR_SCHEMA").is_none());
     let files = [
         Trial::test("zeabur_forwards_no_port_of_a_member", no_forwarding),
+        Trial::test("zeabur_templates_expose_what_they_promise", exposed),
         Trial::test("zeabur_templates_name_this_version_of_the_image", image),
         Trial::test("zeabur_templates_are_translated", translation),
         Trial::test("zeabur_guide_is_translated", guide_translation),
@@ -70,7 +78,10 @@ pub(crate) fn trials(programs: &'static Result<Programs, String>, lacks: &Option
     let swap = needs::trial_with_etcd("zeabur_image_of_etcd_is_swapped_member_by_member", move || {
         guide::swap_image(programs.as_ref().map_err(Failed::from)?)
     });
-    files.into_iter().chain(scenarios).chain([swap]).collect()
+    let back = needs::trial_with_etcd("zeabur_member_with_a_tls_secret_goes_back_to_etcd", move || {
+        guide::back_to_etcd(programs.as_ref().map_err(Failed::from)?)
+    });
+    files.into_iter().chain(scenarios).chain([swap, back]).chain(patroni::trials(programs)).collect()
 }
 
 fn template_path(name: &str) -> PathBuf {
@@ -109,22 +120,51 @@ fn template_of_pages() -> Result<Value, Failed> {
     Ok(english)
 }
 
-/// Runs commands in the project. `$root` is root's login.
+/// Runs commands in the project. `$root` is root's login. `doctor` and `may_stop NAME` are the guide's
+/// checks.
 fn play(programs: &Programs, project: &Project, commands: &str) -> Outcome {
-    let prelude = format!("{}\nroot=root:{}", project.script()?, quoted(PASSWORD));
+    play_within(sandbox::PATIENCE, programs, project, commands)
+}
+
+fn play_within(patience: Duration, programs: &Programs, project: &Project, commands: &str) -> Outcome {
+    let checks = Section::read("Run a tool without a shell")?;
+    let prelude = format!(
+        "{}
+        root=root:{}
+        doctor() {{ {}; }}
+        may_stop() {{ {}; }}",
+        project.script()?,
+        quoted(PASSWORD),
+        checks.command("doctor")?,
+        checks.command("ok-to-stop")?.replace("etcd1", "$1"),
+    );
     let block = Block {
         line: 0,
         kind: Kind::Run,
         commands: format!("trap 'echo \"failed: $BASH_COMMAND\" >&2' ERR\n{commands}"),
         output: None,
     };
-    Ok(sandbox::run(programs, &prelude, &[block])?)
+    Ok(sandbox::run_within(patience, programs, &prelude, &[block])?)
 }
 
 fn no_forwarding() -> Outcome {
-    for template in [template("1")?, template("3")?, template("5")?, template_of_pages()?] {
-        let forwarded = Project::new(&[template], PASSWORD).forwarded_ports();
+    let members = TEMPLATES.into_iter().filter(|name| *name != "gateway");
+    for template in members.map(template).chain([template_of_pages()]) {
+        let forwarded = Project::new(&[template?], PASSWORD).forwarded_ports();
         assert!(forwarded.is_empty(), "reachable from the Internet: {forwarded:?}");
+    }
+    Ok(())
+}
+
+/// Services of existing projects rely on the variables of the numbered templates.
+fn exposed() -> Outcome {
+    for name in TEMPLATES {
+        let expected: &[&str] = match name {
+            "cluster" => &["KEELSON_ENDPOINTS"],
+            "member" | "gateway" => &[],
+            _ => &["KEELSON_ENDPOINTS", "KEELSON_ROOT_PASSWORD"],
+        };
+        assert_eq!(Vec::from_iter(project(name)?.exposed()?.into_keys()), expected, "{name}");
     }
     Ok(())
 }
@@ -283,7 +323,7 @@ const THREE_MEMBERS: &str = "
 ";
 
 fn lost_volume(programs: &Programs) -> Outcome {
-    let project = project("3")?;
+    let project = project("cluster")?;
     let commands = format!(
         "set_variables 'etcd1 etcd2 etcd3' ETCD_AUTO_REPLACE_DELAY=1s
         {THREE_MEMBERS}
@@ -311,7 +351,9 @@ fn weak_answers(programs: &Programs) -> Outcome {
         fails wait $(cat etcd1.pid)
         grep 'contains no password' etcd1.log
     ";
-    play(programs, &Project::new(&[template("3")?], ""), commands)?;
+    for name in ["cluster", "3"] {
+        play(programs, &Project::new(&[template(name)?], ""), commands)?;
+    }
 
     let commands = "
         for secret in '' sixteen-of-these; do

@@ -1,14 +1,14 @@
 //! Follows the sections of the guide, with the commands and variables that it shows.
 
-use docs_tests::members::{text, words};
+use docs_tests::members::words;
 use docs_tests::programs::Programs;
-use docs_tests::read;
 use libtest_mimic::Failed;
 use regex::Regex;
 use serde_json::{Value, json};
 
 use super::platform::{Project, TLS_SECRET};
-use super::{GUIDE, Outcome, PASSWORD, THREE_MEMBERS, play, project, template, template_of_pages};
+use super::section::Section;
+use super::{Outcome, PASSWORD, THREE_MEMBERS, play, project, template, template_of_pages};
 
 /// Two members lose their volumes, and start before the survivor.
 pub(super) fn lost_majority(programs: &Programs) -> Outcome {
@@ -43,7 +43,7 @@ pub(super) fn lost_majority(programs: &Programs) -> Outcome {
         eventually prints acknowledged etcdctl --endpoints=etcd2:2379 get key
         "
     );
-    play(programs, &project("3")?, &commands)
+    play(programs, &project("cluster")?, &commands)
 }
 
 /// With one member, the gateway also has to skip two that it can't reach.
@@ -52,6 +52,7 @@ pub(super) fn outside(programs: &Programs) -> Outcome {
     assert_eq!(project.forwarded_ports(), ["gateway:2379"]);
     let outside = project.instruction("Endpoint outside the project")?;
     let section = Section::read("Connect from outside")?;
+    let console = Section::read("Open the console")?.command("console")?.replace("ENDPOINT", &outside);
     let fetch_ca = section.command("tls ca")?;
     let status = section.command("endpoint status")?.replace("ENDPOINT", &outside);
     let commands = format!(
@@ -69,27 +70,105 @@ pub(super) fn outside(programs: &Programs) -> Outcome {
         prints '404 page not found' curl --cacert ca.crt {outside}/members
         fails curl -fsS http://gateway:2379/version
         curl -fsS --cacert ca.crt https://etcd1.zeabur.internal:2382/version
+
+        {console} --password="${{root#root:}}" --dial-timeout=1m >console &
+        eventually grep ^http console
+        eventually prints etcd1.zeabur.internal curl -sS "$(grep ^http console)state"
         "#
     );
     play(programs, &project, &commands)
 }
 
-pub(super) fn patroni(programs: &Programs) -> Outcome {
-    let section = Section::read("Give Patroni its own user")?;
-    // These commands can't be repeated, so they need time for a busy machine.
-    let create = section.commands().collect::<Vec<_>>().join("\n");
+/// What a service of the project can do with `$KEELSON_ENDPOINTS`, the CA and no password. The keys below
+/// `/service/pg/` must exist.
+pub(super) const READS_NOTHING: &str = include_str!("reads-nothing.sh");
+
+pub(super) fn new_cluster(programs: &Programs) -> Outcome {
+    let deploy = Section::read("Start a new cluster")?.command("template deploy")?;
+    assert!(deploy.ends_with("keelson-cluster.yaml"), "{deploy}");
+    let project = project("cluster")?;
+    let endpoints = &project.exposed()?["KEELSON_ENDPOINTS"];
+    let password = project.instruction("First password of user patroni")?;
+    assert_eq!(project.instruction("First password of user root")?, PASSWORD);
+
+    let section = Section::read("Connect Patroni")?;
+    let fetch_ca = section.command("tls ca")?;
+    let list_keys = section.command("--keys-only")?;
     let commands = format!(
-        "set_variables etcd1 ETCDCTL_DIAL_TIMEOUT=1m ETCDCTL_COMMAND_TIMEOUT=1m
+        r#"
+        deploy etcd1 etcd2 etcd3
+        ready_members etcd1 etcd2 etcd3
+        eventually check_cluster
+        {fetch_ca}
+        KEELSON_ENDPOINTS={endpoints}
+        with_tls() {{ etcdctl --endpoints=$KEELSON_ENDPOINTS --cacert=ca.crt "$@"; }}
+        as_patroni() {{ with_tls --user=patroni:{password} "$@"; }}
+        eventually as_patroni put /service/pg/leader pg1
+        eventually prints /service/pg/leader {list_keys}
+        eventually prints 'permission denied' as_patroni get /other
+
+        # Old versions of Patroni list the members before they log in. No URL may lead them away from TLS.
+        eventually with_tls member list >members
+        test "$(grep -c 'https://etcd..zeabur.internal:2382, false' members)" = 3
+        {READS_NOTHING}
+        fails grep -F -e "${{root#root:}}" -e {password} -e {TLS_SECRET} ./*.log
+        "#
+    );
+    play(programs, &project, &commands)
+}
+
+/// The cluster is from a template without that user.
+pub(super) fn patroni(programs: &Programs) -> Outcome {
+    let section = Section::read("Connect Patroni")?;
+    let public_list = section.assignment("ETCD_PUBLIC_MEMBER_LIST")?;
+    let create = section.command("user add")?;
+    let commands = format!(
+        "set_variables etcd1 {public_list}
         deploy etcd1
         ready_members etcd1
-        {create}
-        export ETCDCTL_ENDPOINTS=etcd1:2379 ETCDCTL_USER=patroni:OWN_PASSWORD
+        eventually {create}
+        export ETCDCTL_ENDPOINTS=etcd1:2379
         eventually prints ' http://etcd1.zeabur.internal:2379, ' etcdctl member list
+        export ETCDCTL_USER=patroni:OWN_PASSWORD
         eventually etcdctl put /service/pg/leader patroni1
         eventually prints 'permission denied' etcdctl get /other
         "
     );
     play(programs, &project("1")?, &commands)
+}
+
+/// The commands that add etcd4 to `$members`, with this client URL.
+pub(super) fn adding_a_member(client_url: &str) -> Result<String, Failed> {
+    let add = Section::read("Add a member")?.command("member add")?;
+    Ok(format!(
+        r#"
+        # This command can't be repeated, so it needs time for a busy machine.
+        {add} --dial-timeout=1m --command-timeout=1m >added
+        printed() {{ grep "^$1=" added | tr -d '"'; }}
+        set_variables etcd4 $(printed ETCD_INITIAL_CLUSTER) ETCD_ADVERTISE_CLIENT_URLS={client_url}
+        deploy etcd4
+        set_variables "$members" $(printed ETCD_INITIAL_CLUSTER) $(printed ETCD_INITIAL_CLUSTER_STATE)
+        eventually prints '{client_url}, false' \
+            zeabur service exec --name etcd1 -- etcdctl member list --user="$root"
+        "#
+    ))
+}
+
+/// Two members have a quorum only if the new one comes back with its data.
+pub(super) fn add_member(programs: &Programs) -> Outcome {
+    let add = adding_a_member("http://etcd4.zeabur.internal:2379")?;
+    let commands = format!(
+        "export ETCDCTL_USER=$root
+        members=etcd1
+        deploy etcd1
+        eventually etcdctl --endpoints=etcd1:2379 put key acknowledged
+        {add}
+        restart_members etcd4
+        eventually etcdctl --endpoints=etcd4:2379 put other 1
+        eventually prints acknowledged etcdctl --endpoints=etcd4:2379 get key
+        "
+    );
+    play(programs, &Project::new(&[template("1")?, template("member")?], PASSWORD), &commands)
 }
 
 /// Goes back to before a mistake. One member has also lost its volume.
@@ -102,6 +181,7 @@ pub(super) fn archive(programs: &Programs) -> Outcome {
     let restore = section.command("-- etcdutl archive restore")?.replace("TIME", "$time");
     let restored = section.assignment("ETCD_DATA_DIR")?;
     let choose = section.command("archive choose")?;
+    let status = Section::read("Turn on the archive")?.command("archive status")?;
     let commands = format!(
         r#"
         mkdir bucket
@@ -114,6 +194,7 @@ pub(super) fn archive(programs: &Programs) -> Outcome {
             {save} && prints $1 etcdctl get key --from=backup.db
         }}
         eventually is_archived acknowledged
+        eventually {status}
         fails grep -r acknowledged bucket
         has_moment() {{
             rm -f moment.db
@@ -140,14 +221,14 @@ pub(super) fn archive(programs: &Programs) -> Outcome {
         ready_members $members
         eventually prints acknowledged etcdctl --endpoints=etcd2:2379 get key
         eventually {choose}
-        eventually etcdctl --endpoints=etcd2:2379 archive status
+        eventually {status}
         "#
     );
-    play(programs, &project("3")?, &commands.replace("s3://BUCKET/PREFIX", "file://$PWD/bucket"))
+    play(programs, &project("cluster")?, &commands.replace("s3://BUCKET/PREFIX", "file://$PWD/bucket"))
 }
 
 pub(super) fn backup_file(programs: &Programs) -> Outcome {
-    let project = Project::new(&[template("3")?, template("gateway")?], PASSWORD);
+    let project = Project::new(&[template("cluster")?, template("gateway")?], PASSWORD);
     let endpoint = project.instruction("Endpoint outside the project")?;
     let fetch_ca = Section::read("Connect from outside")?.command("tls ca")?;
     let save = Section::read("Save a backup")?.command("snapshot save")?.replace("ENDPOINT", &endpoint);
@@ -194,12 +275,11 @@ pub(super) fn turn_on_tls(programs: &Programs) -> Outcome {
     let update = section.command("member update")?.replace("ID", "$id").replace("//etcd1", "//$name");
     let only_tls = section.assignment("ETCD_LISTEN_PEER_URLS")?;
     let existing = section.assignment("ETCD_INITIAL_CLUSTER_STATE")?;
-    let health = Section::read("Run a tool without a shell")?.command("endpoint health")?;
     let commands = format!(
         r#"{THREE_MEMBERS}
         prints peerURLs curl http://etcd1:2380/members
         set_variables "$members" {both_schemes} ETCD_AUTO_REPLACE_DELAY=1s
-        restart_members $members
+        one_by_one $members
 
         eventually {list} >list
         for name in $members; do
@@ -208,9 +288,9 @@ pub(super) fn turn_on_tls(programs: &Programs) -> Outcome {
             set_variables $name {only_tls} {existing} ETCD_INITIAL_ADVERTISE_PEER_URLS=https://$name:2380 \
                 ETCD_INITIAL_CLUSTER=$(printf '%s=https://%s:2380\n' etcd{{1,1,2,2,3,3}} | paste -sd,)
         done
-        restart_members $members
+        one_by_one $members
 
-        eventually {health}
+        eventually may_stop etcd2
         fails curl -fsS http://etcd1:2380/members
         zeabur service exec --name etcd1 -- etcdutl tls ca >ca.crt
 
@@ -227,32 +307,30 @@ pub(super) fn turn_on_tls(programs: &Programs) -> Outcome {
 /// The first member also goes back to etcd once.
 pub(super) fn swap_image(programs: &Programs) -> Outcome {
     let section = Section::read("Swap the image in an existing cluster")?;
-    let health = section.command("curl")?;
+    let may_stop = may_stop_by_tools()?;
     let variables = section.variables()?;
-    let convert = Section::read("Go back to etcd")?.find("CMD (.*)")?;
-    let convert = serde_json::from_str::<Vec<String>>(&convert)?.join(" ").replace("3.5", "$version");
+    let convert = conversion_to_etcd()?;
     let commands = format!(
         r#"
-        all_are_healthy() {{ test "$({health} | grep -o '"health":"true"' | wc -l)" = 3; }}
         swap() {{
+            eventually {may_stop}
             halt TERM $1
             eventually etcdctl --endpoints=etcd1:2379,etcd2:2379,etcd3:2379 put $1 written-meanwhile
             set_variables $1 {variables}
             image_command[$1]=etcd
             deploy $1
-            eventually all_are_healthy
-            ls volumes/$1/*/member/snap/db.imported
             eventually prints acknowledged etcdctl --endpoints=$1:2379 get key
+            ls volumes/$1/*/member/snap/db.imported
             eventually prints written-meanwhile etcdctl --endpoints=$1:2379 get $1
         }}
         image_command=([etcd1]=go-etcd [etcd2]=go-etcd [etcd3]=go-etcd)
-        deploy etcd1 etcd2 etcd3
-        eventually all_are_healthy
+        deploy etcd1 etcd2 etcd3 tools
         eventually etcdctl --endpoints=etcd1:2379 put key acknowledged
         swap etcd1
 
+        eventually may_stop etcd1
         halt TERM etcd1
-        version=$(go-etcd --version | sed -En 's/^etcd Version: (3\.[0-9]+).*/\1/p')
+        {VERSION_OF_ETCD}
         image_command[etcd1]="{convert}"
         launch etcd1
         wait $(cat etcd1.pid)
@@ -272,7 +350,59 @@ pub(super) fn swap_image(programs: &Programs) -> Outcome {
         await etcd2 prints 'only when all members' curl http://etcd2:2381/health
         "#
     );
-    play(programs, &Project::new(&[template_for_etcd()?], ""), &commands)
+    play(programs, &Project::new(&[template_for_etcd()?, tools()], ""), &commands)
+}
+
+/// The service for members whose image lacks `member ok-to-stop`.
+pub(super) fn tools() -> Value {
+    json!({"spec": {"services": [{"name": "tools", "spec": {}}]}})
+}
+
+/// The command with which that service asks whether the member `$1` may be stopped.
+pub(super) fn may_stop_by_tools() -> Result<String, Failed> {
+    Ok(Section::read("Swap the image in an existing cluster")?.command("ok-to-stop")?.replace("etcd1", "$1"))
+}
+
+const VERSION_OF_ETCD: &str = r"version=$(go-etcd --version | sed -En 's/^etcd Version: (3\.[0-9]+).*/\1/p')";
+
+/// The command of the image that converts a member's data for etcd `$version`.
+fn conversion_to_etcd() -> Result<String, Failed> {
+    let words = Section::read("Go back to etcd")?.find("CMD (.*)")?;
+    Ok(serde_json::from_str::<Vec<String>>(&words)?.join(" ").replace("3.5", "$version"))
+}
+
+pub(super) fn back_to_etcd(programs: &Programs) -> Outcome {
+    let convert = conversion_to_etcd()?;
+    // The imitation has no Config Editor, so the container reads the files where they were exported.
+    let variables = Section::read("Go back to etcd")?.variables()?.replace("/pki/", "../../pki/");
+    let commands = format!(
+        r#"
+        export ETCDCTL_USER=$root
+        deploy etcd1
+        eventually etcdctl --endpoints=etcd1:2379 put key acknowledged
+        zeabur service exec --name etcd1 -- etcdutl tls ca >ca.crt
+        {VERSION_OF_ETCD}
+        for lower in 3.6 3.5; do
+            [[ $version > $lower ]] || eventually etcdctl --endpoints=etcd1:2379 downgrade enable $lower
+        done
+        eventually prints '"etcdcluster":"'$version curl -sS http://etcd1:2379/version
+
+        halt TERM etcd1
+        image_command[etcd1]="{convert}"
+        launch etcd1
+        wait $(cat etcd1.pid)
+        KEELSON_TLS_SECRET={TLS_SECRET} etcdutl tls export pki --names=etcd1.zeabur.internal
+        variables='{variables}'
+        [ $version = 3.5 ] || variables=${{variables/EXPERIMENTAL_}}
+        set_variables etcd1 $variables
+        image_command[etcd1]=go-etcd
+        deploy etcd1
+        eventually prints acknowledged \
+            etcdctl --endpoints=https://etcd1.zeabur.internal:2382 --cacert=ca.crt get key
+        for variable in $variables; do grep '"recognized and used.*"'${{variable%%=*}}'"' etcd1.log; done
+        "#
+    );
+    play(programs, &project("1")?, &commands)
 }
 
 /// Three services like those of templates for etcd. They have variables instead of flags, short hostnames,
@@ -288,45 +418,4 @@ fn template_for_etcd() -> Result<Value, Failed> {
         service["spec"]["healthCheck"] = json!({"type": "TCP", "port": "metrics"});
     }
     Ok(template)
-}
-
-/// The text below a heading of the guide, with root's login and the list of three members filled in.
-struct Section(String);
-
-impl Section {
-    fn read(heading: &str) -> Result<Self, Failed> {
-        let guide = read(GUIDE)?;
-        let section = guide.split("\n## ").find(|section| section.lines().next() == Some(heading));
-        let section = section.ok_or(format!("the guide lacks the section {heading:?}"))?;
-
-        let members = &template("3")?["spec"]["services"][0]["spec"]["env"]["ETCD_INITIAL_CLUSTER"];
-        let section = Regex::new(r"\bMEMBERS\b")?.replace_all(section, text(&members["default"]));
-        Ok(Self(section.replace("\\\n", "").replace("root:PASSWORD", "\"$root\"")))
-    }
-
-    fn commands(&self) -> impl Iterator<Item = &str> {
-        self.0.lines().filter_map(|line| line.trim_start().strip_prefix("$ "))
-    }
-
-    /// The first command that contains these words.
-    fn command(&self, words: &str) -> Result<String, Failed> {
-        let found = self.commands().find(|command| command.contains(words));
-        Ok(found.ok_or(format!("the guide lacks `{words}`"))?.to_owned())
-    }
-
-    /// The block of variables, as one line.
-    fn variables(&self) -> Result<String, Failed> {
-        Ok(self.find("```ini([^`]+)")?.replace('\n', " "))
-    }
-
-    /// The variable with the value that a sentence gives it.
-    fn assignment(&self, variable: &str) -> Result<String, Failed> {
-        self.find(&format!("`({variable}=[^`]+)`"))
-    }
-
-    /// The first group of the pattern.
-    fn find(&self, pattern: &str) -> Result<String, Failed> {
-        let found = Regex::new(pattern)?.captures(&self.0).ok_or(format!("the guide lacks `{pattern}`"))?;
-        Ok(found[1].to_owned())
-    }
 }

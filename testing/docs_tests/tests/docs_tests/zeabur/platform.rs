@@ -13,6 +13,9 @@ use serde_json::Value;
 /// What the user enters when a template asks for the TLS secret.
 pub(crate) const TLS_SECRET: &str = "6f1c0b8e5a2d47939be04c7d1a58f3e2c9b7604d8e1f25a3b0c6d9e47f82a1b5";
 
+/// What the user enters as Patroni's password. The guide's commands have it in this form.
+const PATRONI_PASSWORD: &str = "OWN_PASSWORD";
+
 /// References that are nested more deeply are taken for a cycle.
 const REFERENCE_DEPTH_MAX: usize = 8;
 
@@ -35,10 +38,15 @@ pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
 }
 
 impl Project {
-    /// Deploys the templates. The user enters `password` for each variable that they ask for, except for the
-    /// TLS secret.
+    /// Deploys the templates. The user enters `password` as root's. Answers that come from a command's output
+    /// stay empty, and the scenario sets them.
     pub(crate) fn new(templates: &[Value], password: &str) -> Self {
-        let answer = |key: &Value| if key == "KEELSON_TLS_SECRET" { TLS_SECRET } else { password };
+        let answer = |key: &Value| match key.as_str() {
+            Some("ROOT_PASSWORD") => password,
+            Some("KEELSON_PASSWORD_PATRONI") => PATRONI_PASSWORD,
+            Some("KEELSON_TLS_SECRET") => TLS_SECRET,
+            _ => "",
+        };
         let mut services = Vec::new();
         for template in templates {
             for service in items(&template["spec"]["services"]) {
@@ -66,6 +74,17 @@ impl Project {
             ports.map(|port| format!("{}:{}", service.name, port["port"])).collect()
         };
         self.services.iter().flat_map(of_service).collect()
+    }
+
+    /// The variables that every other service of the project gets.
+    pub(crate) fn exposed(&self) -> Result<BTreeMap<String, String>, String> {
+        let mut exposed = BTreeMap::new();
+        for service in &self.services {
+            for name in service.variables.keys().filter(|name| service.spec["env"][name]["expose"] == true) {
+                exposed.insert(name.clone(), self.variable(service, name, 0)?);
+            }
+        }
+        Ok(exposed)
     }
 
     /// The instruction with this title, as the dashboard shows it.
@@ -189,6 +208,10 @@ impl Service {
 
     /// The command of its health check.
     fn check(&self) -> Result<String, String> {
+        if self.ports().next().is_none() {
+            return Ok("true".to_owned());
+        }
+
         let (check, address) = (&self.spec["healthCheck"], &self.address);
         let port = self.ports().find(|port| port["id"] == check["port"]);
         let port = &port.ok_or(format!("the health check of {} names no declared port", self.name))?["port"];

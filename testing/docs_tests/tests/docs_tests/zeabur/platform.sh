@@ -30,7 +30,10 @@ enter() {
     words=("${!variables}" "${words[@]}")
     # All containers share one network and one file system, so each gets its own address and directory.
     words=("${words[@]//0.0.0.0/${address[$1]}}")
-    exec env -i PATH="$PATH" ETCDCTL_ENDPOINTS="${address[$1]}:2379" "${words[@]//=\//=./}"
+    words=("${words[@]//=\//=./}")
+    [ -z "${ports[$1]}" ] || words=(ETCDCTL_ENDPOINTS="${address[$1]}:2379" "${words[@]}")
+    # Patroni's prefix only looks like a path.
+    exec env -i PATH="$PATH" "${words[@]//=.\/service\//=/service/}"
 }
 
 # substitute NAME TEXT: prints the text with the service's variables in place of each ${VARIABLE}.
@@ -124,7 +127,7 @@ ready_members() {
     for name; do await "$name" curl -fsS "http://$name:2381/readyz"; done
 }
 
-# restart_members NAME...: restarts them one by one.
+# restart_members NAME...: restarts each without asking, and waits until it serves.
 restart_members() {
     local name
     for name; do
@@ -132,4 +135,20 @@ restart_members() {
         deploy "$name"
         ready_members "$name"
     done
+}
+
+# one_by_one NAME...: restarts each as soon as the guide's check allows it, which the script defines as `may_stop`.
+one_by_one() {
+    local name
+    for name; do
+        eventually may_stop "$name"
+        halt TERM "$name"
+        deploy "$name"
+    done
+}
+
+# Whether `doctor`, which the script defines as in the guide, finds nothing critical. A busy machine has slow disks.
+check_cluster() {
+    doctor | tee examined || true
+    grep -q ^Examined examined && ! grep ^CRITICAL examined | grep -v 'disk of .* is slow'
 }

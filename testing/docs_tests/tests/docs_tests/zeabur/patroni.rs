@@ -1,0 +1,166 @@
+//! Follows the guide with real Patroni and PostgreSQL. That takes minutes, so these trials exist only under
+//! `cargo xtask patroni`.
+//!
+//! `KEELSON_PATRONI` is a directory with Python's packages for each version, in a directory of its name.
+//! `KEELSON_PREVIOUS` has the programs of 0.7.0.
+
+use std::env;
+use std::time::Duration;
+
+use docs_tests::programs::Programs;
+use libtest_mimic::{Failed, Trial};
+
+use super::guide::{READS_NOTHING, adding_a_member, may_stop_by_tools, tools};
+use super::platform::{Project, TLS_SECRET, quoted};
+use super::section::Section;
+use super::{Outcome, PASSWORD, play_within, template};
+
+/// This version is in Spilo 3.2. It lists the members before it logs in.
+const OLD: &str = "3.2.2";
+const VERSIONS: [&str; 2] = [OLD, "current"];
+
+/// A failover alone waits for a lease of 30 seconds.
+const PATIENCE: Duration = Duration::from_secs(900);
+
+pub(super) fn trials(programs: &'static Result<Programs, String>) -> Vec<Trial> {
+    if env::var_os("KEELSON_PATRONI").is_none() {
+        return Vec::new();
+    }
+
+    let mut trials = Vec::new();
+    for version in VERSIONS {
+        trials.push(Trial::test(format!("patroni_runs_on_a_new_cluster {version}"), move || {
+            new_cluster(programs.as_ref().map_err(Failed::from)?, version)
+        }));
+        trials.push(Trial::test(format!("patroni_runs_through_an_upgrade {version}"), move || {
+            upgrade(programs.as_ref().map_err(Failed::from)?, version)
+        }));
+    }
+    trials
+}
+
+/// Runs commands with the functions of `patroni.sh`.
+fn play(programs: &Programs, project: &Project, version: &str, commands: &str) -> Outcome {
+    let section = Section::read("Connect Patroni")?;
+    let script = format!(
+        "packages={}/{version}
+        as_spilo={}
+        settings=({})
+        fetch_ca() {{ {}; }}
+        list_keys() {{ {}; }}
+        members='etcd1 etcd2 etcd3'
+        {}
+        {commands}",
+        quoted(&env::var("KEELSON_PATRONI")?),
+        version == OLD,
+        section.variables()?,
+        section.command("tls ca")?,
+        section.command("--keys-only")?,
+        include_str!("patroni.sh"),
+    );
+    play_within(PATIENCE, programs, project, &script)
+}
+
+fn new_cluster(programs: &Programs, version: &str) -> Outcome {
+    let project = Project::new(&[template("cluster")?, template("member")?], PASSWORD);
+    let endpoints = &project.exposed()?["KEELSON_ENDPOINTS"];
+    let first_round = Section::read("Change the TLS secret")?.assignment("KEELSON_TLS_SECRET")?;
+    let first_round = first_round.replace("OLD", "$old").replace("NEW", "$new");
+    let add = adding_a_member("https://etcd4.zeabur.internal:2382")?;
+    let commands = format!(
+        r#"
+        deploy $members
+        eventually check_cluster
+        fetch_ca
+        start_database
+        KEELSON_ENDPOINTS={endpoints}
+        {READS_NOTHING}
+        fail_over
+
+        lose_volume() {{
+            halt KILL $1
+            rm -r volumes/$1
+            deploy $1
+            ready_members $1
+            eventually check_cluster
+        }}
+        primary_stays lose_volume $(member_of_primary)
+
+        old={TLS_SECRET} new=$(openssl rand -hex 32)
+        round() {{
+            set_variables "$members" $1
+            primary_stays one_by_one $members
+        }}
+        round {first_round}
+        fetch_ca
+        restart_database
+        round KEELSON_TLS_SECRET=$new,$old
+        # By default, a second volume that is lost within an hour needs an operator.
+        set_variables 'etcd1 etcd2 etcd3 etcd4' ETCD_AUTO_REPLACE_INTERVAL=0s
+        round KEELSON_TLS_SECRET=$new
+        fetch_ca
+        restart_database
+        eventually check_cluster
+
+        set_variables etcd4 KEELSON_TLS_SECRET=$new
+        {add}
+        primary_stays lose_volume etcd1
+        has_all_rows
+        fails grep -E 'etcd server http://' pg?.log
+        "#
+    );
+    play(programs, &project, version, &commands)
+}
+
+/// The cluster is from the template that 0.7.0 recommends. There, the old Patroni can't have a password.
+fn upgrade(programs: &Programs, version: &str) -> Outcome {
+    let previous = quoted(&env::var("KEELSON_PREVIOUS")?);
+    let may_stop = may_stop_by_tools()?;
+    let section = Section::read("Connect Patroni")?;
+    let create = section.command("user add")?;
+    let public_list = section.assignment("ETCD_PUBLIC_MEMBER_LIST")?;
+    let commands = format!(
+        r#"
+        as_root() {{ etcdctl --endpoints=etcd1:2379 --user="$root" --dial-timeout=1m "$@"; }}
+        for name in $members; do image_command[$name]={previous}/etcd; done
+        deploy $members tools
+        ready_members $members
+        eventually {create}
+        with_login=("${{settings[@]}}")
+        if $as_spilo; then
+            eventually as_root auth disable
+            settings=($(printf '%s\n' "${{settings[@]}}" | grep -v -e USERNAME -e PASSWORD))
+        fi
+        # The CA is that of 0.7.0, and Patroni keeps it.
+        zeabur service exec --name etcd1 -- {previous}/etcdutl tls ca >ca.crt
+        start_database
+
+        swap() {{
+            eventually {may_stop}
+            halt TERM $1
+            image_command[$1]=etcd
+            deploy $1
+        }}
+        for name in $members; do primary_stays swap $name; done
+        eventually check_cluster
+
+        if $as_spilo; then
+            set_variables "$members" {public_list}
+            primary_stays one_by_one $members
+            eventually as_root auth enable
+            settings=("${{with_login[@]}}")
+            for number in $replica $primary; do
+                stop_node TERM $number
+                start_node $number
+            done
+            write_row
+        fi
+        KEELSON_ENDPOINTS=https://etcd1.zeabur.internal:2382
+        {READS_NOTHING}
+        fail_over
+        has_all_rows
+        fails grep -E 'etcd server http://' pg?.log
+        "#
+    );
+    play(programs, &Project::new(&[template("3")?, tools()], PASSWORD), version, &commands)
+}
