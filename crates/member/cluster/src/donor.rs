@@ -25,6 +25,9 @@ pub const RECORDS_PATH: &str = "/keelson/records";
 /// Requests to this path return the whole state, one part at a time.
 pub const STATE_PATH: &str = "/keelson/state";
 
+/// A request for the state has this header if an operator has chosen the donor.
+pub(crate) const ORDERED_HEADER: &str = "x-keelson-ordered";
+
 /// The timeouts for one response with records, and for one with a part of the state. The second is longer,
 /// because the last part lists all changes of the state.
 pub(crate) const RECORDS_TIMEOUT: Duration = Duration::from_secs(4);
@@ -114,8 +117,10 @@ fn admit(replica: &Replica, headers: &HeaderMap) -> Result<(), DonorRefusal> {
         return Err((StatusCode::FORBIDDEN, "the sender is not a member of this cluster".to_owned()));
     }
 
+    // The alarm names the minority, which may be right. So an operator's choice overrules it.
     let mut alarms = replicated.alarms.iter();
-    if alarms.any(|it| it.alarm() == AlarmType::Corrupt && it.member_id == replica.id.0) {
+    let is_suspect = alarms.any(|it| it.alarm() == AlarmType::Corrupt && it.member_id == replica.id.0);
+    if is_suspect && !headers.contains_key(ORDERED_HEADER) {
         Err((StatusCode::CONFLICT, "the data of this member differs".to_owned()))
     } else {
         Ok(())

@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use state_machine::Member;
 use types::{ClusterId, MemberId};
 
+use crate::donor::ORDERED_HEADER;
 use crate::response::CLUSTER_ID;
 
 /// Maximum size of a response. The largest one is the list of members.
@@ -118,6 +119,18 @@ impl MemberClient {
         timeout: Duration,
     ) -> Result<Response<Bytes>, String> {
         self.call(urls, json_request(path), body, timeout, DATA_BYTES_MAX).await
+    }
+
+    /// Like [`fetch`](Self::fetch), on an operator's order.
+    pub(crate) async fn fetch_ordered(
+        &self,
+        urls: &[String],
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, String> {
+        self.call(urls, json_request(path).header(ORDERED_HEADER, "true"), body, timeout, DATA_BYTES_MAX)
+            .await
     }
 
     /// Like [`get`](Self::get), for any request.

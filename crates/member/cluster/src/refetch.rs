@@ -127,9 +127,9 @@ pub fn fetch_store<'a>(context: &'a Context, why: &'a FetchStore) -> LocalBoxFut
         };
 
         let refetch = read()?;
-        let (mut donors, wait_max) = match why {
-            FetchStore::Unusable(_) => (refetch.peer_urls(), GIVE_UP_AFTER),
-            FetchStore::Ordered(urls) => (urls.clone(), ORDER_ENDS_AFTER),
+        let mut donors = match why {
+            FetchStore::Unusable(_) => refetch.peer_urls(),
+            FetchStore::Ordered(urls) => urls.clone(),
         };
         if donors.is_empty() {
             drop(refetch);
@@ -143,7 +143,7 @@ pub fn fetch_store<'a>(context: &'a Context, why: &'a FetchStore) -> LocalBoxFut
             MemberClient::of_stopped(refetch.cluster_id, refetch.id, refetch.lineage, context.client.clone());
 
         let fetching = refetch.begin().map_err(failed)?;
-        match receive_state(&fetching, &client, &mut donors, wait_max).await {
+        match receive_state(&fetching, &client, &mut donors, why).await {
             Ok(snapshot) => {
                 let finished = fetching.finish(
                     &snapshot,
@@ -176,14 +176,21 @@ async fn receive_state(
     fetching: &Fetching,
     client: &MemberClient,
     donors: &mut Vec<String>,
-    wait_max: Duration,
+    why: &FetchStore,
 ) -> Result<proto::raftpb::Snapshot, String> {
+    let is_ordered = matches!(why, FetchStore::Ordered(_));
+    let wait_max = if is_ordered { ORDER_ENDS_AFTER } else { GIVE_UP_AFTER };
+
     // Each donor gets at least one request, even if unresponsive donors have used up the time.
     let mut untried = donors.len();
     let mut deadline = Instant::now() + wait_max;
     loop {
         let request = fetching.request().map_err(|error| error.to_string())?;
-        let response = client.fetch(&donors[..1], STATE_PATH, request, STATE_TIMEOUT).await;
+        let response = if is_ordered {
+            client.fetch_ordered(&donors[..1], STATE_PATH, request, STATE_TIMEOUT).await
+        } else {
+            client.fetch(&donors[..1], STATE_PATH, request, STATE_TIMEOUT).await
+        };
         let lacks_path = response.as_ref().is_ok_and(|it| it.status() == StatusCode::NOT_FOUND);
         let fetched = response.and_then(|response| match response.status() {
             StatusCode::OK => fetching.receive(response.into_body()).map_err(|error| error.to_string()),
