@@ -17,21 +17,27 @@ const ALL: &str = "\0";
 /// reaches the archive within a second.
 const ATTEMPTS_MAX: usize = 400;
 
-pub(crate) async fn erase_and_restore(client: Client, report: impl Fn(String)) -> Result<(), Error> {
+/// Deletes all keys, and returns the revision of the deletion.
+pub(crate) async fn erase(client: &Client, report: impl Fn(String)) -> Result<i64, Error> {
     let mut revision = 0;
     for name in ["a", "b", "c"] {
         revision = client.put(put(name, "precious".into())).await?.header.unwrap_or_default().revision;
     }
     // Wait until the archive has this revision, because the archive's first full copy of the store may not be
     // written yet.
-    read_when_archived(&client, revision).await?;
+    read_when_archived(client, revision).await?;
     let deleted = client
         .delete_range(DeleteRangeRequest { key: ALL.into(), range_end: ALL.into(), prev_kv: false })
         .await?;
     let revision = deleted.header.unwrap_or_default().revision;
     client.compact(CompactionRequest { revision, physical: false }).await?;
     report(format!("the demo has deleted all {} keys and compacted their history", deleted.deleted));
-    let keys = read_when_archived(&client, revision - 1).await?;
+    Ok(revision)
+}
+
+/// Puts the keys back that the archive has just before `revision`.
+pub(crate) async fn restore(client: &Client, revision: i64, report: impl Fn(String)) -> Result<(), Error> {
+    let keys = read_when_archived(client, revision - 1).await?;
     // Don't restore keys that had a lease: the clients that owned them may be gone.
     let keys: Vec<_> = keys.into_iter().filter(|kv| kv.lease == 0).collect();
     for KeyValue { key, value, .. } in keys.iter().cloned() {

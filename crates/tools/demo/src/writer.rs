@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use types::ErrorKind;
 
-use crate::erase::erase_and_restore;
+use crate::erase::{erase, restore};
 use crate::plan::DemoPlan;
 
 /// The number of messages that may wait for the screen. Further messages are dropped.
@@ -76,9 +76,14 @@ impl Writer {
     /// Starts a job that deletes all keys and restores them from the archive.
     pub(crate) fn erase(&mut self) {
         let (config, news) = (self.config.clone(), self.news.clone());
-        let report = move |text| drop(news.try_send(text));
-        self.begin("get the keys back", async move {
-            erase_and_restore(Client::connect(config).await?, report).await
+        let report = move |text: String| drop(news.try_send(text));
+        self.begin("erase the keys", async move {
+            let client = Client::connect(config).await?;
+            let revision = erase(&client, &report).await?;
+            if let Err(error) = restore(&client, revision, &report).await {
+                report(format!("the demo can't get the keys back: {error}"));
+            }
+            Ok(())
         });
     }
 

@@ -6,6 +6,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 use bytes::Bytes;
 use cli::terminal::{display_width, pad};
 use proto::etcdserverpb::{ResponseHeader, WatchResponse};
+use proto::keelson::v1::ArchiveStatusRequest;
 use proto::mvccpb::Event;
 use proto::mvccpb::event::EventType;
 use types::print::size;
@@ -49,17 +50,19 @@ pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> 
     let mut printer = Printer::new(context, arguments, !selection.is_single_key());
     let coverage = interruptible(read(&source, &selection, period, &mut printer)).await?;
     moments::warn(coverage.warning.as_deref());
+    let is_after_gap =
+        coverage.is_from_archive && coverage.compacted.is_some() && may_have_gap(&source).await;
     match (coverage.compacted, printer.count) {
         (Some(revision), 0) => {
             let text = format!("no changes after revision {revision}, and those up to it are compacted");
-            let advice = if coverage.is_from_archive { BEFORE_A_GAP } else { OTHER_SOURCES };
+            let advice = if is_after_gap { BEFORE_A_GAP } else { OTHER_SOURCES };
             return Err(Failure::error(text).advice(advice));
         }
         (Some(revision), _) => {
             eprintln!(
                 "Changes up to revision {revision} are compacted, except for the values at that revision."
             );
-            if coverage.is_from_archive {
+            if is_after_gap {
                 eprintln!("{BEFORE_A_GAP}");
             }
         }
@@ -67,6 +70,13 @@ pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> 
         (None, _) => {}
     }
     printer.finish(coverage.header)
+}
+
+/// Whether the archive of `source` may have moments before a gap. Only a member's status can rule that out.
+async fn may_have_gap(source: &Source) -> bool {
+    let Source::Cluster(client) = source else { return true };
+    let status = client.archive_status(ArchiveStatusRequest::default()).await;
+    !status.is_ok_and(|status| status.spans.len() < 2)
 }
 
 async fn read(
