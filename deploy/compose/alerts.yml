@@ -16,7 +16,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Fewer than half of the members of {{ $labels.job }} are up
-          description: Nothing can be written. Bring members back; if they are lost, restore from a backup.
+          description: Nothing can be written. Start the members that are down. etcdctl doctor names the next step.
       - alert: etcdNoLeader
         expr: etcd_server_has_leader{job=~".*etcd.*"} == 0
         for: 1m

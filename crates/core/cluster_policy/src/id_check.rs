@@ -299,16 +299,18 @@ impl fmt::Display for IdRefusal {
             Reason::DataLost(id) => write!(
                 f,
                 "member {id} has already been bootstrapped, but its data is missing, including its votes and \
-                 acknowledged entries. When a majority of the members is running, run `etcdctl member \
-                 replace {id}` at one of them, and start this member as that command prints. With etcd's \
-                 etcdctl, the steps are `etcdctl member remove {id}`, {add}"
+                 acknowledged entries. If its volume is not mounted or --data-dir is wrong, correct that. If \
+                 the data is lost, and a majority of the members is running, run `etcdctl member replace \
+                 {id}` at one of them, and start this member as that command prints. With etcd's etcdctl, \
+                 the steps are `etcdctl member remove {id}`, {add}"
             ),
             Reason::BootstrappedAgain(id) => write!(
                 f,
                 "member {id} has already been bootstrapped: its data directory would start a new cluster, \
-                 but cluster {cluster_id} is already running. To restore a backup, stop all members and \
-                 restore it on each of them. To replace only this member, run `etcdctl member replace {id}` \
-                 at another one. With etcd's etcdctl, the steps are `etcdctl member remove {id}`, {add}"
+                 but cluster {cluster_id} is already running. A backup cannot be restored on one member: \
+                 see docs/operating/backup.md#restore. To give this member the data of the running cluster, \
+                 run `etcdctl member replace {id}` at another one. With etcd's etcdctl, the steps are \
+                 `etcdctl member remove {id}`, {add}"
             ),
             Reason::Removed(Some(now)) => write!(
                 f,

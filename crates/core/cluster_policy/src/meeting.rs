@@ -10,9 +10,9 @@
 //!    If it yielded, it would join with the outdated URL from its flags. Nor can it yield to a cluster whose
 //!    list it can't fetch ([`Called::reaction_without_report`]).
 //!
-//! So a reused address alone never stops a member that has data, and a cluster with data and several voters
-//! is never stopped. A single member of such a cluster halts only if it can't follow its own quorum
-//! ([`reaction_to_refused`]).
+//! So a reused address stops a member that has data only if it also has the name of the former member, as
+//! two servers with default flags do. A cluster with data and several voters is never stopped. A single
+//! member of such a cluster halts only if it can't follow its own quorum ([`reaction_to_refused`]).
 
 use state_machine::Member;
 use types::{ClusterId, MemberId};

@@ -220,12 +220,7 @@ fn has_quorum(facts: &ClusterFacts) -> bool {
 
 fn responses(facts: &ClusterFacts) -> Vec<Finding> {
     if facts.is_partial {
-        let silent = facts
-            .members
-            .iter()
-            .filter_map(|member| Some((member.label(), member.failure.clone()?)))
-            .collect();
-        return vec![Finding::of_cluster(Warning, Problem::NoLogin { silent })];
+        return responses_without_member_list(facts);
     }
     let (left, voters) = (responding_voters(facts), voters(facts).count());
     let has_quorum = has_quorum(facts);
@@ -252,6 +247,20 @@ fn responses(facts: &ClusterFacts) -> Vec<Finding> {
         )),
         None => None,
     })
+}
+
+fn responses_without_member_list(facts: &ClusterFacts) -> Vec<Finding> {
+    let mut findings = each_member(facts, |member| {
+        member.out_of_service.clone().map(|reason| (Critical, Problem::OutOfService { reason }))
+    });
+    let others = Vec::from_iter(facts.members.iter().filter(|member| member.out_of_service.is_none()));
+    if !others.is_empty() {
+        let silent = others.iter().filter_map(|it| Some((it.label(), it.failure.clone()?))).collect();
+        let known = others.iter().map(|member| member.measurements.known_members).max().unwrap_or(0);
+        let has_all_endpoints = (1..=facts.members.len()).contains(&known);
+        findings.push(Finding::of_cluster(Warning, Problem::NoLogin { silent, has_all_endpoints }));
+    }
+    findings
 }
 
 fn leader(facts: &ClusterFacts) -> Vec<Finding> {

@@ -238,6 +238,9 @@ pub struct Measurements {
     pub memory_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory_limit_bytes: Option<u64>,
+    /// The number of members that this one knows, including itself. 0 if it does not tell.
+    #[serde(skip)]
+    pub known_members: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -377,6 +380,7 @@ impl Measurements {
             memory_limit_bytes: unsigned("keelson_memory_limit_bytes"),
             replaced_secs: signed("keelson_replaced_time_seconds"),
             audit_dropped: unsigned("keelson_audit_dropped_total"),
+            known_members: metrics.all("etcd_network_known_peers").filter(|it| it.value > 0.0).count(),
         }
     }
 }

@@ -35,6 +35,8 @@ pub enum Problem {
     NoLogin {
         /// The endpoints that do not respond, and why.
         silent: Vec<(String, String)>,
+        /// Whether there are as many endpoints as members.
+        has_all_endpoints: bool,
     },
     NoLeader {
         /// Whether the voters that respond would be a quorum.

@@ -40,7 +40,7 @@ pub use facts::{
 pub use finding::{Finding, Gravity, Problem};
 pub use flags::{comparable_flags, setting};
 pub use insight::FindingReport;
-pub use notice::{CHOOSE_HISTORY, Notice};
+pub use notice::Notice;
 pub use probes::{LINKS_PATH, Link, LinkReport, Links, ListedMember, Probes};
 pub use stop::{Obstacle, StopVerdict, judge_stop};
 pub use texts::{Language, Text, certificate_flag};

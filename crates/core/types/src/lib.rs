@@ -4,6 +4,7 @@
 //! Then a lease id cannot be mistaken for a revision, and authorization and execution use the same parsed key
 //! range.
 
+pub mod advice;
 mod arena;
 mod error;
 pub mod go;

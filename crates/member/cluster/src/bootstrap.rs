@@ -39,6 +39,7 @@ use settings::{
 use state_machine::Member;
 use thiserror::Error;
 use tracing::warn;
+use types::advice::NO_QUORUM;
 use types::{ClusterId, MemberId};
 
 use crate::id_check::{MISSING_BOOTSTRAP_MEMBER, OTHER_ORIGIN};
@@ -63,10 +64,7 @@ pub enum BootstrapError {
     #[error(transparent)]
     InitialCluster(#[from] InitialClusterError),
     /// According to the running members, this member must not use its ID.
-    #[error(
-        "{0}. If the other members have no quorum, stop all and run `etcdutl recover DIRECTORY... \
-         --data-dir=NEW`"
-    )]
+    #[error("{0}. These commands need a quorum. {NO_QUORUM}")]
     Refused(Box<IdRefusal>),
     #[error(
         "the members report different IDs for this one ({}); start it again when all members are running and \
@@ -77,8 +75,7 @@ pub enum BootstrapError {
     Incompatible,
     #[error(
         "cannot fetch cluster info from peer urls: {0}; this member has no data: start it again when another \
-         member runs. If none can, run `etcdutl recover DIRECTORY... --data-dir=NEW` with what is left, or \
-         set --initial-cluster-state=new on all to begin with an empty cluster"
+         member runs. {NO_QUORUM}"
     )]
     NoResponse(String),
     #[error("{0}. Then start it again")]
@@ -121,8 +118,8 @@ impl BootstrapError {
     fn reason_to_wait(&self) -> Option<&'static str> {
         match self {
             Self::NoResponse(_) => Some(
-                "this member has no data, and waits for another member to respond; if no member has data, \
-                 restore a backup or start a new cluster",
+                "this member has no data, and waits for another member to respond. Start the other \
+                 members. If none has data, see docs/incidents/runbooks.md#the-majority-is-lost",
             ),
             Self::UnequalCount { .. } | Self::NoMatch(_) => {
                 Some("this member has no data, and waits to be added to the cluster")
@@ -247,9 +244,9 @@ pub fn warn_if_flags_are_ignored(replica: &Replica) {
     if new_cluster(config).is_some() && config.initial_cluster.len() > 1 {
         warn!(
             "initial-cluster" = show_cluster(&config.initial_cluster),
-            cure = "the flag counts only for an empty data directory. To form one cluster, keep the data of \
-                    one member, and add the others to it with `etcdctl member add` and empty data \
-                    directories",
+            cure = "the flag counts only for an empty data directory. To add the others, follow \
+                    docs/operating/members.md#adding-a-member. If they serve data of their own, follow \
+                    docs/incidents/runbooks.md#two-lineages instead",
             "this member is a cluster of one, although --initial-cluster lists others"
         );
     }

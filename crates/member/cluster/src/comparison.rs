@@ -23,6 +23,7 @@ use state_machine::Member;
 use state_transfer::{Contents, ContentsError};
 use tasks::join_all;
 use tokio::time::{Instant, sleep};
+use types::advice::MEMBERS_DIFFER;
 use types::{Index, MemberId};
 
 use crate::member_client::MemberClient;
@@ -38,10 +39,6 @@ const POLL_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A member that still has no digests after this time counts as unavailable.
 const POLL_TIMEOUT: Duration = Duration::from_secs(3600);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-
-const CURE: &str = "Compare the data of the members with `etcdctl get --consistency=s`. Then run `etcdctl \
-    endpoint refetch --from=NAME` at each wrong member, with the name of a right one. A majority is no \
-    proof, because a new member copies the leader";
 
 /// The pause after each step of reading limits a comparison to about 50 MB/s, even while no client writes.
 const STEP_PAUSE: Duration = Duration::from_millis(1);
@@ -135,7 +132,7 @@ async fn compare(replica: &Arc<Replica>, requested: Requested) -> bool {
         tracing::error!(
             "applied-index" = index,
             digests = Vec::from_iter(digests.iter().map(show)).join(", "),
-            cure = CURE,
+            cure = MEMBERS_DIFFER,
             "the contents of this member differ from those of others"
         );
         record(replica, Some(text));
@@ -200,7 +197,7 @@ fn describe(index: Index, verdicts: &[(Part, Verdict)]) -> Option<String> {
 
     let parts: Vec<String> = verdicts.iter().filter_map(describe_part).collect();
     (!parts.is_empty()).then(|| {
-        let details = format!("at entry {index}, this member had {}. {CURE}", parts.join(", and "));
+        let details = format!("at entry {index}, this member had {}. {MEMBERS_DIFFER}", parts.join(", and "));
         doctor::Notice::ContentsDiffer.with_details(&details)
     })
 }

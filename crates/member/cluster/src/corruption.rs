@@ -35,6 +35,7 @@ use serde::{Deserialize, Serialize};
 use settings::Gate;
 use tasks::join_all;
 use tracing::{info, warn};
+use types::advice::MEMBERS_DIFFER;
 use types::{ErrorKind, Index, MemberId};
 
 use crate::Unfit;
@@ -284,15 +285,10 @@ pub(crate) async fn check_compactions(replica: Arc<Replica>) {
 
 /// Raises alarm CORRUPT for the members that are wrong, unless it is already raised for them.
 async fn raise_alarm(replica: &Replica, what: &str, verdict: Verdict) {
-    let (wrong, cure) = match verdict {
+    let wrong = match verdict {
         Verdict::Equal => return,
-        Verdict::Wrong(wrong) => {
-            (wrong, "replace the member whose data differs, then run `etcdctl alarm disarm`")
-        }
-        Verdict::Undecided => (
-            vec![MemberId(0)],
-            "no quorum of members agrees: stop all, and compare their data with `etcdutl recover`",
-        ),
+        Verdict::Wrong(wrong) => wrong,
+        Verdict::Undecided => vec![MemberId(0)],
     };
 
     for member in wrong {
@@ -302,7 +298,7 @@ async fn raise_alarm(replica: &Replica, what: &str, verdict: Verdict) {
         }
         tracing::error!(
             "corrupt-member-id" = %member,
-            cure,
+            cure = MEMBERS_DIFFER,
             "{what}; raising alarm CORRUPT"
         );
         if let Err(error) = replica.proposals().propose(alarm_request(AlarmAction::Activate, raised)).await {
@@ -362,7 +358,7 @@ pub fn warn_about_alarm(replica: &Replica) {
     for alarm in replica.alarms().iter().filter(|it| it.alarm() == AlarmType::Corrupt) {
         tracing::error!(
             "corrupt-member-id" = %MemberId(alarm.member_id),
-            cure = "replace that member if the cluster still has it, then run `etcdctl alarm disarm`",
+            cure = MEMBERS_DIFFER,
             "alarm CORRUPT is still active"
         );
     }

@@ -13,6 +13,7 @@ use futures_util::future::LocalBoxFuture;
 use replica::Replica;
 
 use crate::bootstrap::{is_listed_with_other_urls, other_peer_urls};
+use crate::meetings::cure_for_strangers;
 use crate::reports::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
 use crate::waiting::{CATCHING_UP, Reminder, Waiting};
 
@@ -22,18 +23,15 @@ const ROUND_PAUSE: Duration = Duration::from_millis(100);
 const MOVED_PAUSE: Duration = Duration::from_secs(1);
 
 const UNCONFIRMED_BOOTSTRAP_MEMBER: &str = "no other member has confirmed the ID of this one; start the \
-    others, and open the peer ports between them. The log has each address and error. If all members have \
-    lost their data, begin with an empty cluster: give each a new --data-dir and the same --initial-cluster";
+    others, and open the peer ports between them. The log has each address and error";
 pub(crate) const MISSING_BOOTSTRAP_MEMBER: &str = "with --wait-for-all-bootstrap-members, a new cluster \
     begins only when all members of --initial-cluster run, because a missing one may have the data of an \
-    earlier cluster; start them, and open the peer ports between them. If one is gone for good, as after a \
-    restore, start the others without this flag. The log has each address and error";
+    earlier cluster; start them, and open the peer ports between them. The log has each address and error";
 const UNCONFIRMED_URLS: &str = "the peer URLs of this member have changed, and no other member has confirmed \
-    its ID; start the others and run `etcdctl member update`. If all members have new addresses, stop them \
-    and run `etcdutl recover DIRECTORY... --data-dir=NEW`. The log has each address and error";
+    its ID; start the others and run `etcdctl member update`. The log has each address and error. If all \
+    members have new addresses, follow docs/incidents/runbooks.md#the-majority-is-lost";
 pub(crate) const OTHER_ORIGIN: &str = "another member bootstraps this cluster from other data, and none has \
-    served yet; stop all members. Then restore the same backup on each, or remove their data and set \
-    --initial-cluster-state=new to begin with an empty cluster";
+    served yet. A restore needs the same backup on every member: see docs/operating/backup.md#restore";
 
 pub struct IdCheck<'a> {
     replica: &'a Replica,
@@ -117,11 +115,12 @@ impl<'a> IdCheck<'a> {
             reports: &received.reports,
             without_data: received.without_data(),
         })?;
-        self.carry_out(decision).await;
+        self.carry_out(decision, received.tls_cure()).await;
         Ok(())
     }
 
-    async fn carry_out(&self, decision: Decision<'_>) {
+    /// `tls_cure` is set if a member gave no report because of TLS.
+    async fn carry_out(&self, decision: Decision<'_>, tls_cure: Option<&str>) {
         let replica = self.replica;
         if decision.makes_all_final {
             replica.lineages.confirmers().make_all_final();
@@ -146,7 +145,7 @@ impl<'a> IdCheck<'a> {
             self.waiting.set(CATCHING_UP);
             replica.take_part();
         } else {
-            self.waiting.set(self.cure());
+            self.waiting.set(tls_cure.unwrap_or(self.cure()));
         }
     }
 
@@ -220,9 +219,7 @@ fn log_delay(member: &UnconfirmedMember, own: LineageIdentity, received: &Report
             "cluster-id" = %member.cluster_id,
             "remote-peer-url" = other.url,
             "remote-peer-cluster-id" = %other.cluster_id,
-            cure = "to restore a backup, stop all members, and restore it on each with the same \
-                    --initial-cluster and --initial-cluster-token; to add only this member to the running \
-                    cluster, start it with an empty data directory and run `etcdctl member replace` for it",
+            cure = cure_for_strangers(own, other.lineage),
             "the data directory of this member belongs to another cluster than the other members"
         ),
         None => tracing::warn!(

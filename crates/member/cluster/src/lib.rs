@@ -14,6 +14,7 @@
 //! | [`id_check`] | has other members confirm its ID before it takes part in raft |
 //! | [`lineage`], [`meetings`] | learns the identity of its lineage, and reacts to members of another one |
 //! | [`leader_requests`], [`learners`] | passes requests to the leader, and promotes learners |
+//! | [`connected`] | logs the members and the leader when all are connected |
 //! | [`renewals`] | renews leases in batches |
 //! | [`versions`] | maintains the cluster version, and lowers it for a downgrade |
 //! | [`corruption`], [`comparison`] | compares hashes and whole contents with the others |
@@ -31,6 +32,7 @@ mod affiliation;
 pub mod bootstrap;
 pub mod compact_when_full;
 pub mod comparison;
+pub mod connected;
 pub mod corruption;
 pub mod damage;
 pub mod donor;
@@ -68,15 +70,13 @@ use std::sync::Arc;
 use replica::Replica;
 use settings::Config;
 use state_machine::MemberChange;
+use types::advice::LOGS_CONTRADICT;
 
 pub use crate::unfit::Unfit;
 use crate::waiting::Waiting;
 
 const OTHER_URLS: &str = "the stored peer URLs of this member differ from --initial-advertise-peer-urls, and \
     members call the stored ones; go back to the former URLs, and change them with `etcdctl member update`";
-const CONTRADICTED: &str = "this member is out of service; restart it, and if that does not help, keep its \
-    data directory, and replace it with `etcdctl member replace`. If most members report this, stop their \
-    leader first";
 
 /// The settings and handles that exist before the member starts. Cheap to clone.
 #[derive(Clone)]
@@ -95,7 +95,11 @@ pub fn notices(replica: &Replica) -> Vec<String> {
         replica.leader().is_none() && bootstrap::is_listed_with_other_urls(replica);
     let texts = [
         has_no_leader_for_its_urls.then(|| OTHER_URLS.to_owned()),
-        replica.status.raft().contradicted.then(|| CONTRADICTED.to_owned()),
+        replica
+            .status
+            .raft()
+            .contradicted
+            .then(|| format!("this member is out of service. {LOGS_CONTRADICT}")),
         meetings::notice(replica),
         damage::notice(replica),
         lost_files::notice(replica),

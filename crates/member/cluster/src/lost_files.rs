@@ -31,6 +31,7 @@ use replica::Replica;
 use replica::loops::{Failure, FailureReason};
 use store::Store;
 use tasks::{Stopped, run_blocking};
+use types::advice::FILES_LOST;
 
 use crate::Unfit;
 use crate::peer_state::PeerState;
@@ -41,14 +42,16 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// members, and the others need two checks to notice.
 const CONFIRMATIONS: u32 = 4;
 
-const CURE: &str = "this member's files were removed or moved while it ran. It stops by itself if a quorum \
-    of other members has the data. Otherwise do not restart it before you have saved its data with `etcdctl \
-    snapshot save`; then restore that backup, or of several the one with the highest revision. If a \
-    directory was only renamed, rename it back instead";
+const CAUSE: &str = "this member's files were removed or moved while it ran. It stops by itself if a quorum \
+    of other members has the data";
 
 /// Describes the loss for `/health` and `endpoint status`.
 pub fn notice(replica: &Replica) -> Option<String> {
-    replica.status.file_loss.is_found().then(|| Notice::FilesLost.with_details(CURE))
+    replica.status.file_loss.is_found().then(|| Notice::FilesLost.with_details(&cure()))
+}
+
+fn cure() -> String {
+    format!("{CAUSE}. {FILES_LOST}")
 }
 
 /// The reason for which a member stops.
@@ -182,7 +185,7 @@ async fn wait_for_failure_with_files(checker: &Checker<'_>, failure: &Failure) -
     if loss.is_found() || matches!(checked, Ok(Ok(Some(_)))) {
         loss.set_found();
         tracing::error!(
-            cure = CURE,
+            cure = cure(),
             "this member postpones its stop, because files are gone; do not restart it"
         );
         tokio::select! {
@@ -200,7 +203,11 @@ async fn refuse_writes(replica: &Replica, lost: &Path) {
     let transfer = replica.raft_group().transfer_leader_on_shutdown();
     let _ = tokio::time::timeout(CHECK_INTERVAL, transfer).await;
     replica.status.file_loss.accept_only(BTreeSet::new());
-    tracing::error!(path = %lost.display(), cure = CURE, "files of this member are gone; it refuses writes");
+    tracing::error!(
+        path = %lost.display(),
+        cure = cure(),
+        "files of this member are gone; it refuses writes"
+    );
 }
 
 async fn resume(replica: &Replica) {

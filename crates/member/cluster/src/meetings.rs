@@ -12,6 +12,7 @@ use replica::lineages::{Contact, Meeting};
 use settings::Config;
 use tasks::join_all;
 use types::MemberId;
+use types::advice::{SETTINGS_DIFFER, TWO_HISTORIES};
 
 use crate::reports::{ReportQuery, STARTING_TIMEOUT};
 
@@ -27,13 +28,13 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// While callers are being judged, the member checks for new ones at this interval.
 const NEW_CALLER_INTERVAL: Duration = Duration::from_millis(50);
 
+const NO_CALL_BACK: &str = "The other member does not respond at the URLs that it advertises.";
+const LEFTOVER: &str = "If the other member is left over from a cluster that you have given up, stop it, \
+    which loses nothing; the log has its address.";
 const OUTDATED_URLS: &str =
-    "The other cluster lists this member with other URLs than its --initial-advertise-peer-urls. ";
-const CHOICES: &str = "Stop the members of the unwanted one, and move their data directories away. For each, \
-    run `etcdctl member replace` in the chosen history (`member add` if it is not listed there), and start \
-    it with the printed settings. If the chosen history has no quorum, \
-    stop all members and run `etcdutl recover DIRECTORY --data-dir=NEW` with its data. To keep this member's \
-    history while the other runs, run `etcdctl endpoint keep` at this member";
+    "The other cluster lists this member with other URLs than its --initial-advertise-peer-urls.";
+const KEEP: &str = "To serve this member's data although the other cluster runs, give every client the \
+    endpoints of only one of them, and run `etcdctl endpoint keep` at this member.";
 
 /// Whether [`listen_for_callers`] is worth its delay. An embedded member has no peer port to call. A member
 /// that does not sync serves tests, which start many, and no cluster knows a port that the system chooses.
@@ -136,7 +137,8 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
     // seconds to respond.
     let wants_current = other.is_of_other_cluster || is_alone_with_data || is_refused;
     let query = ReportQuery::of(replica, REQUEST_TIMEOUT, wants_current);
-    let report = query.send(&other.urls).await.reports.pop();
+    let mut received = query.send(&other.urls).await;
+    let report = received.reports.pop();
 
     // This member's own state is read again, because a client may have written during the request.
     let members = replica.members();
@@ -189,8 +191,21 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
 
     let is_related = (is_member || lists_this) && !is_gone;
     let matters = !other.is_of_other_cluster || is_related || reaction != Reaction::Report;
-    let listed_id = listed.map(|it| it.id).filter(|_| called.is_sole_voter);
-    matters.then_some((Meeting { other, reaction, listed_id, has_outdated_urls }, report))
+    if !matters {
+        return None;
+    }
+
+    let evidence = Evidence {
+        called: &called,
+        other: &other,
+        report: report.as_ref(),
+        reaction,
+        listed_id: listed.filter(|_| lists_this || reaction == Reaction::Halt).map(|it| it.id),
+        has_outdated_urls,
+    };
+    let cure = evidence.cure();
+    let call_back_error = report.is_none().then(|| received.describe_failures());
+    Some((Meeting { other, reaction, call_back_error, cure }, report))
 }
 
 fn set_meetings(replica: &Replica, meetings: Vec<Meeting>) {
@@ -219,10 +234,12 @@ fn log_meeting(replica: &Replica, meeting: &Meeting) {
         "remote-history" = describe(meeting.other.summary.as_ref()),
         "remote-peer-id" = %meeting.other.id,
         "remote-peer-urls" = meeting.other.urls.join(","),
+        "remote-addr" = replica.lineages.address_of(meeting.other.id).map(tracing::field::display),
+        "call-back-error" = meeting.call_back_error.as_deref(),
         "is-halted" = meeting.reaction != Reaction::Report,
         // Start scripts look for this text in etcd's log to detect a member that its cluster does not accept.
         error = replica.leader().is_none().then_some("cluster ID mismatch"),
-        cure = cure(meeting),
+        cure = meeting.cure,
         "two members have different histories of this cluster; neither is changed"
     );
 }
@@ -236,21 +253,79 @@ pub fn notice(replica: &Replica) -> Option<String> {
         describe(Some(&replica.lineages.summary())),
         meeting.other.id,
         describe(meeting.other.summary.as_ref()),
-        cure(&meeting),
+        meeting.cure,
     );
     Some(doctor::Notice::TwoHistories.with_details(&details))
 }
 
-/// Returns the operator's options, the simplest first.
-fn cure(meeting: &Meeting) -> String {
-    let removal = meeting.listed_id.map(|id| {
-        format!(
-            "If this member is a cluster of its own, run `etcdctl member remove {id}` in the other one. \
-                 If not: "
-        )
-    });
-    let urls = if meeting.has_outdated_urls { OUTDATED_URLS } else { "" };
-    format!("{} {urls}{}{CHOICES}", doctor::CHOOSE_HISTORY, removal.unwrap_or_default())
+/// What a member knows about a meeting.
+struct Evidence<'a> {
+    called: &'a Called<'a>,
+    other: &'a Contact,
+    /// `None` if the call back has failed.
+    report: Option<&'a PeerReport>,
+    reaction: Reaction,
+    /// The ID under which the other cluster lists this member.
+    listed_id: Option<MemberId>,
+    /// Whether the other cluster calls this member at a peer URL that the member does not advertise.
+    has_outdated_urls: bool,
+}
+
+impl Evidence<'_> {
+    /// Returns the operator's options, the most harmless first. A risky one needs evidence that it can work,
+    /// and that it discards no data.
+    fn cure(&self) -> String {
+        let called = self.called;
+        let other_identity = self.other.summary.map(|summary| summary.identity);
+        if self.other.is_of_other_cluster && are_both_new(called.identity, other_identity) {
+            return SETTINGS_DIFFER.to_owned();
+        }
+
+        let has_quorum = self.report.is_some_and(|report| report.is_current);
+        let is_halted = self.reaction == Reaction::Halt;
+        let mut sentences = Vec::new();
+        if self.report.is_none() {
+            sentences.push(NO_CALL_BACK.to_owned());
+        }
+        if is_halted && !has_quorum {
+            sentences.push(LEFTOVER.to_owned());
+        }
+        if self.has_outdated_urls {
+            sentences.push(OUTDATED_URLS.to_owned());
+        }
+
+        // Both commands need a quorum in the other cluster.
+        if let Some(id) = self.listed_id.filter(|_| has_quorum) {
+            if called.is_sole_voter {
+                sentences.push(format!(
+                    "If this member is a cluster of its own, run `etcdctl member remove {id}` in the other \
+                     one."
+                ));
+            } else if !called.is_written && called.identity.is_bootstrapping() {
+                sentences.push(format!(
+                    "This member has no data. If it belongs to the other cluster, run `etcdctl member \
+                     replace {id}` there."
+                ));
+            }
+        }
+        if is_halted && called.is_sole_voter && called.is_written {
+            sentences.push(KEEP.to_owned());
+        }
+
+        sentences.push(TWO_HISTORIES.to_owned());
+        sentences.join(" ")
+    }
+}
+
+/// Returns the cure for two members with different cluster IDs, if only their identities are known.
+pub(crate) fn cure_for_strangers(own: LineageIdentity, other: Option<LineageIdentity>) -> &'static str {
+    if are_both_new(own, other) { SETTINGS_DIFFER } else { TWO_HISTORIES }
+}
+
+/// Whether both members bootstrap an empty cluster. Such a member has not served a client yet.
+fn are_both_new(own: LineageIdentity, other: Option<LineageIdentity>) -> bool {
+    let new = LineageIdentity::Bootstrapping(Origin::Nothing);
+    own == new && other == Some(new)
 }
 
 fn describe(summary: Option<&Summary>) -> String {

@@ -19,6 +19,7 @@ use replica::{Replica, unconfirmed_member};
 use settings::{Config, VERSION};
 use state_machine::{Member, MemberChange};
 use tracing::{info, warn};
+use types::advice::{NO_QUORUM, TOO_MANY_LEARNERS, TWO_HISTORIES};
 use types::{ClusterId, ErrorKind, MemberId};
 
 use crate::bootstrap::{BootstrapError, joining, new_cluster, other_peer_urls};
@@ -53,6 +54,9 @@ const NO_RESPONSE: &str = "this member has no data, and the members of its clust
     directory away";
 const NOT_LISTED: &str = "this member has no data, and waits to be added to the cluster, which has removed \
     it; run `etcdctl member add` for it";
+/// The reasons while a missing quorum is normal: during an election, and until connections count as stable.
+const AWAITS_QUORUM: &str = "this member has lost its data, and waits until the other voters have a leader";
+const AWAITS_CONNECTIONS: &str = "this member has caught up, and waits until the voters are connected to it";
 const ANOTHER_WAITS: &str = "this member has no data, and neither has another one. Check --data-dir and the \
     mounts of both. If the data is lost, let the other one be replaced first";
 
@@ -77,6 +81,7 @@ pub async fn rejoin(
     let own_url = context.config.peer_urls().into_iter().min();
     let mut is_second = true;
     let mut replaceable_at = Instant::now();
+    let mut quorum_at = Instant::now();
 
     loop {
         let received = driver.request_reports().await;
@@ -111,22 +116,29 @@ pub async fn rejoin(
             replaceable_at = Instant::now();
         }
 
+        if step != ReplacementStep::Wait(Obstacle::NoQuorum) {
+            quorum_at = Instant::now();
+        }
+
         if let ReplacementStep::Wait(obstacle) = step {
+            // If another member lost its data first, exit without waiting for an election, because a new
+            // leader would not change that order.
+            let is_certain = is_second && !reports.is_empty() && !has_begun;
+            let wait_max = if is_certain { join_timeout } else { join_timeout.max(EXIT_AFTER) };
+            let exits = replaceable_at.elapsed() > wait_max;
+
+            let has_lasted = exits || quorum_at.elapsed() > EXIT_AFTER;
             let cure = match obstacle {
                 _ if reports.is_empty() => received.tls_cure().unwrap_or(NO_RESPONSE).to_owned(),
                 Obstacle::Delay if is_removed => NOT_LISTED.to_owned(),
                 Obstacle::Delay if another_goes_first => ANOTHER_WAITS.to_owned(),
+                Obstacle::NoQuorum if !has_lasted => AWAITS_QUORUM.to_owned(),
                 _ => advice(obstacle, driver.lost_id()),
             };
             if context.waiting.set(&cure) {
                 info!(reason = cure, "waiting before this member is replaced");
             }
 
-            // If another member lost its data first, exit without waiting for an election, because a new
-            // leader would not change that order.
-            let is_certain = is_second && !reports.is_empty() && !has_begun;
-            let wait_max = if is_certain { join_timeout } else { join_timeout.max(EXIT_AFTER) };
-            let exits = replaceable_at.elapsed() > wait_max;
             if exits || obstacle != Obstacle::Delay && reminder.is_due(Instant::now()) {
                 let error = received.describe_failures();
                 warn!(error, cure, "this member has lost its data, and cannot be replaced yet");
@@ -400,18 +412,22 @@ fn advice(obstacle: Obstacle, lost: MemberId) -> String {
             );
         }
         Obstacle::TwoLineages => {
-            "this member has no data, and the other members have two histories of the cluster. Choose one \
-             history: stop the members of the other, and move their data directories away"
+            return format!(
+                "this member has no data, and the other members have two histories of the cluster. \
+                 {TWO_HISTORIES}"
+            );
         }
         Obstacle::NoQuorum => {
-            "this member has lost its data, and the other voters have no quorum to replace it; start the \
-             other members. If a majority has lost its data, stop all and run `etcdutl recover DIRECTORY... \
-             --data-dir=NEW` with what is left. To begin with an empty cluster, move all data directories \
-             away"
+            return format!(
+                "this member has lost its data, and the other voters have no quorum to replace it. \
+                 {NO_QUORUM}"
+            );
         }
         Obstacle::TooManyLearners => {
-            "this member has lost its data, and the cluster has as many learners as it may have; promote \
-             one, or run `etcdctl member remove` for it"
+            return format!(
+                "this member has lost its data, and the cluster has as many learners as it may have. \
+                 {TOO_MANY_LEARNERS}"
+            );
         }
         Obstacle::CatchingUp => "this member replaces one that has lost its data, and is catching up",
     };
@@ -457,7 +473,11 @@ async fn become_voter(replica: &Replica, context: &Context, replacement: &Replac
                     Err(error) => warn!(%error, "this member was not promoted yet"),
                 },
                 ReplacementStep::Wait(obstacle) => {
-                    let reason = advice(obstacle, replacement.lost);
+                    let reason = match obstacle {
+                        // The read barrier has just shown that the cluster has a quorum.
+                        Obstacle::NoQuorum => AWAITS_CONNECTIONS.to_owned(),
+                        _ => advice(obstacle, replacement.lost),
+                    };
                     if context.waiting.set(&reason) {
                         info!(reason, "waiting before this member may vote and serve clients");
                     }

@@ -12,6 +12,7 @@ use peer::LINEAGE_HEADER;
 use state_transfer::{decode_records, record_requests};
 use store::{Copies, LostChange, Repair};
 use tasks::join_all;
+use types::advice::DAMAGED_DATA;
 use types::print;
 
 use crate::donor::{RECORDS_PATH, RECORDS_TIMEOUT};
@@ -131,9 +132,7 @@ fn log_lost(replica: &Replica, repair: &Repair, path: &Path) {
         path = %path.display(),
         changes = lost.len(),
         keys = keys.join(", "),
-        cure = "check the disk, and start the other members. If they all run etcd or an older release, run \
-                `etcdctl member replace` for this one. If it is the only member, restore a backup, or put or \
-                delete the current keys and compact the history",
+        cure = format!("Start the other members. {DAMAGED_DATA}"),
         "no other member has provided the damaged changes; these keys cannot be read"
     );
 }

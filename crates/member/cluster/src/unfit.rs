@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use cluster_policy::id_check::IdRefusal;
 use thiserror::Error;
 use types::MemberId;
+use types::advice::REPLACE_MEMBER;
 
 #[derive(Debug, Error)]
 pub enum Unfit {
     #[error(
         "--force-new-cluster would remove the other members, but they have a quorum, as {url} reports; \
-         nothing was changed. Remove the flag, and start it again. To continue with this member's data \
-         alone, stop the others first"
+         nothing was changed. Remove the flag, and start it again"
     )]
     ForcedBesideQuorum { url: String },
     #[error(
@@ -28,8 +28,8 @@ pub enum Unfit {
     Inconsistent(MemberId),
     #[error(
         "{0} was moved or removed while this member ran; a quorum of the other members has the data. If it \
-         was moved, move it back and start the member. Otherwise move the rest of the data directory away, \
-         and replace the member with `etcdctl member replace`"
+         was moved, move it back and start the member. If it was removed, the member needs a new ID. \
+         {REPLACE_MEMBER}"
     )]
     FilesLost(PathBuf),
     #[error(

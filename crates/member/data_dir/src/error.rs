@@ -5,13 +5,10 @@ use std::{fmt, io};
 
 use snapshot_db::ImportError;
 use thiserror::Error;
+use types::advice::REPLACE_MEMBER;
 use types::{Index, Term};
 
 use crate::{DataDir, GroupMismatch, InstallError, LoadStateError};
-
-/// The remedy that error messages suggest if the member can't start from its data.
-const REPLACE: &str = "remove this member from the cluster, move its data directory aside, and add it again, \
-    or restore a backup";
 
 #[derive(Debug, Error)]
 pub enum StorageError {
@@ -24,8 +21,8 @@ pub enum StorageError {
     Immovable(PathBuf),
     /// The directory was written by etcd, but its log is missing.
     #[error(
-        "{0} has an etcd database in member/snap/db, but no raft log: restore its member/wal (see \
-         --wal-dir), or restore a backup into an empty --data-dir"
+        "{0} has an etcd database in member/snap/db, but no raft log: put its member/wal back (see \
+         --wal-dir). If the database is a backup, see docs/operating/backup.md#restore"
     )]
     GoLogMissing(PathBuf),
     #[error("a restore into {0} has not ended: wait for it, or run it again if it was killed")]
@@ -38,8 +35,7 @@ pub enum StorageError {
     #[error(
         "{data_dir} has the data of a member, but its raft log is not in {wal}: restore the log, or set \
          --wal-dir to its directory. If the log is lost, the member's votes and acknowledged entries are \
-         lost too: move the data directory aside, replace the member with `etcdctl member remove` and \
-         `etcdctl member add`, and start it with --initial-cluster-state=existing",
+         lost too, so it needs a new ID. {REPLACE_MEMBER}",
         data_dir = data_dir.display(), wal = wal.display()
     )]
     LogMissing { data_dir: PathBuf, wal: PathBuf },
@@ -92,7 +88,8 @@ pub enum StorageError {
     },
     #[error(
         "the raft log in {} continues earlier data, but {} has that neither in kv nor in snap/db. A copy of \
-         a member needs all of this directory, not only snap and wal. If the rest is lost, {REPLACE}",
+         a member needs all of this directory, not only snap and wal. If the rest is lost, the member \
+         needs a new ID. {REPLACE_MEMBER}",
         wal.display(), member.display()
     )]
     StateMissing { member: PathBuf, wal: PathBuf },
@@ -112,9 +109,8 @@ pub enum StorageError {
     /// The log does not fit the store or the database: it does not continue from their last applied entry.
     #[error(
         "{state} does not belong to the raft log in {}, which {how}. Put the files of one member and one \
-         time together; a backup needs `etcdutl snapshot restore`. Otherwise move the data directory and any \
-         --wal-dir aside, and run `etcdctl member replace` for this member. Only if the other members have \
-         no quorum, run `etcdutl recover` with all directories, which makes a new cluster", wal.display()
+         time together; a backup needs `etcdutl snapshot restore`. If you lack them, the member needs a new \
+         ID. {REPLACE_MEMBER}", wal.display()
     )]
     Misfit { state: FoundState, how: String, wal: PathBuf },
     #[error(

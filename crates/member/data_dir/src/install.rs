@@ -18,6 +18,7 @@ use snapshot_db::{ImportError, LogPosition, v2store};
 use state_transfer::Received;
 use store::{Loaded, Store};
 use thiserror::Error;
+use types::advice::DAMAGED_DATA;
 
 use crate::state::{KnownLeases, load_state_after};
 use crate::{GroupMismatch, LoadStateError, LoadedState, StateOptions, metadata_of, raft_group};
@@ -29,8 +30,7 @@ pub enum InstallError {
     Import(#[from] ImportError),
     /// The leader's changes can't be read or installed. The store is unchanged.
     #[error(
-        "cannot add the changes from the leader to the store: {0}; if this remains so after a restart, \
-         remove this member from the cluster, move its data directory aside, and add it again"
+        "cannot add the changes from the leader to the store: {0}; start the member again. {DAMAGED_DATA}"
     )]
     Changes(#[from] state_transfer::LoadError),
     /// The store has the leader's data, but the state in memory can't be restored from it.

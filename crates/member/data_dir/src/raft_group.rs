@@ -13,15 +13,15 @@ use state_machine::{Member, MemberChange};
 use store::Tables;
 use thiserror::Error;
 use types::MemberId;
+use types::advice::REPLACE_MEMBER;
 
 /// The members about which the raft group, the table of members and the log disagree.
 #[derive(Debug, PartialEq, Eq, Error)]
 #[error(
     "the raft configuration and the list of members disagree about {}, so this member could elect a second \
      leader. Releases up to 0.3.0 caused this when they migrated a cluster that was restored with more \
-     members. If the other members have a quorum, run `etcdctl member replace` for this one; a listed member \
-     that no longer exists needs `etcdctl member remove` first. Otherwise stop all and run `etcdutl recover \
-     DIRECTORY... --data-dir=NEW`",
+     members. If the list has a member that no longer exists, first see \
+     docs/operating/members.md#removing-a-member. {REPLACE_MEMBER}",
     .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 )]
 pub struct GroupMismatch(BTreeSet<MemberId>);

@@ -14,6 +14,7 @@ use proto::etcdserverpb::InternalRaftRequest;
 use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
+use types::advice::{NO_QUORUM, START_OTHERS};
 use types::{ErrorKind, LeaseId};
 
 use crate::peer_tls;
@@ -28,7 +29,7 @@ pub use self::leases::{checkpoint_all, lease_checkpoints};
 const PUBLISH_PAUSE: Duration = Duration::from_millis(500);
 /// A member keeps running for this long after it has applied its own removal.
 const REMOVAL_GRACE: Duration = Duration::from_secs(1);
-/// After this time without a leader, a warning explains how to recover. An election takes less time.
+/// After this time without a leader, a warning names the cure. An election takes less time.
 const LEADERLESS_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// Spawns the member's periodic tasks on the current runtime. `on_expiry` receives each expired lease that
@@ -144,21 +145,24 @@ fn attributes(replica: &Replica) -> Attributes {
     }
 }
 
-/// Logs how to recover from a lost quorum, once for each period without a leader.
+/// Logs the cure for a missing quorum, once for each period without a leader.
 async fn warn_without_leader(replica: Arc<Replica>) {
     loop {
         replica.status.wait_leaderless(LEADERLESS_WARNING_DELAY).await;
         let cure = match peer_tls::mismatch(&replica).await {
             Some(mismatch) => mismatch.cure(),
-            None => {
-                "start the other members, and open the peer ports between them. If a majority cannot \
-                 start any more, stop all and run `etcdutl recover DIRECTORY... --data-dir=NEW` with what \
-                 is left"
-            }
+            None if has_served(&replica) => NO_QUORUM,
+            None => START_OTHERS,
         };
         warn!(cure, "this member has no leader");
         replica.status.wait_leader().await;
     }
+}
+
+/// Whether this member has data of a cluster that has served. Until then, there is nothing to recover.
+fn has_served(replica: &Replica) -> bool {
+    let summary = replica.lineages.summary();
+    summary.is_written && !summary.identity.is_bootstrapping()
 }
 
 /// Waits until this member is removed from its cluster, and then disconnects from all peers.

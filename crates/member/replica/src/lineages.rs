@@ -2,6 +2,7 @@
 //! [`cluster_policy::lineage`] has the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -58,8 +59,8 @@ struct State {
     /// ID can be in both maps.
     contacts: Contacts,
     of_other_clusters: Contacts,
-    /// When each peer last addressed a request to this member's ID. Not all requests name an addressee.
-    addressed_at: BTreeMap<MemberId, Instant>,
+    /// The last request that each peer has addressed to this member's ID. Not all requests name an addressee.
+    addressed: BTreeMap<MemberId, Call>,
     /// Members whose data proved to be of another lineage, although the lineage identities do not show a
     /// difference.
     refused: BTreeSet<MemberId>,
@@ -68,6 +69,12 @@ struct State {
     /// The lineages that an operator has declared obsolete, by [`Contact::lineage_key`].
     dismissed: BTreeSet<u64>,
     meetings: Vec<Meeting>,
+}
+
+struct Call {
+    at: Instant,
+    /// `None` for a Unix socket.
+    from: Option<IpAddr>,
 }
 
 type Contacts = BTreeMap<MemberId, Contact>;
@@ -102,10 +109,10 @@ impl Contact {
 pub struct Meeting {
     pub other: Contact,
     pub reaction: Reaction,
-    /// If this member is the only voter: the ID under which the other cluster lists this member's peer URL.
-    pub listed_id: Option<MemberId>,
-    /// Whether the other cluster calls this member at a peer URL that the member does not advertise.
-    pub has_outdated_urls: bool,
+    /// Why the other member gave no report when it was called at the URLs that it advertises.
+    pub call_back_error: Option<String>,
+    /// What the operator can do. It has no addresses.
+    pub cure: String,
 }
 
 impl Lineages {
@@ -118,7 +125,7 @@ impl Lineages {
             refused: BTreeSet::new(),
             confirmers: Confirmers::default(),
             of_other_clusters: BTreeMap::new(),
-            addressed_at: BTreeMap::new(),
+            addressed: BTreeMap::new(),
             dismissed: sources.files.dismissed(),
             meetings: Vec::new(),
         };
@@ -350,17 +357,23 @@ impl Lineages {
         self.called.notify_one();
     }
 
-    pub(crate) fn record_addressed_by(&self, id: MemberId) {
-        let addressed_at = &mut self.state.lock().addressed_at;
-        addressed_at.retain(|other, at| *other != id && at.elapsed() < MEETING_TIMEOUT);
-        if addressed_at.len() < CONTACTS_MAX {
-            addressed_at.insert(id, Instant::now());
+    pub(crate) fn record_addressed_by(&self, id: MemberId, from: Option<IpAddr>) {
+        let addressed = &mut self.state.lock().addressed;
+        addressed.retain(|other, call| *other != id && call.at.elapsed() < MEETING_TIMEOUT);
+        if addressed.len() < CONTACTS_MAX {
+            addressed.insert(id, Call { at: Instant::now(), from });
         }
     }
 
     /// Whether peer `id` has recently addressed a request to this member's ID.
     pub fn is_addressed_by(&self, id: MemberId) -> bool {
-        self.state.lock().addressed_at.get(&id).is_some_and(|at| at.elapsed() < MEETING_TIMEOUT)
+        self.state.lock().addressed.get(&id).is_some_and(|call| call.at.elapsed() < MEETING_TIMEOUT)
+    }
+
+    /// The address from which peer `id` has last called this member's ID. Unlike the URLs that a peer
+    /// advertises, it does not depend on the peer's flags.
+    pub fn address_of(&self, id: MemberId) -> Option<IpAddr> {
+        self.state.lock().addressed.get(&id)?.from
     }
 
     /// Treats member `id` as being of another lineage until this process ends.

@@ -1,6 +1,7 @@
 //! Receives messages from other members, and passes them to the raft loop.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -202,8 +203,8 @@ impl Incoming for PeerReceiver {
         self.lineages.admit(id, urls, lineage)
     }
 
-    fn addressed_by(&self, id: MemberId) {
-        self.lineages.record_addressed_by(id);
+    fn addressed_by(&self, id: MemberId, from: Option<IpAddr>) {
+        self.lineages.record_addressed_by(id, from);
     }
 
     fn other_cluster(&self, id: MemberId, urls: Vec<String>, lineage: Option<&HeaderValue>) {

@@ -142,7 +142,7 @@ pub trait Incoming: Send + Sync + 'static {
         true
     }
     /// Reports that member `id` has addressed a request to this member's ID. The request may be refused next.
-    fn addressed_by(&self, _id: MemberId) {}
+    fn addressed_by(&self, _id: MemberId, _from: Option<IpAddr>) {}
     /// Reports that a request was refused because its sender has another cluster ID. The arguments are the
     /// same as for [`admits`](Self::admits).
     fn other_cluster(&self, _id: MemberId, _urls: Vec<String>, _lineage: Option<&HeaderValue>) {}

@@ -3,6 +3,7 @@
 //! Status codes and texts are etcd's, since members act on them.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -117,6 +118,8 @@ impl Transport {
 
     /// Handles a request from another member. The response body may be a raft stream, which lasts until the
     /// connection closes, the peer is removed or the transport stops.
+    ///
+    /// If the request has an [`IpAddr`] as an extension, that is the address of its sender.
     pub async fn serve<B>(&self, request: Request<B>) -> Response<ResponseBody>
     where
         B: Body<Data = Bytes>,
@@ -139,7 +142,7 @@ impl Transport {
         if self.is_addressee(&head)
             && let Some(id) = handshake::sender(&head.headers)
         {
-            self.shared.incoming.addressed_by(id);
+            self.shared.incoming.addressed_by(id, head.extensions.get::<IpAddr>().copied());
         }
 
         let logged = &self.shared.logged_refusals;

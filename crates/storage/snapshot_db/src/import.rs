@@ -19,6 +19,7 @@ use proto::raftpb::ConfState;
 use proto::storepb::Commit;
 use state_machine::Membership;
 use store::{LoadError, Loaded, OpenError, Options, Store, Tables};
+use types::advice::DAMAGED_DATA;
 use types::{Index, Revision, Term};
 
 use crate::{CONF_STATE, CONSISTENT_INDEX, FINISHED_COMPACT, KEY_BUCKET, SCHEDULED_COMPACT, TERM};
@@ -38,16 +39,14 @@ pub enum ImportError {
     Open { file: PathBuf, error: std::io::Error },
     /// The file cannot be read, or is not a bbolt database.
     #[error(
-        "cannot import {}: {error}; if the file was copied, copy it again while its server is stopped; \
-         otherwise restore a backup, or remove this member from its cluster, move its data directory \
-         aside, and add it again", file.display()
+        "cannot import {}: {error}; if the file was copied, copy it again while its server is stopped. \
+         {DAMAGED_DATA}", file.display()
     )]
     Read { file: PathBuf, error: bbolt::ReadError },
     /// The file is a bbolt database, but has rows that etcd does not write.
     #[error(
-        "cannot import {}: bucket {bucket}, key {}: {what}; the file is damaged: restore a backup, or remove \
-         this member from its cluster, move its data directory aside, and add it \
-         again", file.display(), key.escape_ascii()
+        "cannot import {}: bucket {bucket}, key {}: {what}; the file is damaged. {DAMAGED_DATA}",
+        file.display(), key.escape_ascii()
     )]
     Damaged { file: PathBuf, bucket: String, key: Vec<u8>, what: &'static str },
     /// The file is a bbolt database of another application.

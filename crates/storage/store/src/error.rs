@@ -5,6 +5,7 @@ use std::{fmt, io};
 
 use mvcc::ReadError;
 use types::Revision;
+use types::advice::{DAMAGED_DATA, LOGS_CONTRADICT};
 
 /// A failed disk operation.
 #[derive(Debug, thiserror::Error)]
@@ -48,15 +49,12 @@ impl fmt::Display for Damage {
 pub enum OpenError {
     #[error("{} is in use by another process; stop that process first", .0.display())]
     Locked(PathBuf),
-    #[error(
-        "{0}; remove this member from the cluster, move its data directory aside, and add it again, or \
-         restore a backup"
-    )]
+    #[error("{0}. {DAMAGED_DATA}")]
     Damaged(Damage),
     /// The store ends before the raft log begins, so raft cannot replay what is missing.
     #[error(
-        "{damage}; everything after it is lost up to entry {replay_from}, where the raft log begins; remove \
-         this member from the cluster, move its data directory aside, and add it again, or restore a backup"
+        "{damage}; everything after it is lost up to entry {replay_from}, where the raft log begins. \
+         {DAMAGED_DATA}"
     )]
     Gap {
         /// Where the last complete batch of the store ends.
@@ -138,8 +136,7 @@ pub enum LoadError {
     /// The new content was refused, because it is older than the store's current content.
     #[error(
         "the new content ends at revision {revision}, but the store is already at {current}, so this \
-         member's data differs from its leader's. To continue with the leader's data, move this data \
-         directory away, and run `etcdctl member replace NAME` at another member"
+         member's data differs from its leader's. {LOGS_CONTRADICT}"
     )]
     Older { revision: i64, current: i64 },
     /// A change that the sending member lists as live (not compacted) was neither received nor found in the

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use types::advice::REPLACE_MEMBER;
 use types::{Index, Term};
 
 /// Why a log cannot be opened. The member must not start.
@@ -12,8 +13,7 @@ pub enum OpenError {
     /// The log is missing, or starts after the snapshot index.
     #[error(
         "no segment of the log in {dir} begins at or before index {index}: a segment or a snapshot file is \
-         missing; remove this member from the cluster, move its data directory aside, and add it again. If \
-         it is the only member, `etcdutl recover` reads its store"
+         missing. {REPLACE_MEMBER}"
     )]
     Missing {
         dir: String,
@@ -25,8 +25,7 @@ pub enum OpenError {
     /// The log has no record of the snapshot that the member starts from.
     #[error(
         "the log has no record of the snapshot at index {index}, term {term}: log and snapshot files do not \
-         belong together; restore the matching files, or remove this member from the cluster, move its data \
-         directory aside, and add it again"
+         belong together; put the matching files back if you have them. {REPLACE_MEMBER}"
     )]
     NoSnapshot {
         /// The snapshot's index.
@@ -37,9 +36,7 @@ pub enum OpenError {
     /// Data that was once synced has been corrupted since.
     #[error(
         "{file} is damaged at offset {offset}: {what}; entries that this member acknowledged may be lost, so \
-         it must not continue with this log: move its data directory and any --wal-dir aside, and run \
-         `etcdctl member replace` for it. If the other members have no quorum, run `etcdutl recover` with \
-         all directories, or restore a backup"
+         it must not continue with this log. {REPLACE_MEMBER}"
     )]
     Damaged {
         file: String,

@@ -6,6 +6,7 @@
 use client::{Cause, Error, Unreachable};
 use tls::Flaw;
 use types::ErrorKind;
+use types::advice::{FILES_LOST, LOGS_CONTRADICT, MEMBERS_DIFFER, TOO_MANY_LEARNERS};
 
 use crate::failure::{ExitReason, Failure};
 
@@ -35,7 +36,7 @@ impl From<Error> for Failure {
                 .advice("An endpoint is host:port, http://host:port, https://host:port, or unix:path."),
             other => {
                 let text = other.to_string();
-                Failure { advice: advice_for(&text).map(Into::into), ..Failure::error(text) }
+                Failure { advice: with_cause(&text), ..Failure::error(text) }
             }
         }
     }
@@ -131,7 +132,10 @@ pub fn connection_failure(why: &Unreachable) -> Failure {
             }
         },
         Cause::NotValidNow(_) => "Renew the certificate, or check the clocks of server and client.",
-        Cause::WrongName(_) => "Use a name in --endpoints that is in the certificate.",
+        Cause::WrongName(_) => {
+            "Use a name in --endpoints that is in the certificate, or add this name to the certificate: with \
+             a TLS secret, to --tls-extra-names of each member."
+        }
         Cause::CertificateRequired(_) => "Provide one with --cert and --key.",
         Cause::CertificateRefused(_) => {
             "It must be valid now, be signed by a CA that the server trusts and not with SHA-1, and permit \
@@ -140,7 +144,7 @@ pub fn connection_failure(why: &Unreachable) -> Failure {
         Cause::Handshake(_) => "Are --cacert, --cert and --key those of this cluster?",
         Cause::NotGrpc(_) => {
             "Is this the client port (2379), and not the peer port (2380) or one for metrics? If it is, the \
-             member may be out of service, and its /health says why."
+             member may be out of service, and `etcdctl doctor` says why."
         }
         Cause::Timeout => "Is the host running, and is the port open in the firewall?",
         Cause::Io(_) => "Check the address in --endpoints.",
@@ -149,6 +153,22 @@ pub fn connection_failure(why: &Unreachable) -> Failure {
     // text.
     let text = format!("{} (context deadline exceeded)", cause_text(why));
     Failure::error(text).advice(advice)
+}
+
+/// Returns the advice for a server's message, after the cause if the message leaves that open.
+fn with_cause(message: &str) -> Option<String> {
+    let cause = match ErrorKind::from_text(message) {
+        Some(ErrorKind::Corrupt) => {
+            "If `etcdctl alarm list` shows nothing, a record of this member is damaged: use another member, \
+             and see this one's log. Otherwise the data of the members differs, and writes are refused. "
+        }
+        // A call gets this error only if files are gone. A disk that hangs makes it time out.
+        Some(ErrorKind::LogStalled) => {
+            "Files of this member are gone: they were deleted or moved while it ran. "
+        }
+        _ => "",
+    };
+    advice_for(message).map(|advice| format!("{cause}{advice}"))
 }
 
 fn advice_for(message: &str) -> Option<&'static str> {
@@ -180,22 +200,9 @@ fn advice_for_server_error(kind: ErrorKind) -> Option<&'static str> {
              URL of the archive."
         }
         ErrorKind::FutureRev => "`etcdctl endpoint status -w fields` shows the newest revision.",
-        ErrorKind::Corrupt => {
-            "A member's data differs from the others'. `etcdctl alarm list` shows which one: remove it with \
-             `etcdctl member remove`, add it again with `etcdctl member add` and an empty data directory, \
-             and then clear the alarm with `etcdctl alarm disarm`. Until then, writes are refused. Without \
-             an alarm, a record of this member is damaged: use another member, and see this one's log."
-        }
-        // A call gets this error only if files are gone. A disk that hangs makes it time out.
-        ErrorKind::LogStalled => {
-            "Files of this member are gone: they were deleted or moved while it ran. Do not restart it yet: \
-             its process may have the only copy of the data. Save that with `etcdctl snapshot save`."
-        }
-        ErrorKind::LogsContradict => {
-            "One of the two has lost acknowledged writes; see the member's log for details. Use other \
-             members with --endpoints. Save this member's data with `etcdctl get --prefix '' \
-             --consistency=s`, then replace it."
-        }
+        ErrorKind::Corrupt => MEMBERS_DIFFER,
+        ErrorKind::LogStalled => FILES_LOST,
+        ErrorKind::LogsContradict => LOGS_CONTRADICT,
         ErrorKind::NotLeader | ErrorKind::LeaderChanged => NO_LEADER,
         ErrorKind::UserEmpty => "Authentication is enabled: log in with --user=name:password.",
         ErrorKind::AuthFailed => "Are --user and --password right?",
@@ -212,10 +219,7 @@ fn advice_for_server_error(kind: ErrorKind) -> Option<&'static str> {
             "`etcdctl endpoint status --cluster` shows which members can be reached. If one has just \
              started, try again in five seconds."
         }
-        ErrorKind::TooManyLearners => {
-            "`etcdctl member list` shows the learners. Promote one with `etcdctl member promote`, remove it, \
-             or raise --max-learners on all members. If one is being promoted, try again in a few seconds."
-        }
+        ErrorKind::TooManyLearners => TOO_MANY_LEARNERS,
         ErrorKind::LearnerNotReady => "The learner is still catching up; try again later.",
         ErrorKind::InvalidAuthToken => "Use a token that has not expired, or log in with --user.",
         _ => return None,
@@ -254,6 +258,12 @@ mod tests {
             });
             assert!(failure.advice.unwrap().contains(advice), "{why}");
         }
+    }
+
+    #[test]
+    fn advice_for_a_name_outside_the_certificate_names_the_flag_that_adds_it() {
+        let why = Unreachable { endpoint: "gateway:1".into(), cause: Cause::WrongName(String::new()) };
+        assert!(connection_failure(&why).advice.unwrap().contains("--tls-extra-names"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Recognizes the advice in what a member has printed.
+//! Recognizes the advice in what a member has printed. The name of a runbook stands for its steps.
 
 /// The least drastic advice is first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,7 +22,7 @@ pub(crate) enum Advice {
 }
 
 /// This advice is also about the members of the other lineage, which may not know of the meeting.
-pub(crate) const CHOOSE_A_HISTORY: &str = "move their data directories away";
+pub(crate) const CHOOSE_A_HISTORY: &str = "Choose one history";
 
 /// This advice comes with [`Advice::Restart`].
 pub(crate) const LIST_THE_MEMBERS: &str = "list the members that `etcdctl member list` shows";
@@ -30,26 +30,37 @@ pub(crate) const LIST_THE_MEMBERS: &str = "list the members that `etcdctl member
 /// A cluster of one prints this before it can take other members.
 pub(crate) const UPDATE_THE_URL: &str = "new members call the listed URLs";
 
+const MAJORITY_LOST: &str = "runbooks.md#the-majority-is-lost";
+const DAMAGED: &str = "runbooks.md#a-members-data-is-damaged";
+const LOGS_CONTRADICT: &str = "runbooks.md#logs-contradict";
+const TWO_LINEAGES: &str = "runbooks.md#two-lineages";
+
 const PHRASES: &[(&str, Advice)] = &[
     ("start the member again", Advice::Restart),
     ("start it again", Advice::Restart),
     ("restart it", Advice::Restart),
     ("keep the one that came with the log", Advice::KeepOneState),
     ("put the files of one member and one time together", Advice::CopyAgain),
-    ("or restore a backup", Advice::CopyAgain),
-    (CHOOSE_A_HISTORY, Advice::MoveAway),
+    (DAMAGED, Advice::CopyAgain),
+    ("otherwise keep all files", Advice::CopyAgain),
+    (TWO_LINEAGES, Advice::MoveAway),
     ("data directory away", Advice::MoveAway),
     ("move the directory away", Advice::MoveAway),
-    ("start it with an empty data directory", Advice::MoveAway),
     (": start it with an empty --data-dir", Advice::MoveAway),
     ("start again with an empty data directory", Advice::MoveAway),
     ("etcdctl member add", Advice::Replace),
     ("etcdctl member replace", Advice::Replace),
-    ("add it again", Advice::Replace),
-    ("etcdctl alarm disarm", Advice::Disarm),
-    ("etcdutl recover", Advice::Recover),
-    ("or restore a backup", Advice::Recover),
-    ("begin with an empty cluster", Advice::BeginEmpty),
+    ("members.md#adding-a-member", Advice::Replace),
+    (DAMAGED, Advice::Replace),
+    (LOGS_CONTRADICT, Advice::Replace),
+    (TWO_LINEAGES, Advice::Replace),
+    ("runbooks.md#members-differ", Advice::Disarm),
+    (MAJORITY_LOST, Advice::Recover),
+    (DAMAGED, Advice::Recover),
+    (LOGS_CONTRADICT, Advice::Recover),
+    (TWO_LINEAGES, Advice::Recover),
+    (MAJORITY_LOST, Advice::BeginEmpty),
+    (TWO_LINEAGES, Advice::BeginEmpty),
     ("to bootstrap a new cluster", Advice::BeginEmpty),
     ("to start a new cluster", Advice::BeginEmpty),
 ];

@@ -207,7 +207,11 @@ async fn lose_everything(tools: &Tools) -> TrialResult {
     assert!(left.contains("TTL(1000s)") && left.contains("[key]"), "{left}");
     assert_fails_with(ctl("--user=root:secret get key --rev=2").await, "compacted");
     place.wait_for(1_000_000_002).await?;
-    assert!(ctl("--user=root:secret archive status").await.is_err(), "status passes beside another history");
+    let mut status = tokio::process::Command::new(&tools.etcdctl);
+    status.args(["--endpoints", &server.endpoint(), "--user=root:secret", "archive", "status"]);
+    let status = status.output().await?;
+    assert!(!status.status.success(), "status passes beside another history");
+    assert!(String::from_utf8_lossy(&status.stdout).contains("etcdutl archive choose"), "{status:?}");
     place.etcdutl("choose", &["--history=2"]).await?;
     let earlier = ctl(&format!(
         "--user=root:secret get key --rev=2 --from={} --archive-key-file={}",

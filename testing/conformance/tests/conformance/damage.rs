@@ -70,7 +70,7 @@ async fn cut_the_log(tools: &Tools) -> TrialResult {
     fs::rename(older, wal)?;
     cluster.spawn(0).await?;
     cluster.server_mut(0).wait_for_exit().await?;
-    let advice = "`etcdctl member replace` for this member. Only if the other members have no quorum, run";
+    let advice = types::advice::REPLACE_MEMBER;
     assert!(cluster.server(0).has_logged(advice), "{}", cluster.server(0).log_end());
     Ok(())
 }

@@ -131,9 +131,20 @@ async fn wipe_after_member_update(tools: &Tools, can_call_back: bool) -> TrialRe
     wiped.kill();
     wiped.remove_data()?;
     wiped.spawn()?;
-    let advice = if can_call_back { "--initial-advertise-peer-urls" } else { "etcdctl member replace" };
-    wait_for_health(wiped, &["\"false\"", "TWO HISTORIES", advice]).await?;
+    let advice = if can_call_back { "--initial-advertise-peer-urls" } else { "does not respond at the" };
+    wait_for_health(wiped, &["\"false\"", "TWO HISTORIES", advice, "given up, stop it"]).await?;
     wait_until_refusing(wiped).await?;
+
+    eventually("the log has the caller's address", async || {
+        let lines = members.0[0].log_lines();
+        let line = lines.into_iter().rfind(|line| line.contains("different histories")).unwrap_or_default();
+        let is_told =
+            line.contains(r#""remote-addr":"127."#) && line.contains("call-back-error") != can_call_back;
+        is_told.then_some(()).ok_or(line)
+    })
+    .await?;
+    members.0[1].kill();
+    eventually("it serves", async || members.etcdctl(tools, 0, &["put", "new", "1"]).await).await?;
     Ok(())
 }
 
@@ -466,7 +477,7 @@ async fn wipe_after_restore(tools: &Tools) -> TrialResult {
     members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
     members.0[LAST].spawn()?;
     // Its flags give another member ID, so it takes itself for a bootstrap member.
-    wait_for_health(&members.0[LAST], &["`etcdctl member replace`"]).await?;
+    wait_for_health(&members.0[LAST], &["run `etcdctl member replace "]).await?;
     eventually("the member is replaced", async || {
         members.etcdctl(&tools.with_our_tools(), 0, &["member", "replace", "m3"]).await
     })

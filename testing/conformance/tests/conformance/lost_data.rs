@@ -287,7 +287,7 @@ pub(crate) async fn check_waiting_for_quorum(tools: &Tools, binaries: [&Path; 3]
     let metrics = members.0[LAST].ports.at(members.0[LAST].ports.metrics);
     for (path, status, text) in [
         ("/livez", "200", "ok"),
-        ("/health", "503", "`etcdutl recover "),
+        ("/health", "503", types::advice::NO_QUORUM),
         ("/readyz", "503", "the other voters have no quorum"),
         ("/metrics", "200", "etcd_server_has_leader 0"),
     ] {

@@ -3,6 +3,7 @@
 //! The names of the trials begin with their group: `cargo conformance cluster::` runs one group.
 
 mod access;
+mod advice;
 mod archive;
 mod audit;
 mod bootstrap;
@@ -59,6 +60,7 @@ fn main() -> ExitCode {
 
     let groups = [
         ("access", access::trials()),
+        ("advice", advice::trials()),
         ("archive", archive::trials()),
         ("audit", audit::trials()),
         ("calls", calls::trials()),

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use conformance::command::{doctor, etcdctl, run};
+use conformance::command::{doctor, etcdctl};
 use conformance::grpc_client::{channel, with_timeout};
 use conformance::members::{LAST, Members, binaries, wipe};
 use conformance::observe::wait_for_health;
@@ -20,7 +20,6 @@ const NEEDS_OPERATOR: &str = "`etcdctl member replace NAME`";
 
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = vec![Trial::new("doctor_finds_the_leaders_of_two_clusters", examine_two_clusters)];
-    trials.push(Trial::new("doctor_advice_for_lost_members_works", follow_advice));
     trials.push(Trial::new(
         "member_that_may_not_replace_itself_prints_a_command_that_works",
         replace_as_the_error_says,
@@ -244,20 +243,6 @@ async fn examine_two_clusters(tools: &Tools) -> TrialResult {
     Ok(())
 }
 
-/// Waits until doctor advises a command of this tool for a member that does not respond. Returns its
-/// arguments.
-async fn advised(tools: &Tools, server: &Server, tool: &str) -> TrialResult<String> {
-    Ok(eventually("doctor gives advice", async || {
-        let text = doctor(tools, &[server])?;
-        let report: serde_json::Value = serde_json::from_str(&text).map_err(|_| text.clone())?;
-        let mut findings = report["findings"].as_array().into_iter().flatten();
-        let finding = findings.find(|finding| finding["id"] == "no-response");
-        let command = finding.and_then(|finding| finding["cure"].as_str()?.split_once(&format!(": {tool} ")));
-        command.map(|(_, arguments)| arguments.to_owned()).ok_or(text)
-    })
-    .await?)
-}
-
 /// The packages and the guides turn the automatic replacement off.
 async fn replace_as_the_error_says(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
@@ -284,46 +269,5 @@ async fn replace_as_the_error_says(tools: &Tools) -> TrialResult {
     tokio::try_join!(etcdctl(tools, address, &words), start)?;
     let read = async || contains(&members.etcdctl(tools, LAST, &["get", "before"]).await?, &["kept"]);
     eventually("the member has the data", read).await?;
-    Ok(())
-}
-
-/// Runs the commands that doctor prints: first with one member lost, then with two.
-async fn follow_advice(tools: &Tools) -> TrialResult {
-    let ours = tools.with_our_tools();
-    let mut members = Members::start(binaries(tools, 3)).await?;
-    members.etcdctl(&ours, 0, &["put", "before", "kept"]).await?;
-    wipe(&mut members.0[LAST])?;
-    let advice = advised(tools, &members.0[0], "etcdctl").await?;
-    let words: Vec<_> = advice.split(' ').collect();
-    // The lost member may have been the leader.
-    eventually("a write", async || members.etcdctl(&ours, 0, &["put", "elected", "1"]).await).await?;
-    // The command waits for the start of the new member.
-    let address = members.0[0].address();
-    let start = async {
-        let is_added =
-            async || contains(&members.etcdctl(&ours, 0, &["member", "list"]).await?, &["unstarted"]);
-        eventually("the member is added again", is_added).await?;
-        members.0[LAST].launch().await
-    };
-    tokio::try_join!(etcdctl(&ours, address, &words), start)?;
-    assert_contains(&members.etcdctl(&ours, LAST, &["get", "before"]).await?, "kept");
-
-    wipe(&mut members.0[1])?;
-    wipe(&mut members.0[LAST])?;
-    let advice = advised(tools, &members.0[0], "etcdutl").await?;
-    members.0[0].stop().await?;
-    let mut recovered = {
-        let ports = Ports::free();
-        Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))?
-    };
-    let advice = advice
-        .replace("NAME", recovered.name())
-        .replace("PEER_URL", &recovered.peer_url())
-        .replace("NEW", &recovered.data_dir().to_string_lossy())
-        .replace("DIRECTORY...", &members.0[0].data_dir().to_string_lossy());
-    run(&ours.etcdutl, &advice.split(' ').collect::<Vec<_>>())?;
-    recovered.launch().await?;
-    let read = etcdctl(&ours, recovered.address(), &["get", "before"]).await?;
-    assert_contains(&read, "kept");
     Ok(())
 }

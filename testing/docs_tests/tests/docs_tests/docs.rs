@@ -33,6 +33,7 @@ pub(crate) fn trials(
         Trial::test("pages_show_no_scaffolding_of_tests", scaffolding),
         Trial::test("every_page_is_in_the_summary", summary),
         Trial::test("every_link_leads_somewhere", links),
+        Trial::test("every_section_that_a_program_names_is_there", named_sections),
         Trial::test("every_test_and_file_that_is_named_is_there", names),
         Trial::test("code_on_the_pages_is_from_tested_programs", program_code),
     ];
@@ -320,6 +321,25 @@ fn links() -> Told {
         }
     }
     assert!(dead.is_empty(), "dead links:\n{}", dead.join("\n"));
+    Ok(())
+}
+
+/// Advice sends people to pages of the manual, and behind `#` to a heading.
+fn named_sections() -> Told {
+    let named =
+        Regex::new(r"\b(docs/(?:incidents|operating)/[a-z-]+\.md)(?:#([a-z-]+))?").expect("a pattern");
+    let mut count = 0;
+    for source in files("crates", "rs")? {
+        for found in named.captures_iter(&fs::read_to_string(&source)?) {
+            let page = repository(&found[1]);
+            assert!(page.exists(), "{}: {}", shown(&source), &found[0]);
+            if let Some(heading) = found.get(2) {
+                assert!(headings(&page)?.contains(heading.as_str()), "{}: {}", shown(&source), &found[0]);
+                count += 1;
+            }
+        }
+    }
+    assert!(count > 10, "the sources were not found");
     Ok(())
 }
 

@@ -114,7 +114,7 @@ page "Save a backup"
 step "recover from a lost majority"
 kubectl delete pvc data-etcd-{0,2} --wait=false >/dev/null
 kubectl delete pod etcd-{0,2} >/dev/null
-eventually prints 'etcdutl recover' kubectl logs etcd-0
+eventually prints 'the-majority-is-lost' kubectl logs etcd-0
 page "Recover from a lost majority" 1
 page "Recover from a lost majority" 2
 page "Recover from a lost majority" 3

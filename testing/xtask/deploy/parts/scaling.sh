@@ -99,5 +99,5 @@ kubectl delete pvc data-etcd-{1,2} --wait=false >/dev/null
 bring_back etcd-{1,2}
 check_that_two_wait
 bring_back etcd-0
-for pod in etcd-{1,2}; do eventually prints 'etcdutl recover' kubectl logs "$pod"; done
+for pod in etcd-{1,2}; do eventually prints 'the-majority-is-lost' kubectl logs "$pod"; done
 leave_namespace

@@ -39,6 +39,7 @@ fn healthy() -> ClusterFacts {
             audit_dropped: None,
             memory_bytes: Some(100 << 20),
             memory_limit_bytes: None,
+            known_members: 0,
         },
         listed: Some(BTreeSet::from([1, 2, 3])),
         certificates: vec![certificate(-DAY_SECS, 364 * DAY_SECS)],
@@ -354,9 +355,25 @@ fn advice_without_a_quorum_needs_none() {
     assert_eq!(cures.len(), 2, "{cures:?}");
     assert!(cures[0].contains("/health"), "{cures:?}");
     for cure in cures {
-        assert!(cure.contains("etcdutl recover"), "{cure}");
+        assert!(cure.contains(types::advice::NO_QUORUM), "{cure}");
         assert!(!cure.contains("remove") && !cure.contains("2380"), "{cure}");
     }
+}
+
+#[test]
+fn advice_without_a_login_asks_for_endpoints_only_if_one_is_missing() {
+    for (known_members, asks) in [(0, true), (3, false), (5, true)] {
+        let mut facts = ClusterFacts { is_partial: true, ..healthy() };
+        facts.members[0].measurements.known_members = known_members;
+        let findings = examine(&facts);
+        let no_login = findings.iter().find(|finding| finding.id == "no-login").unwrap();
+        assert_eq!(no_login.text(Language::English).cure.contains("--endpoints"), asks, "{known_members}");
+    }
+}
+
+#[test]
+fn advice_for_two_histories_begins_with_the_sentence_that_notices_are_split_at() {
+    assert!(types::advice::TWO_HISTORIES.starts_with(crate::notice::CHOOSE_HISTORY));
 }
 
 #[test]

@@ -6,9 +6,6 @@ use super::{Text, certificate_flag, is_fragmented, pairs, sentences, span, url_f
 use crate::facts::Port;
 use crate::finding::Problem;
 
-const REPLACE_WRONG_MEMBERS: &str = "請對每個成員執行 `etcdctl get --consistency=s`，找出正確的資料。再替換每個錯誤的成員；若所有成員都是 \
-    Keelson，也可對它執行：etcdctl endpoint refetch --from=NAME";
-
 pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
     let member = members.join("、");
     match problem {
@@ -17,16 +14,19 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             "運作中且能透過 2380 連接埠互通的成員未達多數。沒有領導者就無法寫入，也無法線性一致讀取。",
             match are_enough_up {
                 true => "在所有成員之間開放 2380 連接埠，並查看它們的日誌。",
-                false => WITHOUT_QUORUM,
+                false => NO_QUORUM,
             },
         ),
-        Problem::NoLogin { silent } => Text::new(
+        Problem::NoLogin { silent, has_all_endpoints } => Text::new(
             "只檢查了指定端點上的成員",
             format!(
                 "列出成員需要登入，而登入需要領導者。{}",
                 sentences(silent, |endpoint, why| format!("{endpoint} 沒有回應：{why}。"))
             ),
-            "請在 --endpoints 列出所有成員。",
+            match has_all_endpoints {
+                true => "請在叢集有領導者之後，再執行一次 doctor。",
+                false => "請在 --endpoints 列出所有成員。",
+            },
         ),
         Problem::TwoLeaders { term } => Text::new(
             match term {
@@ -34,7 +34,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
                 None => format!("{member} 是兩個不同叢集的領導者"),
             },
             "叢集被重新建立、備份只還原到部分成員，或 --endpoints 含有兩個叢集的伺服器。兩方各有自己的資料。",
-            format!("檢查 --endpoints，並以 etcdctl endpoint status 比較兩方。{CHOOSE_HISTORY}"),
+            format!("檢查 --endpoints，並以 etcdctl endpoint status 比較兩方。{TWO_HISTORIES}"),
         ),
         Problem::MemberListsDiffer { lists } => Text::new(
             format!("成員清單不一致：{}", pairs(lists)),
@@ -58,23 +58,22 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::TwoHistories { sides } => Text::new(
             format!("{member} 遇到叢集的另一份歷史"),
             format!("兩方不交換任何資料。它回報：{sides}"),
-            CHOOSE_HISTORY,
+            TWO_HISTORIES,
         ),
         Problem::ContentsDiffer { how } => Text::new(
             format!("{member} 的資料與其他成員不同"),
             format!("用戶端會從它們得到不同的結果。它回報：{how}"),
-            "請對每個成員執行 `etcdctl get --consistency=s`，找出正確的資料；多數不代表正確。再對每個錯誤的成員執行：etcdctl endpoint refetch \
-             --from=NAME",
+            MEMBERS_DIFFER,
         ),
         Problem::HashesDiffer { hashes } => Text::new(
             "各成員的資料不同",
             format!("它們在同一修訂版本的雜湊值為：{}。", pairs(hashes)),
-            REPLACE_WRONG_MEMBERS,
+            MEMBERS_DIFFER,
         ),
         Problem::RevisionsMissing { count } => Text::new(
             format!("{member} 的資料與其他成員不同"),
             format!("它套用了相同的日誌項目，卻落後 {count} 個修訂版本。"),
-            REPLACE_WRONG_MEMBERS,
+            MEMBERS_DIFFER,
         ),
         Problem::OutOfService { reason } => Text::new(
             format!("{member} 已停止服務"),
@@ -86,12 +85,9 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             "它未能及時算出雜湊值。",
             "請加長 --command-timeout，再執行一次 doctor。",
         ),
-        Problem::FilesLost => Text::new(
-            format!("{member} 的檔案在執行期間遭到刪除或搬移"),
-            "它拒絕寫入。它的行程可能持有資料的唯一副本，重新啟動就會遺失。",
-            "請立即以 `etcdctl snapshot save` 備份它的資料。若其他成員達到多數，請以 `etcdctl member replace` \
-             替換它；否則請還原該備份。若目錄只是被改名，改回原名即可。",
-        ),
+        Problem::FilesLost => {
+            Text::new(format!("{member} 的檔案在執行期間遭到刪除或搬移"), "它拒絕寫入。", FILES_LOST)
+        }
         Problem::LogStalled => Text::new(
             format!("{member} 的磁碟無法完成 raft 日誌的寫入"),
             "有一次磁碟寫入已超過請求的時限。需要這個成員的寫入都會逾時。",
@@ -105,8 +101,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::DamagedStore => Text::new(
             format!("{member} 的儲存區已損壞"),
             "磁碟上有紀錄未通過校驗。讀取這些鍵會傳回錯誤，它也無法備份，或將狀態傳送給其他成員。",
-            "請檢查它的磁碟。若其他 Keelson 成員有這些紀錄，它會自行修復。若問題持續，它的日誌會列出這些鍵：請以 `etcdctl member replace` \
-             替換它；若它是唯一的成員，請還原備份。",
+            format!("若其他 Keelson 成員有這些紀錄，它會自行修復。{DAMAGED_DATA}"),
         ),
         Problem::ArchiveFails { error, lag_secs } => Text::new(
             format!("{member} 無法寫入封存"),
@@ -152,11 +147,13 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             format!("原因：{why}。{voters} 個投票成員中有 {left} 個回應，至少需要 {} 個。", voters / 2 + 1),
             match (is_silent, has_quorum) {
                 (true, true) => MAY_BE_WAITING.to_owned(),
-                (true, false) => format!("{MAY_BE_WAITING}{WITHOUT_QUORUM}"),
-                (false, true) => format!(
-                    "檢查它的程序、日誌，以及監控連接埠的 /health。若它的資料已遺失，請執行：etcdctl member replace {member}"
-                ),
-                (false, false) => format!("檢查它的程序、日誌，以及監控連接埠的 /health。{WITHOUT_QUORUM}"),
+                (true, false) => format!("{MAY_BE_WAITING}{NO_QUORUM}"),
+                (false, true) => {
+                    "檢查它的程序、日誌，以及監控連接埠的 /health。只有在它的資料已遺失時，才依照 \
+                     docs/incidents/runbooks.md#a-member-has-lost-its-data"
+                        .to_owned()
+                }
+                (false, false) => format!("檢查它的程序、日誌，以及監控連接埠的 /health。{NO_QUORUM}"),
             },
         ),
         Problem::OutOfReach { why, witness } => Text::new(
@@ -175,7 +172,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::RootPasswordUnused => Text::new(
             format!("{member} 設有 ETCD_ROOT_PASSWORD，但驗證未開啟"),
             "這個變數只在建立叢集時生效。任何用戶端都能讀寫所有資料。",
-            "取消這個變數，或執行：etcdctl user add root && etcdctl auth enable",
+            "取消這個變數。或開啟驗證，屆時尚無使用者的用戶端都會被拒絕：請依照 docs/operating/auth.md",
         ),
         Problem::FutureWatch { start, revision } => Text::new(
             format!("{member} 上有監看者在等待修訂版本 {start}，但叢集目前在 {revision}"),
@@ -192,7 +189,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
                 true => format!(
                     "以 --initial-cluster-state=existing 啟動它，或移除它：etcdctl member remove {id:x}"
                 ),
-                false => format!("以 --initial-cluster-state=existing 啟動它。{WITHOUT_QUORUM}"),
+                false => format!("以 --initial-cluster-state=existing 啟動它。{NO_QUORUM}"),
             },
         ),
         Problem::Lags { entries } => Text::new(
@@ -208,7 +205,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::DataDiffers => Text::new(
             format!("{member} 的資料損壞或與其他成員不同：CORRUPT 警報"),
             "磁碟遺失或改變了資料，或某個成員使用了別人的資料目錄。",
-            "以 etcdctl endpoint hashkv --cluster 找出錯誤的成員並替換，然後執行：etcdctl alarm disarm",
+            MEMBERS_DIFFER,
         ),
         Problem::CertificateEnds { port, subject, left_secs } => Text::new(
             match left_secs {
@@ -242,8 +239,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::OpenPeerPort => Text::new(
             format!("{member} 的成員間連接埠接受沒有憑證的連線"),
             "能連到該連接埠的人不需密碼就能讀取及修改所有資料。",
-            "除非防火牆只允許成員連線，請在所有成員設定 KEELSON_TLS_SECRET 並同時監聽 http 與 https，\
-             再以 `etcdctl member update` 變更每個 URL，最後移除 http。",
+            "除非防火牆只允許成員連線，請設定 KEELSON_TLS_SECRET。步驟的順序很重要：請依照 \
+             docs/operating/tls.md#turning-tls-on-in-a-running-cluster",
         ),
         Problem::LinkFails { failures } => Text::new(
             format!("無法與 {member} 建立新連線"),
@@ -308,7 +305,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::EvenMembers { voters } => Text::new(
             format!("叢集有 {voters} 個投票成員，為偶數"),
             format!("可容忍 {} 個成員故障，並不比 {} 個成員的叢集多。", (voters - 1) / 2, voters - 1),
-            "加入或移除一個成員。",
+            "請將成員數改為奇數：見 docs/operating/members.md",
         ),
         Problem::QuotaNearlyFull { used, in_use, quota } => Text::new(
             format!("{member} 已使用 {}，配額為 {}", size(*used), size(*quota)),
@@ -415,7 +412,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::SegmentsSetAside { path, bytes } => Text::new(
             format!("{member} 已將 {} 未使用的區段移到一旁：{path}", size(*bytes)),
             "它們不是完整的儲存區，沒有工具能讀取。修復、當機，或複製到用過的目錄（如未加 --delete 的 rsync）都會留下這類檔案。",
-            "若叢集中的鍵符合預期，即可刪除它們；否則請先還原備份。",
+            "請將它們移出資料目錄，並保留到確認叢集中的鍵無誤為止。",
         ),
         Problem::DataSetAside { path, bytes } => Text::new(
             format!("{member} 已將 {} 的資料移到一旁：{path}", size(*bytes)),
@@ -425,13 +422,19 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
     }
 }
 
-const WITHOUT_QUORUM: &str = "啟動停止的成員。若多數成員已永久遺失，請停止其餘成員，並以它們的資料建立新叢集：etcdutl recover DIRECTORY... \
-    --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";
+// These translate the texts of the same names in `types::advice`.
+const NO_QUORUM: &str = "請啟動停止的成員，並開放它們之間的連接埠，這不會遺失任何資料。只有在多數成員的資料已永久遺失時，才依照 \
+    docs/incidents/runbooks.md#the-majority-is-lost";
+const MEMBERS_DIFFER: &str = "先不要捨棄任何資料：多數不代表正確，被回報的成員可能才有正確的資料。請以 `etcdctl get --prefix '' \
+    --consistency=s` 保存每個成員的鍵並加以比較，再依照 docs/incidents/runbooks.md#members-differ";
+const TWO_HISTORIES: &str = "選擇一份歷史。每一方都可能有另一方缺少的寫入，比較兩方之前不要捨棄任何資料：請依照 \
+    docs/incidents/runbooks.md#two-lineages";
+const FILES_LOST: &str = "不要重新啟動該成員，它的行程可能持有資料的唯一副本。若目錄只是被改名，改回原名即可；否則請立即對它執行 \
+    `etcdctl snapshot save FILE`，再依照 docs/incidents/runbooks.md#files-of-a-running-member-are-gone";
+const DAMAGED_DATA: &str = "請保留檔案並檢查磁碟。若成員無法修復或開啟它的資料，請依照 \
+    docs/incidents/runbooks.md#a-members-data-is-damaged";
+
 const MAY_BE_WAITING: &str = "它可能正在等待其他成員或管理員：原因見其監控連接埠的 /health 與日誌。";
-const CHOOSE_HISTORY: &str = "選擇一份歷史。停止另一方的成員，並移走它們的資料目錄。在選定的一方逐一執行 \
-    `etcdctl member replace`（未列出的成員則用 `member add`），再以印出的設定啟動該成員。\
-    若選定的一方未達多數，請停止所有成員並執行：etcdutl recover DIRECTORY \
-    --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";
 
 const UNITS: [&str; 4] = ["秒", "分鐘", "小時", "天"];
 

@@ -1,13 +1,11 @@
 //! The texts in English: problem, cause and cure.
 
+use types::advice::{DAMAGED_DATA, FILES_LOST, MEMBERS_DIFFER, NO_QUORUM, TWO_HISTORIES};
 use types::print::size;
 
 use super::{Text, certificate_flag, is_fragmented, pairs, sentences, span, url_flag};
 use crate::facts::Port;
 use crate::finding::Problem;
-
-const REPLACE_WRONG_MEMBERS: &str = "Find the right data with `etcdctl get --consistency=s` at each member. \
-    Then replace each wrong member, or if all run Keelson, run at it: etcdctl endpoint refetch --from=NAME";
 
 pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
     let member = members.join(", ");
@@ -18,16 +16,19 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
              Without one there are no writes and no linearizable reads.",
             match are_enough_up {
                 true => "Open port 2380 between all members, and look at their logs.",
-                false => WITHOUT_QUORUM,
+                false => NO_QUORUM,
             },
         ),
-        Problem::NoLogin { silent } => Text::new(
+        Problem::NoLogin { silent, has_all_endpoints } => Text::new(
             "Only the members at the given endpoints were examined",
             format!(
                 "The list of members needs a login, and a login needs a leader.{}",
                 sentences(silent, |endpoint, why| format!(" {endpoint} does not respond: {why}."))
             ),
-            "Name all members in --endpoints.",
+            match has_all_endpoints {
+                true => "Run doctor again when the cluster has a leader.",
+                false => "Name all members in --endpoints.",
+            },
         ),
         Problem::TwoLeaders { term } => Text::new(
             match term {
@@ -36,9 +37,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             },
             "The cluster was bootstrapped again or restored on some members only, or --endpoints has servers \
              of two clusters. Each side has its own data.",
-            format!(
-                "Check --endpoints, and compare the sides with etcdctl endpoint status. {CHOOSE_HISTORY}"
-            ),
+            format!("Check --endpoints, and compare the sides with etcdctl endpoint status. {TWO_HISTORIES}"),
         ),
         Problem::MemberListsDiffer { lists } => Text::new(
             format!("The member lists differ: {}", pairs(lists)),
@@ -62,23 +61,22 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::TwoHistories { sides } => Text::new(
             format!("{member} has met another history of the cluster"),
             format!("The two sides exchange nothing. It reports: {sides}"),
-            CHOOSE_HISTORY,
+            TWO_HISTORIES,
         ),
         Problem::ContentsDiffer { how } => Text::new(
             format!("The data of {member} differs from that of other members"),
             format!("Clients get different answers from them. It reports: {how}."),
-            "Find the right data with `etcdctl get --consistency=s` at each member; a majority is no proof. \
-             Then run at each wrong one: etcdctl endpoint refetch --from=NAME",
+            MEMBERS_DIFFER,
         ),
         Problem::HashesDiffer { hashes } => Text::new(
             "The members have different data",
             format!("Their hashes at the same revision are: {}.", pairs(hashes)),
-            REPLACE_WRONG_MEMBERS,
+            MEMBERS_DIFFER,
         ),
         Problem::RevisionsMissing { count } => Text::new(
             format!("The data of {member} differs from that of the others"),
             format!("It has applied the same entries, but is {count} revisions behind."),
-            REPLACE_WRONG_MEMBERS,
+            MEMBERS_DIFFER,
         ),
         Problem::OutOfService { reason } => Text::new(
             format!("{member} is out of service"),
@@ -92,10 +90,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         ),
         Problem::FilesLost => Text::new(
             format!("Files of {member} were removed or moved while it ran"),
-            "It refuses writes. Its process may have the only copy of the data, which a restart destroys.",
-            "Save its data now with `etcdctl snapshot save`. If the other members have a quorum, replace it \
-             with `etcdctl member replace`. Otherwise restore that backup. If a directory was only renamed, \
-             rename it back instead.",
+            "It refuses writes.",
+            FILES_LOST,
         ),
         Problem::LogStalled => Text::new(
             format!("The disk of {member} does not finish writing the raft log"),
@@ -112,9 +108,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             format!("The store of {member} is damaged"),
             "Records on its disk fail their checksums. It returns errors for their keys, and can neither be \
              backed up nor send its state to another member.",
-            "Check its disk. It repairs itself if another member of Keelson has the records. If this finding \
-             remains, its log names the keys: replace it with `etcdctl member replace`, or restore a backup \
-             if it is the only member.",
+            format!("It repairs itself if another member of Keelson has the records. {DAMAGED_DATA}"),
         ),
         Problem::ArchiveFails { error, lag_secs } => Text::new(
             format!("{member} cannot write the archive"),
@@ -168,13 +162,14 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             ),
             match (is_silent, has_quorum) {
                 (true, true) => MAY_BE_WAITING.to_owned(),
-                (true, false) => format!("{MAY_BE_WAITING} {WITHOUT_QUORUM}"),
-                (false, true) => format!(
-                    "Look at its process, its log, and /health on its metrics port. If its data is lost, \
-                     run: etcdctl member replace {member}"
-                ),
+                (true, false) => format!("{MAY_BE_WAITING} {NO_QUORUM}"),
+                (false, true) => {
+                    "Look at its process, its log, and /health on its metrics port. Only if its \
+                     data is gone, follow docs/incidents/runbooks.md#a-member-has-lost-its-data"
+                        .to_owned()
+                }
                 (false, false) => {
-                    format!("Look at its process, its log, and /health on its metrics port. {WITHOUT_QUORUM}")
+                    format!("Look at its process, its log, and /health on its metrics port. {NO_QUORUM}")
                 }
             },
         ),
@@ -196,7 +191,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             format!("{member} has ETCD_ROOT_PASSWORD, but authentication is disabled"),
             "The variable takes effect only when a cluster is bootstrapped. Every client may read and write \
              everything.",
-            "Unset it, or run: etcdctl user add root && etcdctl auth enable",
+            "Unset it. Or turn authentication on, which refuses every client that has no user yet: follow \
+             docs/operating/auth.md",
         ),
         Problem::FutureWatch { start, revision } => Text::new(
             format!("A watcher at {member} waits for revision {start}, but the cluster is at {revision}"),
@@ -214,7 +210,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
                     "Start it with --initial-cluster-state=existing, or remove it: etcdctl member remove \
                      {id:x}"
                 ),
-                false => format!("Start it with --initial-cluster-state=existing. {WITHOUT_QUORUM}"),
+                false => format!("Start it with --initial-cluster-state=existing. {NO_QUORUM}"),
             },
         ),
         Problem::Lags { entries } => Text::new(
@@ -230,10 +226,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         ),
         Problem::DataDiffers => Text::new(
             format!("The data of {member} is damaged or differs from the others': alarm CORRUPT"),
-            "A disk lost or changed data, or a member has the data directory of another \
-             one.",
-            "Find the wrong member with etcdctl endpoint hashkv --cluster, replace it, then: \
-             etcdctl alarm disarm",
+            "On some member, a disk lost or changed data, or the data directory is that of another member.",
+            MEMBERS_DIFFER,
         ),
         Problem::CertificateEnds { port, subject, left_secs } => Text::new(
             match left_secs {
@@ -274,8 +268,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::OpenPeerPort => Text::new(
             format!("The peer port of {member} accepts callers without a certificate"),
             "Whoever reaches that port can read and change all data, without a password.",
-            "Unless a firewall admits only members, set KEELSON_TLS_SECRET and listen on both http and \
-             https on all members. Then change each URL with `etcdctl member update`, and drop http.",
+            "Unless a firewall admits only members, set KEELSON_TLS_SECRET. The order of the steps matters: \
+             follow docs/operating/tls.md#turning-tls-on-in-a-running-cluster",
         ),
         Problem::LinkFails { failures } => Text::new(
             format!("New connections to {member} fail"),
@@ -361,7 +355,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
                 (voters - 1) / 2,
                 voters - 1
             ),
-            "Add a member, or remove one.",
+            "Make the number odd: see docs/operating/members.md",
         ),
         Problem::QuotaNearlyFull { used, in_use, quota } => Text::new(
             format!("{member} uses {} of its quota of {}", size(*used), size(*quota)),
@@ -483,7 +477,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             format!("{member} has moved {} of unused segments aside: {path}", size(*bytes)),
             "They are not a whole store, so no tool reads them. A repair, a crash or a copy into a used \
              directory, as by rsync without --delete, leaves such files.",
-            "If the cluster has the keys that you expect, delete them. Otherwise restore a backup first.",
+            "Move them out of the data directory. Keep them until you have checked the cluster's keys.",
         ),
         Problem::DataSetAside { path, bytes } => Text::new(
             format!("{member} has moved {} of data aside: {path}", size(*bytes)),
@@ -493,16 +487,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
     }
 }
 
-const WITHOUT_QUORUM: &str = "Start the members that are down. If a majority is lost for good, stop the rest \
-    and make a new cluster from their data: etcdutl recover DIRECTORY... --data-dir=NEW --name=NAME \
-    --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";
 const MAY_BE_WAITING: &str = "It may be waiting, for other members or for an operator: /health on its \
     metrics port and its log say why.";
-const CHOOSE_HISTORY: &str = "Choose one history. Stop the members of the other, and move their data \
-    directories away. For each, run `etcdctl member replace` in the chosen one (`member add` if it is not \
-    listed there), and start it with the printed settings. If the chosen one has no quorum, stop all members \
-    and run: etcdutl recover DIRECTORY --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL \
-    --initial-advertise-peer-urls=PEER_URL";
 
 const UNITS: [&str; 4] = ["seconds", "minutes", "hours", "days"];
 

@@ -107,6 +107,7 @@ fn measurements(report: &MemberReport) -> Measurements {
         quota: None,
         replaced_secs: None,
         audit_dropped: report.audit_dropped,
+        known_members: 0,
         memory_bytes: report.memory_bytes,
         memory_limit_bytes: report.memory_limit_bytes,
     }

@@ -13,8 +13,8 @@ use call_middleware::services::CallBody;
 use connections::direct::{DirectCalls, DirectMethod};
 use connections::response::{HttpResponse, not_found, text};
 use connections::{
-    DrainOnDrop, HalfClose, NetworkBody, RequestBody, RequestMemory, ResponseBody, ResponseFuture, Service,
-    half_closed,
+    ClientAddress, DrainOnDrop, HalfClose, NetworkBody, RequestBody, RequestMemory, ResponseBody,
+    ResponseFuture, Service, half_closed,
 };
 use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{Method, Request, Response, StatusCode, Version};
@@ -53,9 +53,12 @@ impl PeerRoutes {
         Route::of(path) == Some(Route::Members)
     }
 
-    async fn respond(self, request: Request<NetworkBody>) -> Response<ResponseBody> {
+    async fn respond(self, mut request: Request<NetworkBody>) -> Response<ResponseBody> {
         if peer::Transport::is_raft_path(request.uri().path()) {
             let member = request.extensions().get::<HalfClose>().cloned();
+            if let Some(&ClientAddress(address)) = request.extensions().get() {
+                request.extensions_mut().insert(address.to_canonical());
+            }
             let response = self.transport.serve(request).await;
             let disconnected = Box::pin(async move { half_closed(member.as_ref()).await });
             response.map(|body| ResponseBody::stream(RaftBody { body, disconnected }))

@@ -439,6 +439,7 @@ async fn get_ready(
     }
 
     tracing::info!("ready to serve client requests");
+    shell.runtimes.spawn(cluster::connected::log_when_complete(parts.replica.clone()));
     shell.context.waiting.end();
     // This can't fail, because nothing else sets `is_ready`.
     let _ = is_ready.set(());

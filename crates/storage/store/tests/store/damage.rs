@@ -113,7 +113,7 @@ fn flipped_bit_in_any_file_is_reported_with_path_and_offset() {
             let message = error.to_string();
             is_named(&message);
             assert!(
-                message.contains("remove this member") || message.contains("start the newer binary"),
+                message.contains(types::advice::DAMAGED_DATA) || message.contains("start the newer binary"),
                 "{message}"
             );
             if path == open_segment && offset >= 32 {

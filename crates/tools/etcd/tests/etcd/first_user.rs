@@ -69,12 +69,11 @@ async fn bootstrap_member_that_is_killed_does_not_leave_the_cluster_open() {
 
 #[tokio::test]
 async fn interrupted_bootstrap_member_does_not_start_without_the_password() {
-    // The second bootstrap member never starts, so the bootstrap cannot end.
+    // The bootstrap cannot end before the second bootstrap member starts.
     let (ports, absent) = (Ports::free(), Ports::free());
-    let member = MemberConfig {
-        initial_cluster: format!("a={},b={}", ports.peer_url(), absent.peer_url()),
-        ..MemberConfig::discovered("a", ports)
-    };
+    let initial_cluster = format!("a={},b={}", ports.peer_url(), absent.peer_url());
+    let member =
+        MemberConfig { initial_cluster: initial_cluster.clone(), ..MemberConfig::discovered("a", ports) };
     let mut server = Server::new(program(), &[], ports, member).unwrap();
     let file = server.directory().join("password");
     let marker = server.data_dir().join("member/first-user.pending");
@@ -99,6 +98,15 @@ async fn interrupted_bootstrap_member_does_not_start_without_the_password() {
     std::fs::remove_file(&marker).unwrap();
     server.set_variable("ETCD_ROOT_PASSWORD_FILE", file.to_str().unwrap());
     assert_refused(&mut server).await;
+
+    // Without the variable and the marker, the cluster serves everyone, as the error says.
+    assert!(server.has_logged("To serve without authentication, unset both and delete"));
+    server.set_variable("ETCD_ROOT_PASSWORD_FILE", "");
+    server.spawn().unwrap();
+    let member = MemberConfig { initial_cluster, ..MemberConfig::discovered("b", absent) };
+    let mut second = Server::new(program(), &[], absent, member).unwrap();
+    second.launch().await.unwrap();
+    eventually("a write", async || put(server.ports.client, "k", "v").await).await.unwrap();
 }
 
 #[tokio::test]

@@ -15,6 +15,7 @@ use proto::etcdserverpb::{
 };
 use tokio::time::{Instant, sleep};
 use types::ErrorKind;
+use types::advice::NO_QUORUM;
 
 use super::context::{Context, one_argument};
 use super::members::{self, Responding};
@@ -49,8 +50,8 @@ pub async fn replace(context: &Context, words: &[OsString]) -> Result<(), Failur
     let new_id = added.member.as_ref().map_or(0, |member| member.id);
     context.show(&Output::MemberAdd(lost.name.clone(), added))?;
     eprintln!(
-        "Move the data directory of {} away if it has one, and start it with the settings above (a member of \
-         Keelson that is waiting continues by itself).",
+        "Move the data directory of {} away if it has one, and any --wal-dir. Then start it with the \
+         settings above (a member of Keelson that is waiting continues by itself).",
         label(lost)
     );
     if lost.is_learner && !lost.promote_when_ready {
@@ -150,10 +151,8 @@ fn check_quorum(members: &[Member], running: &BTreeSet<u64>, lost: &Member) -> R
         voters.len(),
         label(lost)
     );
-    Err(Failure::error(text).advice(
-        "The other members may lack writes that were acknowledged. Start them first; if their data is lost \
-         too, see `etcdutl recover`.",
-    ))
+    Err(Failure::error(text)
+        .advice(format!("The other members may lack writes that were acknowledged. {NO_QUORUM}")))
 }
 
 /// Checks that the cluster will accept the new member, which begins as a learner.

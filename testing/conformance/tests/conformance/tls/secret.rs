@@ -95,7 +95,14 @@ async fn admit_only_members(tools: &Tools) -> TrialResult {
 
 async fn name_other_secret(tools: &Tools) -> TrialResult {
     let mut members = new_cluster(tools, 3, "https")?;
-    start(&mut members).await?;
+    members[2].set_variable(SECRET_VARIABLE, NEW);
+    members[2].spawn()?;
+    start(&mut members[..2]).await?;
+    conformance::observe::wait_for_health(&members[2], &["secrets or CAs differ"]).await?;
+
+    members[2].kill();
+    members[2].set_variable(SECRET_VARIABLE, OLD);
+    members[2].launch().await?;
     members[2].stop().await?;
     members[2].set_variable(SECRET_VARIABLE, NEW);
     members[2].spawn()?;

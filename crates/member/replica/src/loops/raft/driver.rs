@@ -16,6 +16,7 @@ use raft_node::{
 use settings::Config;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
+use types::advice::LOGS_CONTRADICT;
 use types::{ErrorKind, Index, MemberId, Term, go};
 
 use super::Command;
@@ -331,12 +332,9 @@ impl Driver {
                 "remote-peer-id" = %from,
                 term,
                 %error,
-                cure = "if the others have no quorum without that member, stop all and run `etcdutl recover \
-                        DIRECTORY... --data-dir=NEW`",
+                cure = LOGS_CONTRADICT,
                 "the raft logs of two members contradict each other: one of them has lost acknowledged \
-                 entries, or has the data of another member. Stop them, and compare their data \
-                 (`etcdutl recover DIRECTORY...`) before you replace the wrong member with \
-                 `etcdctl member remove` and `etcdctl member add` and an empty data directory"
+                 entries, or has the data of another member."
             );
         }
     }

@@ -13,6 +13,7 @@ use doctor::{
     UrlFailure,
 };
 use futures_util::future::join_all;
+use hyper::StatusCode;
 use proto::etcdserverpb::StatusResponse;
 use tasks::unix_time;
 use tokio::time::sleep;
@@ -48,12 +49,43 @@ struct HttpFacts {
 pub async fn collect(context: &Context) -> Result<Collected, Failure> {
     let mut survey = Survey::new(context);
     survey.is_thorough = true;
-    let collected = collect_with(context, &mut survey).await?;
+    let collected = match collect_with(context, &mut survey).await {
+        Ok(collected) => collected,
+        Err(failure) => return out_of_service(context).await.ok_or(failure),
+    };
     if !doctor::relies_on_connections(&collected.facts) {
         return Ok(collected);
     }
     sleep(STALE_CONNECTION_WAIT).await;
     collect_with(context, &mut survey).await
+}
+
+/// Describes the members at the endpoints that are out of service, if there are any. They refuse the call
+/// for the list of members, but their `/health` says why.
+async fn out_of_service(context: &Context) -> Option<Collected> {
+    let endpoints = context.endpoints().await.ok()?;
+    let members = endpoints.iter().map(async |endpoint| {
+        let reason = reason_to_refuse(context, endpoint).await?;
+        Some(MemberFacts { name: without_user(endpoint), out_of_service: Some(reason), ..Default::default() })
+    });
+    let members = Vec::from_iter(join_all(members).await.into_iter().flatten());
+    let facts = ClusterFacts {
+        now_secs: unix_time().as_secs() as i64,
+        members,
+        is_partial: true,
+        ..Default::default()
+    };
+    (!facts.members.is_empty()).then_some(Collected { facts, metrics: Vec::new() })
+}
+
+/// Returns the problem in a member's `/health`, if the member is out of service. `/health` fails for other
+/// reasons too, but only such a member responds to every path of the JSON API with this status.
+async fn reason_to_refuse(context: &Context, endpoint: &str) -> Option<String> {
+    let response = http::get(context, endpoint, "/v3/maintenance/status", None).await.ok()?;
+    if response.status != StatusCode::SERVICE_UNAVAILABLE {
+        return None;
+    }
+    health_problem(context, endpoint).await
 }
 
 /// Collects the facts once. `survey` lets repeated calls reuse the connection and the login.
@@ -202,7 +234,13 @@ async fn member(
     facts.connected = MemberFacts::connections(&metrics);
     facts.clock = http.clock;
     match found {
-        Ok(responding) => facts.status = Some(status(responding.status, responding.notices)),
+        Ok(responding) => {
+            // Without a leader, the status may come from the metrics of a member that refuses calls.
+            if responding.status.leader == 0 {
+                facts.out_of_service = reason_to_refuse(context, &responding.endpoint).await;
+            }
+            facts.status = Some(status(responding.status, responding.notices));
+        }
         Err(why) => {
             if let NoResponse::Unreachable(Unreachable { cause, endpoint }) = &why {
                 if matches!(cause, Cause::NotGrpc(_)) {

@@ -1,0 +1,410 @@
+//! Provokes advice on real processes, and does what it says. Afterwards all acknowledged writes must exist,
+//! and gRPC and JSON clients must be served.
+//!
+//! Other risky advice is followed in the groups `lost_data`, `replacement`, `lineages`, `out_of_service` and
+//! `mistakes`. The tests of the manual follow the runbooks.
+
+use std::fs;
+use std::path::PathBuf;
+
+use conformance::command::{convert_to_etcd, doctor, run_on_thread};
+use conformance::files::{copy, files_ending, flip_bit};
+use conformance::members::{LAST, Members, wipe};
+use conformance::observe::wait_for_health;
+use conformance::trial::{Trial, TrialResult};
+use serde_json::Value;
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use testkit::tools::Tools;
+use testkit::{eventually, http};
+use types::advice::{LOGS_CONTRADICT, MEMBERS_DIFFER, NO_QUORUM, REPLACE_MEMBER, SETTINGS_DIFFER};
+
+/// The key that each trial writes before its incident, and its value.
+const KEY: &str = "account";
+const VALUE: &str = "one-hundred";
+const CHANGE_AT_ONCE: &str = "--strict-reconfig-check=false";
+
+pub(crate) fn trials() -> Vec<Trial> {
+    vec![
+        Trial::new("healthy_first_start_and_replacement_advise_no_recovery", start_and_replace),
+        Trial::new("different_tokens_at_the_first_start_are_named", correct_a_token),
+        Trial::new("alarm_corrupt_keeps_the_only_member_with_the_right_data", outvote_the_right_member),
+        Trial::new("contradicting_logs_have_one_cure_that_loses_no_write", start_two_from_old_copies),
+        Trial::new("member_with_a_damaged_log_is_replaced", damage_a_log),
+        Trial::new("doctor_advises_nothing_risky_for_members_that_are_only_down", stop_members),
+        Trial::new("removed_member_is_added_again", add_a_removed_member),
+        Trial::new("copy_of_a_running_member_becomes_a_new_member", start_a_copy),
+        Trial::new("new_cluster_at_the_address_of_a_member_leaves_the_old_one", reuse_an_address),
+    ]
+}
+
+async fn start_and_replace(tools: &Tools) -> TrialResult {
+    const CONNECTED: &str = "all members are connected";
+    let mut members = Members::new(tools.member_binaries(3), &["--auto-replace-delay=1ms".to_owned()])?;
+    members.0[0].spawn()?;
+    logged(&members.0[0], "waiting for another member to confirm").await?;
+    members.0[1..].iter_mut().try_for_each(Server::spawn)?;
+    let line = logged(&members.0[0], CONNECTED).await?;
+    let listed = line["members"].as_str().unwrap_or_default().split(',');
+    let names = Vec::from_iter(listed.filter_map(|member| Some(member.split_once('=')?.0)));
+    assert_eq!(names, ["m1", "m2", "m3"]);
+    assert!(names.iter().any(|name| line["leader"] == *name), "{line}");
+    put_key(tools, &members).await?;
+
+    let follower = usize::from(line["leader"] == "m1");
+    logged(&members.0[follower], CONNECTED).await?;
+    wipe(&mut members.0[follower])?;
+    members.0[follower].launch().await?;
+    eventually("the new member names all members", async || {
+        let lines = members.0[follower].log_lines();
+        let count = lines.iter().filter(|line| line.contains(CONNECTED)).count();
+        (count == 2).then_some(()).ok_or(format!("{count} lines"))
+    })
+    .await?;
+
+    for line in members.0.iter().flat_map(Server::log_lines) {
+        let words = ["etcdutl", "runbooks.md", "empty cluster", "no quorum"];
+        assert!(!words.iter().any(|word| line.contains(word)), "{line}");
+    }
+    check_served(tools, &members).await
+}
+
+async fn correct_a_token(tools: &Tools) -> TrialResult {
+    let mut members = Members::new([tools.ours.as_path(); 2], &["--initial-cluster-token=a".to_owned()])?;
+    members.0[1].add_flag("--initial-cluster-token=typo".to_owned());
+    members.0.iter_mut().try_for_each(Server::spawn)?;
+    for server in &members.0 {
+        wait_for_health(server, &[SETTINGS_DIFFER]).await?;
+        assert!(!server.has_logged("runbooks.md"), "{}", server.log_end());
+    }
+
+    move_away(&mut members.0[1])?;
+    members.0[1].add_flag("--initial-cluster-token=a".to_owned());
+    members.0[1].launch().await?;
+    put_key(tools, &members).await?;
+    check_served(tools, &members).await
+}
+
+async fn outvote_the_right_member(tools: &Tools) -> TrialResult {
+    let tools = &tools.with_our_tools();
+    let mut members = start(tools).await?;
+    // A conversion loses the lineage's identity. One member at a time learns it again from the others,
+    // whereas two together could begin a new one.
+    for server in &mut members.0[1..] {
+        server.stop().await?;
+        convert_to_etcd(tools, &server.data_dir(), None).await?;
+        let path = server.data_dir().join("member/snap/db");
+        let value = regex::bytes::Regex::new(VALUE)?;
+        fs::write(&path, value.replace_all(&fs::read(&path)?, &b"ten-million"[..]))?;
+        server.launch().await?;
+        let identity = server.data_dir().join("member/kv/HISTORY");
+        eventually("the identity", async || fs::metadata(&identity).map_err(|error| error.to_string()))
+            .await?;
+    }
+    for server in &mut members.0 {
+        server.kill();
+        server.add_flag("--corrupt-check-time=1s".to_owned());
+    }
+    members.0.iter_mut().try_for_each(Server::spawn)?;
+
+    eventually("a write is refused", async || match members.etcdctl(tools, 1, &["put", "k", "v"]).await {
+        Err(error) if error.contains(MEMBERS_DIFFER) => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await?;
+    let lines = members.0.iter().flat_map(Server::log_lines);
+    let raised = Vec::from_iter(lines.filter(|line| line.contains("; raising alarm CORRUPT")));
+    assert!(!raised.is_empty() && raised.iter().all(|line| line.contains(MEMBERS_DIFFER)), "{raised:?}");
+    assert_eq!(cure_of(tools, &members.0[0], "alarm-corrupt").await?, MEMBERS_DIFFER);
+
+    // These are the steps of the runbook, with a majority that turns out to be wrong.
+    for number in 0..=LAST {
+        let keys = retry(tools, &members, number, "get --prefix  --consistency=s").await?;
+        assert_eq!(keys.contains(VALUE), number == 0, "{keys}");
+    }
+    for number in 1..=LAST {
+        retry(tools, &members, number, "endpoint refetch --from=m1").await?;
+    }
+    eventually("the alarm stays cleared", async || {
+        members.etcdctl(tools, 0, &["alarm", "disarm"]).await?;
+        served(tools, &members).await
+    })
+    .await?;
+    Ok(())
+}
+
+async fn start_two_from_old_copies(tools: &Tools) -> TrialResult {
+    let tools = &tools.with_our_tools();
+    let mut members = start(tools).await?;
+    members.0.iter_mut().for_each(Server::kill);
+    let old = tempfile::tempdir()?;
+    for server in &members.0[..LAST] {
+        copy(&server.data_dir(), &old.path().join(server.name()))?;
+    }
+    members.launch().await?;
+    retry(tools, &members, LAST, "put only-last yes").await?;
+    members.0[..LAST].iter_mut().for_each(Server::kill);
+    let last_term = term(tools, &members, LAST).await?;
+    members.0[LAST].stop().await?;
+
+    for server in &members.0[..LAST] {
+        server.remove_data()?;
+        copy(&old.path().join(server.name()), &server.data_dir())?;
+    }
+    // In a later term, the two keep their leader when the last member returns.
+    loop {
+        members.0[..LAST].iter_mut().try_for_each(Server::spawn)?;
+        retry(tools, &members, 0, "put only-others yes").await?;
+        if term(tools, &members, 0).await? > last_term + 1 {
+            break;
+        }
+        members.0[..LAST].iter_mut().for_each(Server::kill);
+    }
+    members.0[LAST].spawn()?;
+
+    let last = &members.0[LAST];
+    wait_for_health(last, &[LOGS_CONTRADICT]).await?;
+    assert_eq!(logged(last, "the raft logs of two members contradict").await?["cure"], LOGS_CONTRADICT);
+    eventually("doctor needs no other endpoint", async || {
+        let report = doctor(tools, &[last])?;
+        (report.contains("out-of-service") && report.contains(LOGS_CONTRADICT)).then_some(()).ok_or(report)
+    })
+    .await?;
+
+    members.0[LAST].stop().await?;
+    let from = format!("--from={}", members.0[LAST].data_dir().display());
+    let keys = run_on_thread(&tools.etcdctl, &["get", "--prefix", "", &from]).await?;
+    assert!(keys.contains("only-last\nyes"), "{keys}");
+    replace_last(tools, &mut members).await?;
+    assert_eq!(retry(tools, &members, LAST, "get only-others").await?, "only-others\nyes\n");
+    check_served(tools, &members).await
+}
+
+async fn damage_a_log(tools: &Tools) -> TrialResult {
+    let tools = &tools.with_our_tools();
+    let mut members = start(tools).await?;
+    let learner = format!("member add forgotten --learner --peer-urls={}", Ports::free().peer_url());
+    retry(tools, &members, 0, &learner).await?;
+    let last = &mut members.0[LAST];
+    last.stop().await?;
+    flip_bit(&files_ending(&last.data_dir().join("member/wal"), ".wal")?[0], 40)?;
+    assert!(refusal(last).await?.contains(REPLACE_MEMBER), "{}", last.log_end());
+
+    // A forgotten learner takes the only place for the replacement.
+    let error = eventually("the learner is in the way", async || {
+        match members.etcdctl(tools, 0, &["member", "replace", "m3"]).await {
+            Err(error) if error.contains("has a learner already") => Ok(error),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await?;
+    remove(tools, &members, command(&error, "member remove")?).await?;
+
+    replace_last(tools, &mut members).await?;
+    check_served(tools, &members).await
+}
+
+async fn stop_members(tools: &Tools) -> TrialResult {
+    let mut members = start(tools).await?;
+    members.0[LAST].kill();
+    let cure = cure_of(tools, &members.0[0], "no-response").await?;
+    assert!(cure.contains("runbooks.md") && !cure.contains("etcdctl") && !cure.contains("etcdutl"), "{cure}");
+
+    members.0[1].kill();
+    assert_eq!(cure_of(tools, &members.0[0], "no-leader").await?, NO_QUORUM);
+    members.0[1..].iter_mut().try_for_each(Server::spawn)?;
+    check_served(tools, &members).await
+}
+
+async fn add_a_removed_member(tools: &Tools) -> TrialResult {
+    let tools = &tools.with_our_tools();
+    let mut members = start(tools).await?;
+    let backup = members.0[0].directory().join("backup.db").display().to_string();
+    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
+    let id = members.id_of(tools, LAST).await?;
+    remove(tools, &members, &format!("member remove {id}")).await?;
+    members.0[LAST].wait_for_exit().await?;
+    assert!(members.0[LAST].has_logged("move the directory away instead of deleting it, and start this"));
+
+    move_away(&mut members.0[LAST])?;
+    let error = refusal(&mut members.0[LAST]).await?;
+    assert!(error.contains("has removed member"), "{error}");
+    let add = command(&error, "member add")?;
+    retry(tools, &members, 0, add).await?;
+
+    // The operator changes their mind, and then changes it back.
+    let cure = cure_of(tools, &members.0[0], "never-started").await?;
+    remove(tools, &members, cure.split_once("remove it: etcdctl ").ok_or(cure.as_str())?.1).await?;
+    assert_eq!(retry(tools, &members, 0, "member list").await?.lines().count(), 2);
+    retry(tools, &members, 0, add).await?;
+
+    // A restored directory has the former ID.
+    move_away(&mut members.0[LAST])?;
+    members.restore(tools, LAST, &backup, &[])?;
+    let error = refusal(&mut members.0[LAST]).await?;
+    assert!(error.contains("now has the ID") && error.contains("move its data directory away"), "{error}");
+    move_away(&mut members.0[LAST])?;
+    members.join_existing_as(LAST);
+    members.0[LAST].launch().await?;
+    check_served(tools, &members).await
+}
+
+async fn start_a_copy(tools: &Tools) -> TrialResult {
+    let tools = &tools.with_our_tools();
+    let mut members = Members::start_with_flags([tools.ours.as_path(); 2], &[CHANGE_AT_ONCE.into()]).await?;
+    put_key(tools, &members).await?;
+    let ports = Ports::free();
+    let initial_cluster = format!("{},m3={}", members.initial_cluster(), ports.peer_url());
+    let member = MemberConfig { initial_cluster, ..MemberConfig::discovered("m3", ports) };
+    members.0.push(Server::new(&tools.ours, &[], ports, member)?);
+    members.0[1].stop().await?;
+    copy(&members.0[1].data_dir(), &members.0[LAST].data_dir())?;
+    members.0[1].launch().await?;
+
+    let error = refusal(&mut members.0[LAST]).await?;
+    assert!(error.contains("add this server as a new member"), "{error}");
+    retry(tools, &members, 0, command(&error, "member add")?).await?;
+    move_away(&mut members.0[LAST])?;
+    members.join_existing_as(LAST);
+    members.0[LAST].launch().await?;
+    check_served(tools, &members).await
+}
+
+async fn reuse_an_address(tools: &Tools) -> TrialResult {
+    const REMOVE: &str = "If this is a new cluster, run `etcdctl member remove";
+    let tools = &tools.with_our_tools();
+    let mut members = start(tools).await?;
+    let mut new = members.0.remove(LAST);
+    wipe(&mut new)?;
+    let initial_cluster = format!("m3={}", new.peer_url());
+    new.set_member(MemberConfig { initial_cluster, ..MemberConfig::discovered("m3", new.ports) });
+    new.spawn()?;
+    let advice = logged(&new, REMOVE).await?.to_string();
+
+    // While the old cluster is down, the member has other advice, which must harm neither cluster.
+    members.0.iter_mut().for_each(Server::kill);
+    logged(&new, "To bootstrap a new cluster instead, move this member's data directory away").await?;
+    move_away(&mut new)?;
+    new.launch().await?;
+    new.kill();
+    members.launch().await?;
+
+    remove(tools, &members, command(&advice, "member remove")?).await?;
+    move_away(&mut new)?;
+    new.launch().await?;
+    let new = Members(vec![new]);
+    assert_eq!(retry(tools, &new, 0, &format!("get {KEY}")).await?, "");
+    put_key(tools, &new).await?;
+    check_served(tools, &new).await?;
+    check_served(tools, &members).await
+}
+
+/// Starts three members, all of which have [`KEY`].
+async fn start(tools: &Tools) -> TrialResult<Members> {
+    let members = Members::start_with_flags(tools.member_binaries(3), &[CHANGE_AT_ONCE.to_owned()]).await?;
+    put_key(tools, &members).await?;
+    check_served(tools, &members).await?;
+    Ok(members)
+}
+
+async fn put_key(tools: &Tools, members: &Members) -> Result<String, String> {
+    retry(tools, members, 0, &format!("put {KEY} {VALUE}")).await
+}
+
+async fn check_served(tools: &Tools, members: &Members) -> TrialResult {
+    Ok(eventually("all members serve", async || served(tools, members).await).await?)
+}
+
+/// Succeeds if each member takes a write from a JSON client, and gives [`VALUE`] to a gRPC client.
+async fn served(tools: &Tools, members: &Members) -> Result<(), String> {
+    for (number, server) in members.0.iter().enumerate() {
+        let put = http::request(server.address(), "POST", "/v3/kv/put", r#"{"key":"anNvbg=="}"#).await;
+        let status = put.map_err(|error| error.to_string())?.status;
+        let value = members.etcdctl(tools, number, &["get", KEY, "--print-value-only"]).await?;
+        if status != "200 OK" || value.trim_end() != VALUE {
+            return Err(format!("{} responds with {status} and {value:?}", server.name()));
+        }
+    }
+    Ok(())
+}
+
+/// Runs an `etcdctl` command at a member until it succeeds. Each space separates two arguments.
+async fn retry(tools: &Tools, members: &Members, number: usize, command: &str) -> Result<String, String> {
+    let words = Vec::from_iter(command.split(' '));
+    eventually(command, async || members.etcdctl(tools, number, &words).await).await
+}
+
+/// Runs a `member remove` command. An attempt that has timed out may have taken effect.
+async fn remove(tools: &Tools, members: &Members, command: &str) -> Result<(), String> {
+    let words = Vec::from_iter(command.split(' '));
+    eventually(command, async || match members.etcdctl(tools, 0, &words).await {
+        Err(error) if !error.contains("member not found") => Err(error),
+        _ => Ok(()),
+    })
+    .await
+}
+
+/// Runs `member replace` for the stopped last member, and does what it prints.
+async fn replace_last(tools: &Tools, members: &mut Members) -> TrialResult {
+    members.join_existing_as(LAST);
+    let mut last = members.0.remove(LAST);
+    let restart = async {
+        eventually("the member is added again", async || {
+            let list = members.etcdctl(tools, 0, &["member", "list"]).await?;
+            list.contains("unstarted").then_some(()).ok_or(list)
+        })
+        .await?;
+        move_away(&mut last)?;
+        last.launch().await
+    };
+    tokio::try_join!(retry(tools, members, 0, "member replace m3"), restart)?;
+    members.0.push(last);
+    Ok(())
+}
+
+/// Stops a member, and moves its data directory away.
+fn move_away(server: &mut Server) -> Result<(), String> {
+    server.kill();
+    let mut names = (0..).map(|number| server.directory().join(format!("away{number}")));
+    let away: PathBuf = names.find(|path| !path.exists()).unwrap_or_default();
+    fs::rename(server.data_dir(), away).map_err(|error| error.to_string())
+}
+
+/// Starts a member that must refuse to run, and returns its error.
+async fn refusal(server: &mut Server) -> TrialResult<String> {
+    server.spawn()?;
+    assert!(!server.wait_for_exit().await?.success(), "{}", server.log_end());
+    Ok(server.log_lines().pop().unwrap_or_default())
+}
+
+/// Returns the arguments of the first `etcdctl` command in `text` that begins with `start`.
+fn command<'a>(text: &'a str, start: &str) -> Result<&'a str, String> {
+    let mut commands = text.split('`').filter_map(|part| part.strip_prefix("etcdctl "));
+    commands.find(|command| command.starts_with(start)).ok_or(format!("no {start} in {text}"))
+}
+
+/// Waits for a line with `text` in a member's log.
+async fn logged(server: &Server, text: &str) -> Result<Value, String> {
+    eventually(text, async || {
+        let line = server.log_lines().into_iter().find(|line| line.contains(text));
+        serde_json::from_str(&line.ok_or_else(|| server.log_end())?).map_err(|error| error.to_string())
+    })
+    .await
+}
+
+/// Waits until `doctor` has the finding `id`, and returns its cure.
+async fn cure_of(tools: &Tools, server: &Server, id: &str) -> Result<String, String> {
+    eventually(id, async || {
+        let text = doctor(tools, &[server])?;
+        let report: Value = serde_json::from_str(&text).map_err(|_| text.clone())?;
+        let finding = report["findings"].as_array().into_iter().flatten().find(|finding| finding["id"] == id);
+        finding.and_then(|finding| finding["cure"].as_str()).map(str::to_owned).ok_or(text)
+    })
+    .await
+}
+
+async fn term(tools: &Tools, members: &Members, number: usize) -> TrialResult<u64> {
+    let response = retry(tools, members, number, "get a --consistency=s --write-out=json").await?;
+    let header = &serde_json::from_str::<Value>(&response)?["header"];
+    Ok(header["raft_term"].as_u64().ok_or(response.as_str())?)
+}
