@@ -52,7 +52,11 @@ impl RequestChecks {
         if self.hosts.contains(&host) {
             return None;
         }
-        tracing::warn!(%host, cure = ONLY_FOR_CONSOLE, "rejected an HTTP request whose host is not in --host-whitelist");
+        tracing::warn!(
+            %host,
+            cure = ONLY_FOR_CONSOLE,
+            "rejected an HTTP request whose host is not in --host-whitelist"
+        );
         let body = format!(
             "\netcd does not serve requests for this host name on a plain HTTP port, because a web page\n\
              could have made your browser send them (DNS rebinding, CVE-2018-5702).\n\n\

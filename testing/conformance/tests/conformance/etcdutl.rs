@@ -176,9 +176,8 @@ async fn root_leaves_files_to_the_owner_of_the_data_directory(tools: &Tools) -> 
     link().map_err(failed)?;
     run(&tools.etcdutl, &["defrag", &flag])?;
     let is_kept = tree(&outside).iter().all(|path| owner(path) != Some(OWNER));
-    Ok({
-        assert!(is_kept, "a file outside has changed its owner");
-    })
+    assert!(is_kept, "a file outside has changed its owner");
+    Ok(())
 }
 
 fn owner(path: &Path) -> Option<(u32, u32)> {

@@ -117,11 +117,8 @@ async fn secrets(tools: &Tools) -> TrialResult {
         }
         // Members replicate tokens through the raft log, so that all members accept them.
         let is_wal = file.extension().is_some_and(|extension| extension == "wal");
-        assert!(
-            !([token.as_str(), invalid_token].iter().any(|token| has(token)) && !is_wal),
-            "{} has a token",
-            file.display()
-        );
+        let has_token = has(&token) || has(invalid_token);
+        assert!(is_wal || !has_token, "{} has a token", file.display());
         searched += content.len();
     }
     // The log, the store, the raft log, the snapshot and the metrics together are larger than that.
