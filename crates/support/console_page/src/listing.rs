@@ -58,7 +58,7 @@ impl Listing {
     pub fn new(query: &Query, readable: &[KeyRange]) -> Result<Self, ErrorKind> {
         let prefix = query.bytes("prefix")?;
         Ok(Listing {
-            search: Finder::new(&query.bytes("search")?.to_ascii_lowercase()).into_owned(),
+            search: Finder::new(&lower_case(&query.bytes("search")?)).into_owned(),
             is_in_values: query.text("in") == "values",
             ranges: ranges_under(&prefix, readable),
             from: query.bytes("after")?,
@@ -121,7 +121,7 @@ impl Listing {
     }
 
     fn add_if_found(&mut self, key: &[u8], text: &[u8]) {
-        if self.search.find(&text.to_ascii_lowercase()).is_some() {
+        if self.search.find(&lower_case(text)).is_some() {
             self.entries.push(Entry { name: base64(key), is_directory: false });
         }
         self.searched_keys += 1;
@@ -152,6 +152,20 @@ impl Listing {
             revision,
         }
     }
+}
+
+/// Converts the letters of any script to lower case. Bytes that are not UTF-8 stay as they are.
+fn lower_case(bytes: &[u8]) -> Vec<u8> {
+    if bytes.is_ascii() {
+        return bytes.to_ascii_lowercase();
+    }
+    let mut lower = Vec::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        // Sigma has another form at the end of a word, where a search text may end too.
+        lower.extend_from_slice(chunk.valid().to_lowercase().replace('ς', "σ").as_bytes());
+        lower.extend_from_slice(chunk.invalid());
+    }
+    lower
 }
 
 /// Intersects `ranges` with the keys that begin with `prefix`. The result is sorted and has no overlaps.
@@ -268,6 +282,15 @@ mod tests {
         let lengths = |pages: Vec<Vec<String>>| Vec::from_iter(pages.iter().map(Vec::len));
         assert_eq!(lengths(search(&keys[..401], "k/", "")), [200, 200, 1]);
         assert_eq!(lengths(search(&keys[..400], "k/", "k")), [200, 200]);
+    }
+
+    #[test]
+    fn search_ignores_case_in_any_script() {
+        let keys = ["ÉCOLE", "οσο", "Привет", "節"];
+        for (text, key) in ["école", "ΟΣ", "пРИВ", "節"].into_iter().zip(keys) {
+            assert_eq!(pages(&keys, &[KeyRange::All], "", text, 10), [[key]]);
+        }
+        assert_eq!(lower_case(b"A\xff\xc3\x89"), b"a\xff\xc3\xa9");
     }
 
     #[test]

@@ -188,7 +188,9 @@ export class KeyBrowser {
   /** Opens the key or the directory whose name was typed, in full or from here. Otherwise goes to the search's results. */
   async jump() {
     clearTimeout(this.typing);
-    const typed = encode(this.search.value);
+    // The text of a search in values is no name.
+    const isInValues = this.isInValues && this.search.value === this.list.wanted.search;
+    const typed = encode(isInValues ? "" : this.search.value);
     for (const name of typed.length ? [Uint8Array.from([...this.prefix, ...typed]), typed] : []) {
       // A name that the user may not read is no error here.
       const exists = name.at(-1) === SLASH
@@ -199,7 +201,7 @@ export class KeyBrowser {
       if (hasEntered && name.at(-1) !== SLASH) await this.select(name, 0, false);
       return;
     }
-    await this.find();
+    await this.find(isInValues);
     this.focusList();
   }
 
@@ -295,11 +297,15 @@ export class KeyBrowser {
   /** Closes the editor, if the user agrees to lose what it has. Returns whether it is closed. */
   async closeEditor() {
     if (this.hasDraft() && !await this.confirm(texts.askDiscard, texts.discard)) return false;
-    if (this.draft) {
-      this.error.hidden = true;
-      this.showDetail();
-    }
+    if (this.draft) this.dropDraft();
     return true;
+  }
+
+  /** Shows the key instead of the editor, and reads it again, because its changes were not followed meanwhile. */
+  dropDraft() {
+    this.error.hidden = true;
+    this.showDetail();
+    this.attempt(() => this.reload(), true);
   }
 
   /** `draft` has the function `isChanged`. */
@@ -316,7 +322,7 @@ export class KeyBrowser {
     const save = button(texts.save, () => {
       const value = editor.value();
       if (value === text) {
-        this.showDetail();
+        this.dropDraft();
         return;
       }
       const action = editor.problem() ? texts.writeAnyway : texts.change;

@@ -61,6 +61,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("long_list_of_leases_works_with_etcd", leases::listed_by_etcd).with_etcd(),
         Trial::new("shows_load_and_history_of_small_json", small_json::load_and_history),
         Trial::new("searches_values_and_edits_json", small_json::search_and_editor),
+        Trial::new("shows_the_current_value_after_editing", small_json::closed_editor),
         Trial::new("pictures", pictures::of_the_overview),
         Trial::new("pictures_of_history", pictures::of_the_history),
     ]

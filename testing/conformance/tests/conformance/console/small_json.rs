@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use conformance::browser::Browser;
+use conformance::browser::{Browser, ENTER};
 use conformance::command::etcdctl;
 use conformance::trial::TrialResult;
 use serde_json::{Value, json};
@@ -162,6 +162,37 @@ pub(crate) async fn search_and_editor(tools: &Tools) -> TrialResult {
     click(&browser, ".entries button", "/other/").await?;
     browser.wait_for(&format!("{} && !{}", shows("pg2"), shows("/app/pg/config"))).await?;
     browser.wait_for(&shows("Select a key")).await?;
+    Ok(())
+}
+
+/// What others write while the editor is open is shown once it closes.
+pub(crate) async fn closed_editor(tools: &Tools) -> TrialResult {
+    let browser = Browser::start().await?;
+    let server = Server::start(&tools.ours, &["--unsafe-no-fsync".to_owned()]).await?;
+    call(&server, "kv/put", put("mode", "first mode", 0)).await?;
+    let local = LocalConsole::start(tools, server.address(), &[]).await?;
+
+    // Enter goes to the results of a search in values, even if its text is also a name.
+    browser.open(&format!("{}#keys?search=mode&in=values", local.url)).await?;
+    browser.wait_for(&shows("values were searched")).await?;
+    browser.run("document.querySelector('.browser .search').focus()").await?;
+    browser.press(&ENTER.to_string()).await?;
+    let is_in_list = "document.activeElement.closest('.entries')";
+    browser.wait_for(&format!("{is_in_list} && {}", shows("values were searched"))).await?;
+
+    click(&browser, ".entries button", "mode").await?;
+    let rounds = [
+        ("kv/put", put("mode", "second mode", 0), "Cancel", "second mode"),
+        ("kv/put", put("mode", "third mode", 0), "Save", "third mode"),
+        ("kv/deleterange", json!({"key": STANDARD.encode("mode")}), "Cancel", "Select a key"),
+    ];
+    for (number, (method, request, button, expected)) in (1..).zip(rounds) {
+        click(&browser, ".detail button", "Edit").await?;
+        call(&server, method, request).await?;
+        browser.wait_for(&format!("document.querySelectorAll('.changes code').length === {number}")).await?;
+        click(&browser, ".detail button", button).await?;
+        browser.wait_for(&shows(expected)).await?;
+    }
     Ok(())
 }
 
