@@ -282,6 +282,12 @@ fn explain(error: &clap::Error, words: &[OsString]) -> (String, Option<String>) 
         suggestion if suggestion.is_empty() => None,
         suggestion => Some(format!("Did you mean {suggestion}?")),
     };
+    let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
+    let group: Vec<_> = usage
+        .trim_start_matches("Usage: ")
+        .split([' ', '\n'])
+        .take_while(|word| !word.starts_with(['[', '<']))
+        .collect();
     match error.kind() {
         ErrorKind::UnknownArgument => {
             let arg = text(ContextKind::InvalidArg);
@@ -289,16 +295,13 @@ fn explain(error: &clap::Error, words: &[OsString]) -> (String, Option<String>) 
                 return (format!("unexpected argument: {arg}"), None);
             }
             let (text, word) = unknown_flag(arg, words);
+            if let Some(advice) = needless_flag(&group, &word) {
+                return (text, Some(advice.into()));
+            }
             let advice = || format!("If it is a key or a value and not a flag, write it after --: -- {word}");
             (text, suggestion(ContextKind::SuggestedArg).or_else(|| Some(advice())))
         }
         ErrorKind::InvalidSubcommand => {
-            let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
-            let group: Vec<_> = usage
-                .trim_start_matches("Usage: ")
-                .split([' ', '\n'])
-                .take_while(|word| !word.starts_with(['[', '<']))
-                .collect();
             let command = text(ContextKind::InvalidSubcommand);
             let text = format!("unknown command {command:?} for {:?}", group.join(" "));
             (text, suggest_command(&group, &command))
@@ -323,6 +326,20 @@ fn explain(error: &clap::Error, words: &[OsString]) -> (String, Option<String>) 
             let first = text.lines().next().unwrap_or_default();
             (first.trim_start_matches("error: ").to_owned(), None)
         }
+    }
+}
+
+/// Advises on a flag that people know from other commands or tools, where `command` takes an argument.
+fn needless_flag(command: &[&str], word: &str) -> Option<&'static str> {
+    match (command, word.split('=').next()?) {
+        ([_, "export" | "tree" | "du"], "--prefix") => {
+            Some("Omit --prefix: the argument is always a prefix.")
+        }
+        ([_, "apply"], "-f" | "--file" | "--filename") => {
+            Some("Give the file without a flag: etcdctl apply FILE")
+        }
+        ([_, "apply"], "--prefix") => Some("The file names its prefix, and --to-prefix replaces it."),
+        _ => None,
     }
 }
 
@@ -579,6 +596,16 @@ mod tests {
         assert!(text("etcdctl restore").ends_with("Did you mean etcdutl snapshot restore?\n"));
         assert!(text("etcdctl set a b").ends_with("Did you mean put?\n"));
         assert!(text("etcdctl delete a").ends_with("Did you mean del?\n"));
+        for (line, advice) in [
+            ("etcdctl export /app/ --prefix", "Omit --prefix"),
+            ("etcdctl tree --prefix /app/", "Omit --prefix"),
+            ("etcdctl du --prefix=/app/", "Omit --prefix"),
+            ("etcdctl apply -f a.yaml", "etcdctl apply FILE"),
+            ("etcdctl apply a.yaml --prefix", "--to-prefix replaces"),
+            ("etcdctl put apply -f", "write it after --"),
+        ] {
+            assert!(text(line).contains(advice), "{}", text(line));
+        }
         assert!(!text("etcdctl nothing").contains("Did you mean"));
         assert_eq!(
             text("etcdctl lease --hex grnt 5"),

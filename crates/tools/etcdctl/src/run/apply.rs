@@ -18,6 +18,10 @@ use crate::output::{count, quoted, size};
 
 const STANDARD_INPUT: &str = "-";
 
+/// The ways to carry out a plan that `--yes` alone does not.
+const IF_MEANT: &str = "If it is meant, omit --yes. In a script, add --dry-run --plan-file=FILE, and then \
+                        run apply --continue=FILE --yes.";
+
 pub async fn run(context: &Context, apply: &Apply) -> Result<(), Failure> {
     let job = Job {
         context,
@@ -48,11 +52,7 @@ pub async fn run(context: &Context, apply: &Apply) -> Result<(), Failure> {
 
 async fn propose(job: &Job<'_>, apply: &Apply) -> Result<(Client, UndoPlan), Failure> {
     let path = Path::new(one_argument(&apply.words, "apply command needs one argument as file, or -")?);
-    let prunes_unasked = apply.prune && apply.plan.yes && !job.is_dry_run;
-    if prunes_unasked && apply.to_prefix.as_ref().is_some_and(|it| it.is_empty()) {
-        return Err(Failure::arguments("--to-prefix is empty, as after an unset variable")
-            .advice("--prune would delete all other keys of the cluster. If that is meant, omit --yes."));
-    }
+    let is_unasked = apply.plan.yes && !job.is_dry_run;
     if job.is_input_used {
         check_prompts(job)?;
     }
@@ -63,8 +63,13 @@ async fn propose(job: &Job<'_>, apply: &Apply) -> Result<(Client, UndoPlan), Fai
     let mut file = KeyFile::parse(&text).map_err(|problem| refused(&name, problem))?;
     drop(text);
     if let Some(prefix) = apply.to_prefix.as_ref().map(bytes) {
-        warn_of_missing_slash(file.prefix(), &prefix);
+        check_slashes(file.prefix(), &prefix, is_unasked)?;
         file = file.renamed(prefix).map_err(|problem| refused(&name, problem))?;
+    }
+    if apply.prune && is_unasked && file.prefix().is_empty() {
+        let prefix = if apply.to_prefix.is_some() { "--to-prefix" } else { "the file's prefix" };
+        return Err(Failure::arguments(format!("{prefix} is empty, as after an unset variable"))
+            .advice(format!("--prune would delete all other keys of the cluster.\n  {IF_MEANT}")));
     }
 
     let client = job.context.connect_for_pages().await?;
@@ -124,11 +129,20 @@ fn refused(name: &str, Problem { line, text, advice }: Problem) -> Failure {
     Failure::new(ExitReason::Input, format!("cannot apply {name}: {line}{text}")).advice(advice)
 }
 
-fn warn_of_missing_slash(old: &[u8], new: &[u8]) {
-    if !old.is_empty() && !new.is_empty() && old.ends_with(b"/") != new.ends_with(b"/") {
-        let [old, new] = [old, new].map(quoted);
-        eprintln!("Warning: {old} becomes {new}, and only one of them ends with a slash.");
+/// A forgotten slash garbles each name, and extends `--prune` from `/staging/` to `/staging-eu/`. A warning
+/// is enough only if somebody can still decline the plan.
+fn check_slashes(old: &[u8], new: &[u8], is_unasked: bool) -> Result<(), Failure> {
+    if old.is_empty() || new.is_empty() || old.ends_with(b"/") == new.ends_with(b"/") {
+        return Ok(());
     }
+    let [old, new] = [old, new].map(quoted);
+    let text = format!("{old} becomes {new}, and only one of them ends with a slash");
+    if is_unasked {
+        let advice = format!("End both prefixes with a slash.\n  {IF_MEANT}");
+        return Err(Failure::arguments(text).advice(advice));
+    }
+    eprintln!("Warning: {text}.");
+    Ok(())
 }
 
 /// Fails if the plan has writes, or skips a key that does not have the file's value.

@@ -50,6 +50,10 @@ pub async fn ls(context: &Context, ls: &Ls) -> Result<(), Failure> {
 /// Selects keys as `history` does, except that the argument is a prefix by default, and may be missing.
 fn listed(ls: &Ls) -> Result<Selection, Failure> {
     split_time::refuse(&[("at", &ls.past.at)], &ls.keys.words, false)?;
+    if ls.keys.pattern.as_ref().is_some_and(|it| it.is_empty()) {
+        return Err(Failure::arguments("the pattern is empty, as after an unset variable")
+            .advice("To list all keys, omit --match."));
+    }
     let mut keys = ls.keys.clone();
     if keys.need_words() {
         keys.words = vec![OsString::from_vec(prefix(&keys.words)?)];

@@ -48,6 +48,7 @@ pub async fn run(context: &Context, edit: &Edit) -> Result<(), Failure> {
         Ok(Some(response)) => context.show(&Output::Put(response)),
         Ok(None) => {
             eprintln!("The value is unchanged, so nothing was written.");
+            eprintln!("If the editor is still open, it did not wait. {SET_EDITOR}");
             Ok(())
         }
         Err(failure) => Err(draft.keep_if_changed(&view, failure)),

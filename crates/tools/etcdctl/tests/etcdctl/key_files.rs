@@ -110,6 +110,7 @@ fn apply_shows_its_plan_and_writes_only_differences() {
 +  "ttl": 20
  }
 create  a/new
++no
 Selection: all keys that begin with "a/"
 Target:    the keys of the file
 Source:    FILE
@@ -153,6 +154,10 @@ fn apply_writes_nothing_for_an_incomplete_or_wrong_file() {
         (&file_with("  a/0: new\n  b: 1\n"), "--yes", 3, "line 5: the key \"b\" is outside"),
         (&without_keys, "--yes --to-prefix=a/", 1, "would only delete"),
         (&whole, "--yes --to-prefix=", 128, "unset variable"),
+        (&whole.replace("prefix: a/", "prefix: ''"), "--yes", 128, "unset variable"),
+        (&whole, "--yes --to-prefix=a", 128, "ends with a slash"),
+        (&file_with("  a/1: one\n    a/2:two\n"), "--yes", 3, "line 5: this looks like a key"),
+        (&file_with("  a/1: 'one\n  a/2: two'\n"), "--yes", 3, "line 5: "),
         (&whole, "--yes --user=root", 128, "--password-file"),
     ] {
         let words = Vec::from_iter(["apply", "-", "--prune"].into_iter().chain(flags.split(' ')));
@@ -164,6 +169,38 @@ fn apply_writes_nothing_for_an_incomplete_or_wrong_file() {
     std::fs::File::create(&large).unwrap().set_len(undo::key_file::BYTES_MAX + 1).unwrap();
     assert!(cluster.failure(3, &["apply", &large, "--prune", "--yes"]).contains("larger than 256 MB"));
     assert_eq!(cluster.revision(), revision);
+}
+
+#[test]
+fn doubtful_prefix_is_applied_by_way_of_a_saved_plan() {
+    let cluster = Cluster::start(&[]);
+    cluster.put("a/1", "one");
+    for (prefix, flag, expected) in [("", "--prune", "a/1\n"), ("a/", "--to-prefix=b", "a/1\nb1\nc\n")] {
+        let file = cluster.file(&cluster.stdout(&["export", prefix]));
+        cluster.put("c", "other");
+        let refusal = cluster.failure(128, &["apply", &file, flag, "--yes"]);
+        assert!(refusal.contains("add --dry-run --plan-file=FILE"), "{refusal}");
+
+        let plan = format!("{file}{flag}");
+        cluster.stdout(&["apply", &file, flag, "--yes", "--dry-run", "--plan-file", &plan]);
+        cluster.stdout(&["apply", "--continue", &plan, "--yes"]);
+        assert_eq!(cluster.stdout(&["ls"]), expected);
+    }
+}
+
+#[test]
+fn plan_shows_how_created_values_begin_and_masks_secrets() {
+    let cluster = Cluster::start(&[]);
+    let (long, lines) = ("節".repeat(200), "x\\n".repeat(12));
+    let keys =
+        format!("  /long: {long}\n  /many: \"{lines}\"\n  /pw: abc #123\n  /registry/secrets/a/b: hidden\n");
+    let file = cluster.file(&file_with(&keys).replace("prefix: a/", "prefix: /"));
+    let shown = cluster.stdout(&["apply", &file, "--dry-run"]);
+    let (long, lines) = ("節".repeat(119), "+x\n".repeat(10));
+    let expected =
+        format!("create  /long\n+{long}...\ncreate  /many\n{lines}... and 2 more lines\ncreate  /pw\n+abc\n");
+    assert!(shown.starts_with(&expected) && !shown.contains("hidden"), "{shown}");
+    assert!(!cluster.stdout(&["apply", &file, "--dry-run", "--keys-only"]).contains("+abc"));
 }
 
 #[test]
@@ -245,6 +282,7 @@ fn ls_finds_the_permitted_keys_by_name_and_value() {
     ] {
         assert_eq!(cluster.stdout(&Vec::from_iter(line.split(' '))), expected, "{line}");
     }
+    assert!(cluster.failure(128, &["ls", "--match="]).contains("the pattern is empty"));
     assert_eq!(cluster.json(&["ls", "a/", "--contains=old"]), cluster.json(&["ls", "a/db"]));
 
     for line in [
@@ -279,6 +317,7 @@ fn edit_changes_only_what_was_edited_and_keeps_the_lease() {
     let revision = cluster.revision();
     let shown = stdout(cluster.edit("k", "stat -c %a \"${1%/*}\" \"$1\"; cat \"$1\""));
     assert_eq!(shown, "700\n600\n{\n  \"ttl\": 30,\n  \"ratio\": 1.10\n}\n");
+    assert!(stderr(&cluster.edit("k", "true")).contains("`code --wait`"));
     assert_eq!(cluster.revision(), revision);
 
     assert_eq!(stdout(cluster.edit("k", "sed -i s/30/20/ \"$1\"")), "OK\n");

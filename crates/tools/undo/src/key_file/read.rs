@@ -68,7 +68,8 @@ struct Entry {
 impl KeyFile {
     pub fn parse(text: &str) -> Result<KeyFile, Problem> {
         let options = granit_parser::options! { emit_comments: false };
-        let reader = Reader { text, parser: Parser::new_from_str_with_options(text, options) };
+        let parser = Parser::new_from_str_with_options(text, options);
+        let reader = Reader { text, parser, folded: Vec::new() };
         let (prefix, mut entries) = reader.document().map_err(|problem| problem.with_hidden_cause(text))?;
 
         if let Some(entry) = entries.iter().find(|entry| !entry.key.starts_with(&prefix)) {
@@ -128,6 +129,9 @@ enum Node {
 struct Reader<'a> {
     text: &'a str,
     parser: Parser<'a, StrInput<'a>>,
+    /// The plain and quoted texts of several lines, as written, with their first line. They are checked last,
+    /// because the prefix may follow the keys.
+    folded: Vec<(usize, &'a str)>,
 }
 
 impl<'a> Reader<'a> {
@@ -164,7 +168,28 @@ impl<'a> Reader<'a> {
 
         let missing = |name| Problem { line: None, text: format!("it has no field {name}"), advice: LAYOUT };
         version.ok_or_else(|| missing("version"))?;
-        Ok((prefix.ok_or_else(|| missing("prefix"))?, entries.ok_or_else(|| missing("keys"))?))
+        let prefix = prefix.ok_or_else(|| missing("prefix"))?;
+        self.refuse_swallowed_key(&prefix)?;
+        Ok((prefix, entries.ok_or_else(|| missing("keys"))?))
+    }
+
+    /// YAML takes a line for a part of the value above if it is indented too far, or a quote is still open.
+    /// A key on that line would be missing from the file, and so be pruned.
+    fn refuse_swallowed_key(&self, prefix: &[u8]) -> Result<(), Problem> {
+        let is_like_key = |text: &str| {
+            let text = text.trim_start();
+            let readings = [text, text.trim_start_matches(['"', '\''])];
+            !text.is_empty() && readings.iter().any(|it| it.as_bytes().starts_with(prefix))
+        };
+        for &(first, written) in &self.folded {
+            if let Some((line, _)) = (first..).zip(lines(written)).skip(1).find(|(_, it)| is_like_key(it)) {
+                let text = format!("this looks like a key, but continues the value of line {first}");
+                let advice = "Close any open quote, indent all keys equally, and put a space after the \
+                              colon. Write a value of several lines as a block, after |.";
+                return Err(Problem::at(line, text, advice));
+            }
+        }
+        Ok(())
     }
 
     fn version(&mut self, line: usize) -> Result<Vec<u8>, Problem> {
@@ -207,17 +232,22 @@ impl<'a> Reader<'a> {
 
     /// Reads the value of the field `end`, after which nothing may follow.
     fn end(&mut self, line: usize) -> Result<(), Problem> {
-        if !matches!(self.node()?, (Node::Scalar(value), _) if value.eq_ignore_ascii_case(b"true")) {
-            return Err(Problem { line: Some(line), ..cut_short() });
+        // To YAML, an indented line after this one is a part of the value, or an error.
+        let file = self.text;
+        let or_continued = |problem: Problem| {
+            let mut later = (1..).zip(lines(file).map(str::trim)).skip(line);
+            let next = later.find(|(_, text)| !text.is_empty() && !text.starts_with(['#', '}']));
+            next.map_or(problem, |(line, _)| continued(line))
+        };
+        let (node, _) = self.node().map_err(or_continued)?;
+        if !matches!(node, Node::Scalar(value) if value.eq_ignore_ascii_case(b"true")) {
+            return Err(or_continued(Problem { line: Some(line), ..cut_short() }));
         }
         loop {
-            match self.event()? {
+            match self.event().map_err(or_continued)? {
                 (Event::MappingEnd | Event::DocumentEnd, _) => {}
                 (Event::StreamEnd, _) => return Ok(()),
-                (_, span) => {
-                    let advice = "Make end: true the last line. A file has one prefix.";
-                    return Err(Problem::at(span.start.line(), "the file continues after its end", advice));
-                }
+                (_, span) => return Err(continued(span.start.line())),
             }
         }
     }
@@ -246,6 +276,14 @@ impl<'a> Reader<'a> {
         // Aliases could make a small file huge, and an anchor would swallow the start of `&a b`.
         if event.is_alias() || event.anchor_id().is_some() {
             return Err(Problem::at(line, "anchors and aliases (& and *) are not supported", QUOTE));
+        }
+        if let Event::Scalar(_, style, _, tag) = &event
+            && !matches!(style, ScalarStyle::Literal | ScalarStyle::Folded)
+            // A line of Base64 may begin like a key, but a key with its colon is not Base64.
+            && tag.as_ref().is_none_or(|it| it.suffix_in_namespace(YAML_TAGS).as_deref() != Some("binary"))
+            && let Some(written) = span.slice(self.text).filter(|it| it.contains(['\n', '\r']))
+        {
+            self.folded.push((line, written));
         }
         let node = match event {
             // The parser gives a missing node the text `~`.
@@ -281,6 +319,19 @@ fn binary(text: &str, line: usize) -> Result<Vec<u8>, Problem> {
     BASE64_STANDARD
         .decode(String::from_iter(text.split_ascii_whitespace()))
         .map_err(|_| Problem::at(line, "the text after !!binary is not Base64", advice))
+}
+
+/// The lines of `text` as YAML counts them: a carriage return alone also ends one.
+fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().flat_map(|line| line.split('\r'))
+}
+
+fn continued(line: usize) -> Problem {
+    Problem::at(
+        line,
+        "the file continues after its end",
+        "Make end: true the last line. A file has one prefix.",
+    )
 }
 
 fn cut_short() -> Problem {

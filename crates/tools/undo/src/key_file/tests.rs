@@ -99,6 +99,16 @@ fn typed_values_stay_the_text_that_was_typed() {
 }
 
 #[test]
+fn value_may_have_several_lines_unless_one_could_be_a_key() {
+    for (typed, value) in
+        [("one\n    two", "one two"), ("|\n    ab: 1", "ab: 1\n"), ("!!binary YWJj\n    aGk=", "abchi")]
+    {
+        let file = KeyFile::parse(&with_keys(&format!("  a: {typed}\n  ac: '2'\n  ad: 3")));
+        assert_eq!(file.map(pairs_of), Ok(pairs(&[("a", value), ("ac", "2"), ("ad", "3")])));
+    }
+}
+
+#[test]
 fn mistakes_in_a_key_file_are_refused_with_their_line() {
     let whole = with_keys("  a: 1");
     for (text, line, reason) in [
@@ -118,6 +128,20 @@ fn mistakes_in_a_key_file_are_refused_with_their_line() {
         (with_keys("  - a: secret"), Some(4), "not a map"),
         (with_keys("a: secret"), Some(4), "not a field"),
         (with_keys("prefix: b"), Some(4), "repeated"),
+        (with_keys("  a: secret\n    ab:2"), Some(5), "continues the value of line 4"),
+        (with_keys("  a: secret\n\n    ab=2").replace('\n', "\r\n"), Some(6), "continues the value"),
+        (with_keys("  a: secret\n    ab:2").replace('\n', "\r"), Some(5), "continues the value"),
+        (with_keys("  a: !!str secret\n    'ab':2"), Some(5), "continues the value"),
+        (with_keys("  a: 'secret\n   ab: 2'"), Some(5), "continues the value"),
+        (with_keys("  a: \"secret\n   ab: 2\""), Some(5), "continues the value"),
+        (
+            "keys:\n  a: 1\n   ab:2\nprefix: a\nversion: 1\nend: true".to_owned(),
+            Some(3),
+            "continues the value",
+        ),
+        (format!("{whole}  ab: secret\n"), Some(6), "after its end"),
+        (format!("{whole}\n# More.\n  ab: secret\n"), Some(8), "after its end"),
+        (whole.replace("true", "false"), Some(5), "cut short"),
         (whole.repeat(2), Some(6), "after its end"),
         (format!("{whole}---\n{whole}"), Some(6), "after its end"),
         (whole.replace("version: 1", "version: 2"), Some(1), "version 1"),

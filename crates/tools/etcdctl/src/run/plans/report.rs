@@ -17,6 +17,9 @@ use crate::run::undo::command_line::{Commands, with_plan};
 /// for one of them. `--dry-run` lists all.
 const LISTED_WRITES_MAX: u64 = 200;
 const LISTED_LINES_MAX: usize = 40;
+/// How much of a created value is shown. That is enough to see whether it was read as it was meant.
+const CREATED_LINES_MAX: usize = 10;
+const CREATED_LINE_CHARACTERS_MAX: usize = 120;
 
 pub struct Report<'a> {
     context: &'a Context,
@@ -71,14 +74,17 @@ impl<'a> Report<'a> {
         self.out.flush()
     }
 
-    /// Shows how an update changes the value.
+    /// Shows how an update changes the value, or how a created value begins.
     fn changed_lines(&mut self, step: &Step, lines_max: usize) -> Result<(), Failure> {
         let is_shown = self.shows_changed_lines && self.document.is_none() && step.reason.is_none();
-        let Some((old, new)) = step.found.as_ref().zip(step.wanted.as_ref()).filter(|_| is_shown) else {
+        let Some(new) = step.wanted.as_ref().filter(|_| is_shown) else {
             return Ok(());
         };
-        let text =
-            diff::of_values(&step.key, [&old.value, &new.value], Secrets::Masked, self.context.style.hex);
+        let old = step.found.as_ref().map_or(&[][..], |it| &it.value[..]);
+        let text = diff::of_values(&step.key, [old, &new.value], Secrets::Masked, self.context.style.hex);
+        if step.found.is_none() {
+            return self.out.write(beginning(&text));
+        }
         let mut lines = text.split_inclusive('\n');
         self.out.write(String::from_iter(lines.by_ref().take(lines_max)))?;
         match lines.count() as u64 {
@@ -156,6 +162,21 @@ impl<'a> Report<'a> {
                 .write(format!("Wrote {keys} in {transactions}{doubt}. To take that back:\n  {command}\n"))?;
         }
         self.out.flush()
+    }
+}
+
+/// Shortens the difference between no value and a created one.
+fn beginning(difference: &str) -> String {
+    let mut lines = difference.lines().skip_while(|line| line.starts_with("@@"));
+    let mut text = String::new();
+    for line in lines.by_ref().take(CREATED_LINES_MAX) {
+        let mut characters = line.chars();
+        text.extend(characters.by_ref().take(CREATED_LINE_CHARACTERS_MAX));
+        text += if characters.next().is_some() { "...\n" } else { "\n" };
+    }
+    match lines.count() as u64 {
+        0 => text,
+        rest => format!("{text}... and {}\n", count(rest, "more line")),
     }
 }
 
