@@ -11,6 +11,7 @@ use cluster_policy::id_check::{
 use cluster_policy::lineage::LineageIdentity;
 use futures_util::future::LocalBoxFuture;
 use replica::Replica;
+use types::MemberId;
 
 use crate::bootstrap::{is_listed_with_other_urls, other_peer_urls};
 use crate::meetings::cure_for_strangers;
@@ -101,22 +102,38 @@ impl<'a> IdCheck<'a> {
         let senders = self.replica.lineages.confirmers().senders();
         let received = self.request_reports(timeout).await;
 
-        // The rest is read afterwards, so that it covers every vote and publication in the reports.
+        // Calls take time, in which this member may learn its lineage. So it decides again after them.
+        let mut decision = self.decide(&senders, &received)?;
+        if !decision.urls_to_call.is_empty() {
+            for url in &decision.urls_to_call {
+                self.replica.peers.transport().introduce(url, STARTING_TIMEOUT).await;
+            }
+            decision = self.decide(&senders, &received)?;
+        }
+
+        self.carry_out(decision, received.tls_cure()).await;
+        Ok(())
+    }
+
+    /// Reads the member's state after the reports, so that it covers every vote and publication in them.
+    fn decide<'r>(
+        &'r self,
+        senders: &BTreeSet<MemberId>,
+        received: &'r Reports,
+    ) -> Result<Decision<'r>, IdRefusal> {
         let replica = self.replica;
         let final_confirmers = replica.lineages.confirmers().finals();
-        let decision = decide(&Facts {
+        decide(&Facts {
             member: &self.member,
             identity: replica.lineages.identity(),
             takes_part: replica.peers.takes_part(),
             may_have_published: replica.may_have_published(),
             wait_for_all_bootstrap_members: replica.config.wait_for_all_bootstrap_members,
             final_confirmers,
-            senders,
+            senders: senders.clone(),
             reports: &received.reports,
             without_data: received.without_data(),
-        })?;
-        self.carry_out(decision, received.tls_cure()).await;
-        Ok(())
+        })
     }
 
     /// `tls_cure` is set if a member gave no report because of TLS.
@@ -124,10 +141,6 @@ impl<'a> IdCheck<'a> {
         let replica = self.replica;
         if decision.makes_all_final {
             replica.lineages.confirmers().make_all_final();
-        }
-
-        for url in decision.urls_to_call {
-            replica.peers.transport().introduce(url, STARTING_TIMEOUT).await;
         }
 
         for Confirmation { reporter, report, is_final } in decision.confirmations {

@@ -31,7 +31,7 @@ pub struct Facts<'a> {
     pub without_data: BTreeSet<String>,
 }
 
-/// What a member whose ID is not refused does, in the order of the fields.
+/// What a member whose ID is not refused does. The calls come first, then the other fields in order.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Decision<'a> {
     /// See [`Confirmers::make_all_final`](super::Confirmers::make_all_final).
