@@ -14,7 +14,7 @@ use types::Revision;
 
 use crate::error::SyncError;
 use crate::hold::Hold;
-use crate::rewrite_plan::is_crowded;
+use crate::rewrite_plan::{NEGLIGIBLE_DEAD_PART, is_crowded};
 use crate::segment::{SEGMENT_HEADER, Segment};
 use crate::state::StoreState;
 use crate::verify::Verification;
@@ -180,6 +180,13 @@ impl Store {
     /// Never 0, because tools divide by it.
     pub fn size_in_use(&self) -> u64 {
         u64::from(SEGMENT_HEADER) + self.live.load(Ordering::Relaxed)
+    }
+
+    /// The size to which rewriting can bring the store at least. It leaves a few dead bytes in each segment,
+    /// and those that are held for the archive.
+    pub fn size_after_rewriting(&self) -> u64 {
+        let in_use = self.size_in_use();
+        in_use + in_use / (NEGLIGIBLE_DEAD_PART - 1) + self.held_bytes()
     }
 
     /// Whether dead records take too much of the room below the quota.

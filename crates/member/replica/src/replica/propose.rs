@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use auth::Principal;
 use bytes::Bytes;
-use cluster_policy::quota::StoreSize;
 use lease::Lessor;
 use metrics::Metrics;
 use parking_lot::Mutex;
@@ -211,8 +210,7 @@ impl Proposals {
     /// Slows down writers that are faster than the rewriting of compacted records. Returns whether `cost`
     /// bytes fit now. It does not wait if the store would lack room without those records too.
     async fn wait_for_rewriting(&self, cost: u64, quota: u64) -> bool {
-        let needed = self.store.size_in_use() + self.store.held_bytes() + cost;
-        if !(StoreSize { bytes: needed, quota_bytes: Some(quota), is_disk_full: false }).has_room() {
+        if self.store.size_after_rewriting() + cost >= quota {
             return false;
         }
 

@@ -12,6 +12,8 @@ use testkit::tools::Tools;
 const QUOTA_BYTES: usize = 16_000_000;
 const VALUE_BYTES: usize = 40_000;
 const KEYS: usize = QUOTA_BYTES * 85 / 100 / VALUE_BYTES;
+/// The history takes a further 7 % of the quota before it is compacted.
+const KEPT_UPDATES: usize = QUOTA_BYTES * 7 / 100 / VALUE_BYTES;
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![Trial::new("compacted_records_never_fill_the_quota", update_random_keys)]
@@ -30,7 +32,7 @@ async fn update_random_keys(tools: &Tools) -> TrialResult {
         let put = PutRequest { key: key.to_string().into(), value: value.into(), ..Default::default() };
         let revision = kv.put(put).await?.into_inner().header.unwrap().revision;
 
-        if number >= KEYS && number % 4 == 0 {
+        if number >= KEYS && number % KEPT_UPDATES == 0 {
             kv.compact(CompactionRequest { revision, physical: true }).await?;
         }
     }
