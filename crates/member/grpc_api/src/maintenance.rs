@@ -1,7 +1,7 @@
 //! `etcdserverpb.Maintenance`.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use call_middleware::access::{self, Access};
 use call_middleware::{audit, status};
@@ -29,6 +29,9 @@ use types::{ErrorKind, MemberId};
 
 use crate::backup_threads::BackupThreads;
 use crate::responses::{blocking, range_failed, unexpected_outcome};
+
+/// A defragmentation waits at most this long for the member to catch up. `etcdctl` waits longer.
+const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Maximum number of backup chunks that are buffered for a client that reads slowly.
 const SNAPSHOT_QUEUE: usize = 8;
@@ -130,7 +133,11 @@ impl maintenance_server::Maintenance for Maintenance {
         let (head, _) = access::split(request);
         self.access.admit_root_on_learner(&head).await?;
 
-        // Only a finished compaction has marked all the values that are to be erased.
+        // Only a finished compaction has marked all the values that are to be erased, and a lagging member
+        // may not have applied it yet. A member that cannot catch up still frees its space.
+        if self.replica.status.raft().leader.is_some() {
+            let _ = tokio::time::timeout(CATCH_UP_WAIT_MAX, self.replica.reads().barrier()).await;
+        }
         self.replica.compactions.wait(self.replica.mvcc.compacted()).await;
 
         let (replica, job) = (self.replica.clone(), self.defragmentation.clone());
