@@ -70,8 +70,8 @@ pub fn verify(password: &[u8], hash: &[u8]) -> bool {
 }
 
 /// Whether `hash` has the form of a bcrypt hash, so that a password can match it.
-pub fn is_hash(hash: &[u8]) -> bool {
-    std::str::from_utf8(hash).ok().and_then(parse).is_some()
+pub fn is_hash(hash: &str) -> bool {
+    parse(hash).is_some()
 }
 
 /// Whether a shorter password has the same bcrypt hash. That is possible because bcrypt repeats a password

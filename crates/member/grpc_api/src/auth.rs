@@ -108,12 +108,12 @@ impl Auth {
                 "etcdserver: --auth-min-password-length cannot check hashedPassword; send the password",
             ));
         }
-        match auth::hash_of_request(hash.as_bytes()) {
-            Err(error) => Err(status(error)),
-            Ok(decoded) if auth::password::is_hash(&decoded) => Ok(hash),
-            Ok(_) => {
-                Err(Status::invalid_argument("etcdserver: hashedPassword is not a bcrypt hash in Base64"))
-            }
+
+        // etcd ignores a line break after the hash, as `echo "$hash" | base64` leaves it.
+        let decoded = auth::hash_of_request(hash.as_bytes()).map_err(status)?;
+        match std::str::from_utf8(decoded.trim_ascii_end()) {
+            Ok(hash) if auth::password::is_hash(hash) => Ok(auth::hash_in_request(hash)),
+            _ => Err(Status::invalid_argument("etcdserver: hashedPassword is not a bcrypt hash in Base64")),
         }
     }
 
