@@ -31,7 +31,7 @@ pub async fn wait_for_exit_without_quorum(server: &mut Server) -> Result<(), Str
     let (status, log) = (server.wait_for_exit().await?, server.log_end());
     let last = log.lines().last().unwrap_or_default();
     // On a busy machine, the last request may have timed out.
-    let says_why = last.contains(types::advice::NO_QUORUM) || last.contains("do not respond");
+    let says_why = last.contains("the-majority-is-lost") || last.contains("do not respond");
     (status.code() == Some(1) && says_why).then_some(()).ok_or(log)
 }
 
