@@ -90,11 +90,11 @@ async fn outvote_the_right_member(tools: &Tools) -> TrialResult {
     let mut members = start(tools).await?;
     // A conversion loses the lineage's identity. One member at a time learns it again from the others,
     // whereas two together could begin a new one.
+    let value = regex::bytes::Regex::new(VALUE)?;
     for server in &mut members.0[1..] {
         server.stop().await?;
         convert_to_etcd(tools, &server.data_dir(), None).await?;
         let path = server.data_dir().join("member/snap/db");
-        let value = regex::bytes::Regex::new(VALUE)?;
         fs::write(&path, value.replace_all(&fs::read(&path)?, &b"ten-million"[..]))?;
         server.launch().await?;
         let identity = server.data_dir().join("member/kv/HISTORY");
