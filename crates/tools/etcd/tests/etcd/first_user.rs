@@ -100,7 +100,7 @@ async fn interrupted_bootstrap_member_does_not_start_without_the_password() {
     assert_refused(&mut server).await;
 
     // Without the variable and the marker, the cluster serves everyone, as the error says.
-    assert!(server.has_logged("To serve without authentication, unset both and delete"));
+    assert!(server.has_logged("To serve without authentication, unset both and ETCD_INITIAL_USERS"));
     server.set_variable("ETCD_ROOT_PASSWORD_FILE", "");
     server.spawn().unwrap();
     let member = MemberConfig { initial_cluster, ..MemberConfig::discovered("b", absent) };
