@@ -13,8 +13,9 @@ const ENTRY_OVERHEAD_BYTES: usize = 200;
 
 /// Fills in the passwords of [`Config::initial_users`]. The root password must have been read before.
 ///
-/// Only a member that bootstraps needs them, so an operator may remove them afterwards. If an interrupted
-/// bootstrap still needs one, the server detects that later and refuses to start.
+/// A member without data needs them unless it is told to join, because it may have to bootstrap. That
+/// includes a member that has lost its data. If an interrupted bootstrap still needs one, the server detects
+/// that later and refuses to start.
 pub fn read_passwords(config: &mut Config, has_data: bool) -> Result<(), String> {
     if !has_data && config.initial_cluster_state == ClusterState::New {
         return read_for_bootstrap(config).map_err(|problem| format!("--initial-users: {problem}"));

@@ -18,6 +18,7 @@ use types::ErrorKind;
 
 use super::context::{Context, bytes};
 use crate::failure::Failure;
+use crate::key_tree::printable;
 use crate::output::Output;
 use crate::{notes, ranges};
 
@@ -29,6 +30,16 @@ pub fn permissions(read: &[OsString], readwrite: &[OsString]) -> Result<Vec<Perm
     if kinds.keys().any(Vec::is_empty) {
         return Err(Failure::arguments("a prefix is empty, which would permit all keys")
             .advice("Name the beginning of the user's keys, as in --readwrite=/service/."));
+    }
+    // A flag without a value takes the next flag for it. That may hold a password, so it is not printed.
+    if kinds.keys().any(|prefix| prefix.starts_with(b"--")) {
+        return Err(Failure::arguments(
+            "a prefix begins with --, so --read or --readwrite seems to lack its value",
+        )
+        .advice(
+            "Write it as in --readwrite=/service/. For keys that do begin with --, use `etcdctl role \
+                 grant-permission`.",
+        ));
     }
 
     let permission = |(prefix, kind): (Vec<u8>, permission::Type)| {
@@ -61,7 +72,9 @@ pub async fn add(
     if has_others || would_widen {
         return Err(Failure::error(format!("role {name} already exists with other permissions")).advice(
             "Nothing was changed. `etcdctl role get` shows them, and `etcdctl role grant-permission` adds \
-             one. For a separate role, choose another name.",
+             one. For a separate role, choose another name. If you decide that nobody needs the role, \
+             `etcdctl role delete` removes it from all its users, and `etcdctl user delete` removes a user \
+             of that name.",
         ));
     }
     let has_user = user_roles(&client, &name).await?.is_some();
@@ -81,6 +94,14 @@ pub async fn add(
     for permission in missing {
         let request = AuthRoleGrantPermissionRequest { name: name.clone(), perm: Some(permission.clone()) };
         client.role_grant_permission(request).await?;
+    }
+    for permission in &wanted {
+        let may_write = permission.perm_type == i32::from(permission::Type::Readwrite);
+        let verbs = if may_write { "read and write" } else { "read" };
+        lines.push(format!(
+            "Role {name} may {verbs} keys that begin with {}",
+            printable(&permission.key, false)
+        ));
     }
     if has_user {
         lines.push(format!("User {name} already exists"));

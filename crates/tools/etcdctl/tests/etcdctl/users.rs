@@ -41,7 +41,14 @@ fn user_add_limits_the_user_to_its_prefixes() {
     let cluster = Cluster::start();
     let printed =
         cluster.root("user add app:pw --readwrite=/a/ --read=/b/ --readwrite=/c/ --read=/c/").unwrap();
-    assert_eq!(printed, "Role app created\nUser app created\nRole app is granted to user app\n");
+    assert_eq!(
+        printed,
+        "Role app created\n\
+         Role app may read and write keys that begin with /a/\n\
+         Role app may read keys that begin with /b/\n\
+         Role app may read and write keys that begin with /c/\n\
+         User app created\nRole app is granted to user app\n"
+    );
     for line in ["put /a/k v", "put /c/k v", "get /b/ --prefix"] {
         cluster.run("app:pw", line).unwrap();
     }
@@ -83,6 +90,8 @@ fn user_add_changes_nothing_of_other_users_and_roles() {
     for (line, cause) in [
         ("user add new:pw --readwrite=", "a prefix is empty"),
         ("user add new:pw --readwrite=/a/ --read=", "a prefix is empty"),
+        ("user add new:pw --readwrite --password=s3cret", "a prefix begins with --"),
+        ("user add new:pw --read=--s3cret", "a prefix begins with --"),
         ("user add root:pw --read=/a/", "the role root permits all keys"),
         ("user add app:pw --readwrite=/a/", "role app already exists with other permissions"),
         ("user add app:pw --read=/a/ --read=/b/", "role app already exists with other permissions"),
@@ -91,7 +100,13 @@ fn user_add_changes_nothing_of_other_users_and_roles() {
         ("user add alice:pw --read=/a/", "user name already exists"),
     ] {
         let error = cluster.root(line).unwrap_err();
-        assert!(error.contains(cause), "{line}: {error}");
+        assert!(error.contains(cause) && !error.contains("s3cret"), "{line}: {error}");
     }
     assert_eq!(cluster.root("auth status").unwrap(), revision);
+
+    let again = "user add app:pw --readwrite=/a/";
+    assert!(cluster.root(again).unwrap_err().contains("If you decide that nobody needs the role"));
+    for line in ["role delete app", "user delete app", again] {
+        cluster.root(line).unwrap();
+    }
 }
