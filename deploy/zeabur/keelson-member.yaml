@@ -4,6 +4,8 @@
 #
 # * It only joins, and never begins a cluster. It gets the users from the others, so it needs no password.
 # * It asks for its client URL, because clients that follow the member list need the same scheme from all members.
+# * It takes TLS on 2382 like keelson-cluster.yaml, and on 2379 like a cluster that has turned on TLS later.
+# * It asks whether the member list is public, so that it shows no more than the others do.
 # * keelson-cluster.yaml gives the reasons for the other settings.
 apiVersion: zeabur.com/v1
 kind: Template
@@ -25,6 +27,10 @@ spec:
       type: STRING
       name: Client URL
       description: Use the scheme and port that the other members have in this variable, as in `https://etcd4.zeabur.internal:2382`.
+    - key: ETCD_PUBLIC_MEMBER_LIST
+      type: STRING
+      name: Public member list
+      description: Enter `true` if the other members have that in `ETCD_PUBLIC_MEMBER_LIST`, and otherwise `false`.
     - key: KEELSON_TLS_SECRET
       type: PASSWORD
       name: TLS secret
@@ -85,7 +91,7 @@ spec:
           ETCD_DATA_DIR:
             default: /etcd-data
           ETCD_LISTEN_CLIENT_URLS:
-            default: http://0.0.0.0:2379,https://0.0.0.0:2382
+            default: http://0.0.0.0:2379,https://0.0.0.0:2379,https://0.0.0.0:2382
           ETCD_LISTEN_PEER_URLS:
             default: https://0.0.0.0:2380
           ETCD_INITIAL_ADVERTISE_PEER_URLS:
@@ -104,8 +110,6 @@ spec:
             default: 1h
           ETCD_COMPACT_WHEN_FULL:
             default: 5m
-          ETCD_PUBLIC_MEMBER_LIST:
-            default: "true"
           ETCD_ARCHIVE_KEY_FILE:
             default: /etc/keelson/archive.key
             readonly: true
@@ -124,6 +128,10 @@ localization:
         type: STRING
         name: 用戶端 URL
         description: 通訊協定與連接埠須和其他成員的這個變數相同，例如 `https://etcd4.zeabur.internal:2382`。
+      - key: ETCD_PUBLIC_MEMBER_LIST
+        type: STRING
+        name: 公開成員清單
+        description: 若其他成員的 `ETCD_PUBLIC_MEMBER_LIST` 是 `true`，請填入 `true`，否則填入 `false`。
       - key: KEELSON_TLS_SECRET
         type: PASSWORD
         name: TLS 密鑰

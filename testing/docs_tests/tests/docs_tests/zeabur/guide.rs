@@ -137,8 +137,8 @@ pub(super) fn patroni(programs: &Programs) -> Outcome {
     play(programs, &project("1")?, &commands)
 }
 
-/// The commands that add etcd4 to `$members`, with this client URL.
-pub(super) fn adding_a_member(client_url: &str) -> Result<String, Failed> {
+/// The commands that add etcd4 to `$members`, with these answers to its template.
+pub(super) fn adding_a_member(client_url: &str, is_list_public: bool) -> Result<String, Failed> {
     let add = Section::read("Add a member")?.command("member add")?;
     Ok(format!(
         r#"
@@ -146,6 +146,7 @@ pub(super) fn adding_a_member(client_url: &str) -> Result<String, Failed> {
         {add} --dial-timeout=1m --command-timeout=1m >added
         printed() {{ grep "^$1=" added | tr -d '"'; }}
         set_variables etcd4 $(printed ETCD_INITIAL_CLUSTER) ETCD_ADVERTISE_CLIENT_URLS={client_url}
+        set_variables etcd4 ETCD_PUBLIC_MEMBER_LIST={is_list_public}
         deploy etcd4
         set_variables "$members" $(printed ETCD_INITIAL_CLUSTER) $(printed ETCD_INITIAL_CLUSTER_STATE)
         eventually prints '{client_url}, false' \
@@ -156,7 +157,7 @@ pub(super) fn adding_a_member(client_url: &str) -> Result<String, Failed> {
 
 /// Two members have a quorum only if the new one comes back with its data.
 pub(super) fn add_member(programs: &Programs) -> Outcome {
-    let add = adding_a_member("http://etcd4.zeabur.internal:2379")?;
+    let add = adding_a_member("http://etcd4.zeabur.internal:2379", false)?;
     let commands = format!(
         "export ETCDCTL_USER=$root
         members=etcd1
@@ -166,6 +167,9 @@ pub(super) fn add_member(programs: &Programs) -> Outcome {
         restart_members etcd4
         eventually etcdctl --endpoints=etcd4:2379 put other 1
         eventually prints acknowledged etcdctl --endpoints=etcd4:2379 get key
+        zeabur service exec --name etcd1 -- etcdutl tls ca >ca.crt
+        eventually etcdctl --endpoints=https://etcd4.zeabur.internal:2379 --cacert=ca.crt get key
+        eventually etcdctl --endpoints=https://etcd4.zeabur.internal:2382 --cacert=ca.crt get key
         "
     );
     play(programs, &Project::new(&[template("1")?, template("member")?], PASSWORD), &commands)

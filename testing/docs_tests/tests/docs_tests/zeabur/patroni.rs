@@ -66,7 +66,7 @@ fn new_cluster(programs: &Programs, version: &str) -> Outcome {
     let endpoints = &project.exposed()?["KEELSON_ENDPOINTS"];
     let first_round = Section::read("Change the TLS secret")?.assignment("KEELSON_TLS_SECRET")?;
     let first_round = first_round.replace("OLD", "$old").replace("NEW", "$new");
-    let add = adding_a_member("https://etcd4.zeabur.internal:2382")?;
+    let add = adding_a_member("https://etcd4.zeabur.internal:2382", true)?;
     let commands = format!(
         r#"
         deploy $members
