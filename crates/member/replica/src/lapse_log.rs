@@ -64,25 +64,32 @@ fn log(Lapses { first, leases, keys, shared_prefix }: &Lapses) {
     // The ID has the form of `etcdctl lease list`, so that a search finds it.
     let id = format!("{:016x}", first.id.0);
     if *leases > 1 {
-        tracing::warn!(
-            leases,
-            keys,
-            directory,
-            "first-lease-id" = id,
-            "more leases expired because their renewals stopped"
-        );
+        tracing::warn!(leases, keys, directory, "first-lease-id" = id, "more leases expired");
         return;
     }
 
     let silence = format!("{:.1}s", first.silent_ms as f64 / 1e3);
+    let ttl = format!("{}s", first.ttl_secs);
+    if !first.was_renewed {
+        // This leader can't know whether the lease was ever renewed.
+        tracing::warn!(
+            "lease-id" = id,
+            ttl,
+            keys,
+            directory,
+            "no-renewal-since-election" = silence,
+            "a lease expired after an election"
+        );
+        return;
+    }
+
     let renewer = first.renewer.as_deref();
     tracing::warn!(
         "lease-id" = id,
-        ttl = format!("{}s", first.ttl_secs),
+        ttl,
         keys,
         directory,
-        "since-last-renewal" = first.was_renewed.then_some(&silence),
-        "no-renewal-since-election" = (!first.was_renewed).then_some(&silence),
+        "since-last-renewal" = silence,
         user = renewer.filter(|renewer| !renewer.user.is_empty()).map(|renewer| text(&renewer.user)),
         "remote-addr" = renewer.and_then(|renewer| renewer.address).map(|address| address.to_string()),
         "a lease expired because its renewals stopped"

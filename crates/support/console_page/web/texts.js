@@ -37,7 +37,7 @@ const TEXTS = {
       return `${id ? `Lease ${id}` : "A lease"} (TTL ${ttl}) expired ${silence} after ${cause}. ${this.keysLost(keys, directory)}`;
     },
     leasesExpired({ leases, keys, directory }) {
-      return `${digits(leases)} more leases expired because their renewals stopped. ${this.keysLost(keys, directory)}`;
+      return `${digits(leases)} more leases expired. ${this.keysLost(keys, directory)}`;
     },
     keysLost: (keys, directory) => `That deleted ${counted(keys, "key")}${directory ? ` in ${directory}` : "."}`,
     leasesTitle: "Leases", leaseId: "Lease", timeLeft: "Time left", lastRenewal: "Last renewal", unknownRenewer: "client unknown",
@@ -199,7 +199,7 @@ const TEXTS = {
       return `${id ? `租約 ${id}` : "一個租約"}（TTL ${ttl}）已到期，${cause}。${this.keysLost(keys, directory)}`;
     },
     leasesExpired({ leases, keys, directory }) {
-      return `另有 ${digits(leases)} 個租約因停止續約而到期。${this.keysLost(keys, directory)}`;
+      return `另有 ${digits(leases)} 個租約到期。${this.keysLost(keys, directory)}`;
     },
     keysLost: (keys, directory) => `因此刪除了${directory ? ` ${directory} 中的` : ""} ${digits(keys)} 個鍵。`,
     leasesTitle: "租約", leaseId: "租約", timeLeft: "剩餘時間", lastRenewal: "上次續約", unknownRenewer: "用戶端不明",

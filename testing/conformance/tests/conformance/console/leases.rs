@@ -149,7 +149,7 @@ pub(crate) async fn holder_and_expiry(tools: &Tools) -> TrialResult {
 
 pub(crate) async fn mass_expiry(tools: &Tools) -> TrialResult {
     const CLUSTERS: u64 = 30;
-    let server = Server::start(&tools.ours, &["--unsafe-no-fsync".to_owned()]).await?;
+    let mut server = Server::start(&tools.ours, &["--unsafe-no-fsync".to_owned()]).await?;
     let patroni = Patroni { address: server.address(), headers: String::new() };
     eventually("a lease that is only a timer", async || patroni.lead(0, 2, "timer").await).await?;
     for number in 0..CLUSTERS {
@@ -157,7 +157,7 @@ pub(crate) async fn mass_expiry(tools: &Tools) -> TrialResult {
     }
 
     let all_are_logged = async || {
-        let lines = logged(&server, "renewals stopped");
+        let lines = [logged(&server, EXPIRED), logged(&server, "more leases expired")].concat();
         let leases: u64 = lines.iter().map(|line| line["leases"].as_u64().unwrap_or(1)).sum();
         if leases == CLUSTERS { Ok(lines) } else { Err(format!("{lines:?}")) }
     };
@@ -167,6 +167,19 @@ pub(crate) async fn mass_expiry(tools: &Tools) -> TrialResult {
     assert!(lines[0]["since-last-renewal"].is_string(), "{lines:?}");
     let sum = lines.iter().find(|line| line["leases"].is_u64()).ok_or("nothing is summed up")?;
     assert_eq!(sum["directory"], "/service/");
+
+    // A new leader does not know whether a lease was being renewed.
+    patroni.lead(0, 8, "unknown").await?;
+    server.stop().await?;
+    server.launch().await?;
+    let is_logged = async || {
+        let mut lines = logged(&server, "/service/unknown/");
+        lines.pop().ok_or_else(|| server.log_end())
+    };
+    assert_eq!(
+        eventually("the expiry is logged", is_logged).await?["msg"],
+        "a lease expired after an election"
+    );
     Ok(())
 }
 
