@@ -32,6 +32,28 @@ pub struct LeaseReport {
     pub renewer: Option<Renewer>,
 }
 
+/// One member's reports. `/keelson/leases` returns a list of these: the responding member's, and those of the
+/// peers whose hexadecimal IDs are in the parameter `peers`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct MemberLeases {
+    pub member: u64,
+    pub reports: Vec<LeaseReport>,
+    /// `None` if the reports are complete.
+    pub silence: Option<Silence>,
+}
+
+/// Why a member does not report the clients that renew through it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Silence {
+    NeedsRoot,
+    /// The member was asked by a peer, and names its clients only to peers with a certificate.
+    NeedsPeerCertificate,
+    /// The member runs etcd, or a release of Keelson before 0.8.0.
+    Unsupported,
+    NoResponse,
+}
+
 /// A client that has renewed a lease.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]

@@ -85,7 +85,7 @@ impl MemberClient {
     }
 
     /// Like [`get`](Self::get), without a body and with another timeout.
-    pub(crate) async fn get_within(
+    pub async fn get_within(
         &self,
         urls: &[String],
         path: &str,

@@ -34,14 +34,14 @@ pub enum Route {
     Overview,
     /// The result of new connections to the other members, for `etcdctl member ok-to-stop`.
     Links,
-    /// Who has renewed some leases through this member, for `etcdctl lease list --long`.
+    /// Who has renewed some leases through this member and its peers, for `etcdctl lease list --long`.
     Leases,
     /// The client API as JSON. Like gRPC calls, its requests are authorized by their handlers.
     Gateway,
     Console(ConsoleRoute),
     /// The state of this member, for the console of another member.
     Report,
-    /// The same as [`Route::Leases`], for the console of another member.
+    /// Who has renewed some leases through this member, for another member.
     LeaseReports,
     /// Raft, and the requests of `PeerEndpoints` in crate `server`.
     Members,

@@ -122,9 +122,8 @@ impl MemberStatus for RunningMember {
             Route::Insight => json(&insight::InsightReport::of(&self.console.insight, shows_details)),
             Route::Overview => console::state::respond(&self.console, request, grant.hidden).await,
             Route::Links => json(&self.console.insight.links.report(&self.replica).await),
-            Route::Leases | Route::LeaseReports => {
-                insight::leases::respond(&self.replica, request, shows_details)
-            }
+            Route::Leases if shows_details => insight::leases::respond(&self.replica, request).await,
+            Route::LeaseReports => insight::leases::respond_to_peer(&self.replica, request, shows_details),
             Route::Report => {
                 json(&insight::with_details(insight::member_report(&self.console.insight), shows_details))
             }

@@ -21,6 +21,7 @@ mod keys;
 mod lease;
 mod line_parser;
 mod locks;
+mod member_http;
 mod members;
 mod memory;
 mod mirror;

@@ -1,11 +1,8 @@
 //! Serves a page of leases, with what all members know about their renewals.
 
-use bytes::Bytes;
-use cluster::member_client::MemberClient;
 use connections::response::HttpResponse;
 use console_page::{LEASES_MAX, LeasePage, LeaseRow, Query};
-use doctor::leases::{LeaseReport, last_renewal, query};
-use http::StatusCode;
+use doctor::leases::{LeaseReport, last_renewal};
 use http::request::Parts;
 use lease::Lease;
 use replica::Replica;
@@ -13,7 +10,6 @@ use types::LeaseId;
 
 use crate::insight;
 use crate::response::json;
-use crate::routes::LEASE_REPORTS_PATH;
 
 pub(crate) async fn respond(replica: &Replica, request: &Parts) -> HttpResponse {
     let after = LeasePage::start(&Query::of(&request.uri)).map(LeaseId);
@@ -48,26 +44,10 @@ async fn all_reports(replica: &Replica, ids: &[i64]) -> (Vec<LeaseReport>, Vec<S
         return (Vec::new(), Vec::new());
     }
 
-    let client = MemberClient::of(replica);
-    let path = format!("{LEASE_REPORTS_PATH}?{}", query(ids.iter().copied()));
-    let mut others = replica.status.replicated().members.clone();
-    // Learners refuse renewals.
-    others.retain(|member| member.id != replica.id.0 && !member.is_learner);
-    let requests =
-        others.iter().map(async |member| match client.get(&member.peer_ur_ls, &path, Bytes::new()).await {
-            Ok((StatusCode::OK, body)) => serde_json::from_slice::<Vec<LeaseReport>>(&body).ok(),
-            _ => None,
-        });
-    let responses = tasks::join_all(requests).await;
-
-    let hides_client = |report: &LeaseReport| report.served_ms_ago.is_some() && report.renewer.is_none();
-    let mut reports = insight::leases::reports(replica, ids, true);
-    let mut silent_members = Vec::new();
-    for (member, response) in others.iter().zip(responses) {
-        if response.as_ref().is_none_or(|reports| reports.iter().any(hides_client)) {
-            silent_members.push(member.name.clone());
-        }
-        reports.extend(response.unwrap_or_default());
-    }
-    (reports, silent_members)
+    let all = insight::leases::gather(replica, ids, |_| true).await;
+    let is_silent = |id| all.iter().any(|leases| leases.member == id && leases.silence.is_some());
+    let members = replica.status.replicated().members.clone();
+    let silent =
+        members.into_iter().filter(|member| is_silent(member.id)).map(|member| member.name).collect();
+    (all.into_iter().flat_map(|leases| leases.reports).collect(), silent)
 }

@@ -1,9 +1,12 @@
 //! What this member knows about the renewals and expiries of leases: see [`doctor::leases`].
 
+use std::time::Duration;
+
 use call_middleware::printable;
+use cluster::member_client::MemberClient;
 use connections::response::{HttpResponse, text};
 use console_page::Query;
-use doctor::leases::{ExpiredLeases, LeaseReport, REQUESTED_MAX, Renewer};
+use doctor::leases::{ExpiredLeases, LeaseReport, MemberLeases, REQUESTED_MAX, Renewer, Silence, query};
 use http::StatusCode;
 use http::request::Parts;
 use replica::Replica;
@@ -11,21 +14,72 @@ use replica::lapse_log::LoggedLapses;
 use types::LeaseId;
 
 use crate::response::json;
+use crate::routes::LEASE_REPORTS_PATH;
 
-/// Responds with the reports of the leases in the parameter `ids`.
-pub(crate) fn respond(replica: &Replica, request: &Parts, shows_details: bool) -> HttpResponse {
-    let ids: Result<Vec<i64>, _> = Query::of(&request.uri).text("ids").split(',').map(str::parse).collect();
-    match ids {
-        Ok(ids) if ids.len() <= REQUESTED_MAX => json(&reports(replica, &ids, shows_details)),
-        _ => text(
-            StatusCode::BAD_REQUEST,
-            format!("the parameter ids needs 1 to {REQUESTED_MAX} decimal lease IDs, separated by commas\n"),
-        ),
-    }
+/// Shorter than the default `--command-timeout`, so that a hung peer does not hide the others' reports.
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Responds to a peer with this member's reports of the leases in the parameter `ids`.
+pub(crate) fn respond_to_peer(replica: &Replica, request: &Parts, shows_details: bool) -> HttpResponse {
+    let Some(ids) = requested_ids(&Query::of(&request.uri)) else { return bad_ids() };
+    json(&reports(replica, &ids, shows_details))
+}
+
+/// Responds to a caller who may see details, with the reports of this member and of the requested peers.
+pub(crate) async fn respond(replica: &Replica, request: &Parts) -> HttpResponse {
+    let parameters = Query::of(&request.uri);
+    let Some(ids) = requested_ids(&parameters) else { return bad_ids() };
+    let peers = parameters.text("peers");
+    let is_wanted = |id| peers.split(',').any(|peer| u64::from_str_radix(peer, 16) == Ok(id));
+    json(&gather(replica, &ids, is_wanted).await)
+}
+
+fn requested_ids(parameters: &Query) -> Option<Vec<i64>> {
+    let ids: Option<Vec<i64>> = parameters.text("ids").split(',').map(|id| id.parse().ok()).collect();
+    ids.filter(|ids| ids.len() <= REQUESTED_MAX)
+}
+
+fn bad_ids() -> HttpResponse {
+    text(
+        StatusCode::BAD_REQUEST,
+        format!("the parameter ids needs 1 to {REQUESTED_MAX} decimal lease IDs, separated by commas\n"),
+    )
+}
+
+/// Returns the reports of this member and of the wanted peers, with details.
+pub(crate) async fn gather(
+    replica: &Replica,
+    ids: &[i64],
+    is_wanted: impl Fn(u64) -> bool,
+) -> Vec<MemberLeases> {
+    let client = MemberClient::of(replica);
+    let path = format!("{LEASE_REPORTS_PATH}?{}", query(ids.iter().copied()));
+    let mut peers = replica.status.replicated().members.clone();
+    // Learners refuse renewals.
+    peers.retain(|peer| peer.id != replica.id.0 && !peer.is_learner && is_wanted(peer.id));
+    let requests = peers.iter().map(|peer| ask_peer(&client, peer.id, &peer.peer_ur_ls, &path));
+
+    let mut all = tasks::join_all(requests).await;
+    all.push(MemberLeases { member: replica.id.0, reports: reports(replica, ids, true), silence: None });
+    all
+}
+
+async fn ask_peer(client: &MemberClient, member: u64, urls: &[String], path: &str) -> MemberLeases {
+    let response: Result<Vec<LeaseReport>, _> = match client.get_within(urls, path, PEER_TIMEOUT).await {
+        Ok((StatusCode::OK, body)) => serde_json::from_slice(&body).map_err(|_| Silence::Unsupported),
+        Ok((StatusCode::NOT_FOUND, _)) => Err(Silence::Unsupported),
+        _ => Err(Silence::NoResponse),
+    };
+    let hides_client = |report: &LeaseReport| report.served_ms_ago.is_some() && report.renewer.is_none();
+    let silence = match &response {
+        Ok(reports) => reports.iter().any(hides_client).then_some(Silence::NeedsPeerCertificate),
+        Err(silence) => Some(*silence),
+    };
+    MemberLeases { member, reports: response.unwrap_or_default(), silence }
 }
 
 /// Returns a report for each of these leases that exists.
-pub(crate) fn reports(replica: &Replica, ids: &[i64], shows_details: bool) -> Vec<LeaseReport> {
+fn reports(replica: &Replica, ids: &[i64], shows_details: bool) -> Vec<LeaseReport> {
     let lessor = replica.leases().view();
     let now_ms = replica.now_ms();
     let report = |id: LeaseId| {

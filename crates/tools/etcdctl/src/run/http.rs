@@ -73,12 +73,16 @@ pub async fn metrics(context: &Context, endpoint: &str) -> Result<Metrics, Strin
 
 /// Fetches a Keelson member's report about its own state.
 pub async fn report(context: &Context, endpoint: &str, authorization: Option<&str>) -> Option<MemberReport> {
+    parse_report(&get(context, endpoint, INSIGHT, authorization).await.ok()?.body)
+}
+
+/// Parses a response to [`INSIGHT`].
+pub fn parse_report(body: &str) -> Option<MemberReport> {
     #[derive(Deserialize)]
     struct Insight {
         member: MemberReport,
     }
-    let response = get(context, endpoint, INSIGHT, authorization).await.ok()?;
-    Some(serde_json::from_str::<Insight>(&response.body).ok()?.member)
+    Some(serde_json::from_str::<Insight>(body).ok()?.member)
 }
 
 /// Returns the `Authorization` header for a user. A password is sent as Basic authentication, which needs no

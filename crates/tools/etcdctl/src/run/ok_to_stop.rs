@@ -12,9 +12,10 @@ use types::ErrorKind;
 
 use super::context::{Context, one_argument, print, text};
 use super::doctor::collect::{alarms, status};
+use super::member_http::MemberHttp;
 use super::members::FoundMember;
 use super::survey::Survey;
-use super::{http, ids, probes};
+use super::{ids, probes};
 use crate::failure::{ExitReason, Failure};
 use crate::notes;
 use crate::output::{Value, map};
@@ -115,7 +116,7 @@ async fn member_facts(context: &Context, client: &Client, found: &FoundMember) -
     let endpoint = probes::direct_endpoint(client, member, responding).await;
     facts.probes = probes::probe(context, client, responding, &endpoint).await;
     if matches!(facts.probes.links, Links::Unsupported) {
-        let metrics = http::metrics(context, &endpoint).await.ok();
+        let metrics = MemberHttp::new(context, &endpoint, member.id).metrics().await.ok();
         facts.connected = metrics.as_ref().and_then(MemberFacts::connections);
     }
     facts

@@ -49,6 +49,8 @@ async fn links(context: &Context, endpoint: &str, id: u64, token: Option<&str>) 
         },
         StatusCode::NOT_FOUND => Links::Unsupported,
         StatusCode::FORBIDDEN => Links::Denied,
+        // With a token, this status is temporary: the member may have restarted.
+        StatusCode::UNAUTHORIZED if token.is_none() => Links::Denied,
         // etcd and older releases apply `--host-whitelist` before they look at the path.
         StatusCode::MISDIRECTED_REQUEST => Links::Unsupported,
         status => Links::Failed(format!("status {status}")),

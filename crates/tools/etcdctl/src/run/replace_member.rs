@@ -18,6 +18,7 @@ use types::ErrorKind;
 use types::advice::NO_QUORUM;
 
 use super::context::{Context, one_argument};
+use super::member_http::MemberHttp;
 use super::members::{self, Responding};
 use super::{http, ids};
 use crate::failure::Failure;
@@ -109,7 +110,7 @@ async fn running_without(
 }
 
 async fn metrics_of(context: &Context, member: &Responding) -> Option<Metrics> {
-    let metrics = http::metrics(context, &member.endpoint).await.ok()?;
+    let metrics = MemberHttp::new(context, &member.endpoint, member.id()).metrics().await.ok()?;
     // Ignore metrics without a server ID: they come from a proxy, not from a member.
     metrics.all("etcd_server_id").next()?;
     Some(metrics)

@@ -134,3 +134,58 @@ fn doctor_and_top_need_no_quorum_to_log_in() {
         assert!(text.contains("no leader") && text.contains("No login: only --endpoints"), "{text}");
     }
 }
+
+/// The members' own client URLs lead nowhere, and each connection to the gateway reaches the next member.
+#[test]
+fn tools_tell_members_apart_behind_a_gateway() {
+    let servers = pair(|servers| {
+        for server in servers {
+            server.add_flag(format!("--advertise-client-urls=http://127.0.0.1:{}", Ports::next()));
+            server.add_flag("--bcrypt-cost=4".into());
+        }
+    });
+    let runtime = Runtime::new().unwrap();
+    let _entered = runtime.enter();
+    let address = format!("127.0.0.1:{}", Ports::next());
+    let mut gateway = tokio::process::Command::new(tools::ours());
+    gateway.args(["gateway", "start", "--listen-addr", &address]).stderr(Stdio::null());
+    gateway.arg(format!("--endpoints={},{}", servers[0].endpoint(), servers[1].endpoint()));
+    let _gateway = gateway.kill_on_drop(true).spawn().unwrap();
+    let run = |endpoint: &str, line: &str| {
+        let line = format!("{line} --dial-timeout=60s --command-timeout=60s");
+        printed(crate::servers::output(&format!("--endpoints={endpoint}"), &Vec::from_iter(line.split(' '))))
+    };
+    for server in &servers {
+        let granted = run(&server.endpoint(), "lease grant 600");
+        run(&server.endpoint(), &format!("lease keep-alive --once {}", granted.split(' ').nth(1).unwrap()));
+    }
+    let assert_lists_both_holders = |line: &str| {
+        let check = async || {
+            let list = run(&address, line);
+            (list.matches(" 127.").count() == 2 && !list.contains("not shown")).then_some(()).ok_or(list)
+        };
+        runtime.block_on(eventually("both holders are listed", check)).unwrap();
+    };
+    assert_lists_both_holders("lease list --long");
+
+    // Only the metrics of the member that has responded show that the other one runs.
+    let text = run(&address, "doctor -w json");
+    assert!(text.contains("out-of-reach") && !text.contains("does not respond"), "{text}");
+
+    // Without peer certificates, members now withhold their clients from each other.
+    run(&address, "user add root:pw");
+    run(&address, "auth enable");
+    assert_lists_both_holders("lease list --long --user=root:pw");
+}
+
+#[test]
+fn ok_to_stop_asks_for_a_login_if_the_member_list_is_public() {
+    let runtime = Runtime::new().unwrap();
+    let flags = ["--public-member-list", "--bcrypt-cost=4"].map(str::to_owned);
+    let server = runtime.block_on(Server::start(tools::ours(), &flags)).unwrap();
+    for words in [&["user", "add", "root:pw"][..], &["auth", "enable"]] {
+        assert!(etcdctl(&server, words).status.success());
+    }
+    let text = printed(etcdctl(&server, &["member", "ok-to-stop", server.name()]));
+    assert!(text.contains("Name one with --user") && !text.contains("401"), "{text}");
+}

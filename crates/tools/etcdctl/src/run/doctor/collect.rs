@@ -23,6 +23,7 @@ use super::machine;
 use crate::failure::Failure;
 use crate::run::context::Context;
 use crate::run::http::{self, Response};
+use crate::run::member_http::MemberHttp;
 use crate::run::members::{FoundMember, NoResponse, Responding, responding};
 use crate::run::probes;
 use crate::run::survey::Survey;
@@ -292,25 +293,29 @@ async fn health_problem(context: &Context, endpoint: &str) -> Option<String> {
 
 /// Reads the HTTP routes of a member. Facts from routes that the member does not serve are left empty.
 async fn http_facts(context: &Context, responding: &Responding, authorization: Option<&str>) -> HttpFacts {
-    let get = async |path: &str| {
-        let response = http::get(context, &responding.endpoint, path, None).await.ok();
-        response.filter(|response| response.status.is_success())
-    };
+    let endpoint = &responding.endpoint;
+    let is_success = |response: &Response| response.status.is_success();
     let sent = unix_time().as_secs_f64();
     // Read the member's clock first and with a small response, because the round-trip time is the
     // measurement's margin of error.
-    let clock = get("/version").await.and_then(|response| clock(&response, sent, unix_time().as_secs_f64()));
-    let (metrics, command_line, insight) = tokio::join!(
-        get("/metrics"),
-        http::command_line(context, &responding.endpoint),
-        http::report(context, &responding.endpoint, authorization)
-    );
-    HttpFacts {
+    let version = http::get(context, endpoint, "/version", None).await.ok().filter(is_success);
+    let clock = version.and_then(|response| clock(&response, sent, unix_time().as_secs_f64()));
+
+    // One request at a time, because parallel ones could keep taking each other's turn at a gateway.
+    let mut member = MemberHttp::new(context, endpoint, responding.id());
+    let metrics = member.get("/metrics", None).await.ok().filter(is_success);
+    let insight = member.get(http::INSIGHT, authorization).await.ok();
+    let mut facts = HttpFacts {
         metrics: metrics.map(|response| response.body).unwrap_or_default(),
-        clock,
-        command_line,
-        insight: insight.unwrap_or_default(),
+        insight: insight.and_then(|response| http::parse_report(&response.body)).unwrap_or_default(),
+        ..HttpFacts::default()
+    };
+    // These responses do not name their member.
+    if !member.is_shared {
+        facts.clock = clock;
+        facts.command_line = http::command_line(context, endpoint).await;
     }
+    facts
 }
 
 fn clock(response: &Response, sent: f64, received: f64) -> Option<Clock> {

@@ -1,11 +1,14 @@
 //! Finds out what leases hold, and who renews them.
 //!
 //! The time left and the keys come from etcd's API, with the user's permissions. Each Keelson member reports
-//! the renewals that it has served, to those who may see its callers in `top`.
+//! the renewals that it has served, to those who may see its callers in `top`. Members that have no
+//! endpoint of their own, as behind a gateway, are asked through another member.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use client::Client;
-use doctor::leases::{LastRenewal, LeaseReport, last_renewal, query};
+use doctor::leases::{LastRenewal, LeaseReport, MemberLeases, Silence, last_renewal, query};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hyper::StatusCode;
@@ -29,21 +32,19 @@ pub struct HeldLease {
     pub renewal: Option<LastRenewal>,
 }
 
-/// Why a member does not report its renewals.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Silence {
-    NeedsRoot,
-    /// The member runs etcd, or a release of Keelson before 0.8.0.
-    Unsupported,
-    NoResponse,
+struct Voter {
+    id: u64,
+    name: String,
+    /// Where it has responded. The next connection to this endpoint may reach another member.
+    endpoint: Option<String>,
 }
 
 /// Describes leases with the help of all members.
 pub struct Holders<'a> {
     context: &'a Context,
     client: &'a Client,
-    /// The name and the endpoint of each member that is asked.
-    members: Vec<(String, String)>,
+    /// The members that are asked.
+    members: Vec<Voter>,
     /// The members that are not asked any more, by name.
     pub silent: Vec<(String, Silence)>,
 }
@@ -58,16 +59,14 @@ pub async fn sorted_ids(client: &Client) -> Result<Vec<i64>, client::Error> {
 
 impl<'a> Holders<'a> {
     pub async fn find(context: &'a Context, client: &'a Client) -> Result<Self, client::Error> {
-        let mut holders = Holders { context, client, members: Vec::new(), silent: Vec::new() };
         let (found, _) = members::find(client).await?;
         // Learners refuse renewals.
-        for voter in found.into_iter().filter(|found| !found.member.is_learner) {
-            match voter.found {
-                Ok(responding) => holders.members.push((voter.member.name, responding.endpoint)),
-                Err(_) => holders.silent.push((voter.member.name, Silence::NoResponse)),
-            }
-        }
-        Ok(holders)
+        let members = found.into_iter().filter(|found| !found.member.is_learner).map(|found| Voter {
+            id: found.member.id,
+            name: found.member.name,
+            endpoint: found.found.ok().map(|responding| responding.endpoint),
+        });
+        Ok(Holders { context, client, members: members.collect(), silent: Vec::new() })
     }
 
     /// Describes those of `ids` that still exist, each with at most `keys_max` keys. `ids` must not have more
@@ -92,22 +91,78 @@ impl<'a> Holders<'a> {
     async fn reports(&mut self, ids: &[i64]) -> Vec<LeaseReport> {
         let path = format!("{PATH}?{}", query(ids.iter().copied()));
         let token = self.client.current_token();
-        let members = std::mem::take(&mut self.members);
-        let requests =
-            members.iter().map(|(_, endpoint)| request(self.context, endpoint, &path, token.as_deref()));
-        let responses = join_all(requests).await;
+        let token = token.as_deref();
+        let reachable =
+            Vec::from_iter(self.members.iter().filter_map(|it| Some((it.id, it.endpoint.as_deref()?))));
 
-        let mut reports = Vec::new();
-        for ((name, endpoint), response) in members.into_iter().zip(responses) {
+        let requests = reachable.iter().map(|(_, endpoint)| request(self.context, endpoint, &path, token));
+        let mut gathered = Gathered::default();
+        let mut relays = Vec::new();
+        for ((id, endpoint), response) in reachable.iter().zip(join_all(requests).await) {
+            if !matches!(response, Err(Silence::NoResponse | Silence::NeedsRoot)) {
+                relays.push((response.is_err(), *endpoint));
+            }
             match response {
-                Ok(more) => {
-                    reports.extend(more);
-                    self.members.push((name, endpoint));
-                }
-                Err(silence) => self.silent.push((name, silence)),
+                Ok(list) => gathered.add(list),
+                Err(silence) => gathered.failures.push((*id, silence)),
             }
         }
-        reports
+
+        // Keelson's endpoints come first. Behind a gateway, a repetition may get past a member that runs
+        // etcd, or reach one that has withheld its clients from its peer.
+        relays.sort_unstable();
+        for (_, endpoint) in relays.iter().cycle().take(self.members.len()) {
+            let missing = self.members.iter().filter(|member| gathered.may_learn_more(member.id));
+            let peers = Vec::from_iter(missing.map(|member| format!("{:x}", member.id))).join(",");
+            if peers.is_empty() {
+                break;
+            }
+            match request(self.context, endpoint, &format!("{path}&peers={peers}"), token).await {
+                Ok(list) => gathered.add(list),
+                Err(Silence::Unsupported) => {}
+                Err(_) => break,
+            }
+        }
+
+        for member in std::mem::take(&mut self.members) {
+            match gathered.silence(member.id) {
+                Some(silence) => self.silent.push((member.name, silence)),
+                None => self.members.push(member),
+            }
+        }
+        gathered.by_member.into_values().flat_map(|leases| leases.reports).collect()
+    }
+}
+
+/// The responses to the requests about some leases.
+#[derive(Default)]
+struct Gathered {
+    /// By the ID in the response, whichever member the request was meant for.
+    by_member: BTreeMap<u64, MemberLeases>,
+    /// The requests that have failed, with the member that they were meant for.
+    failures: Vec<(u64, Silence)>,
+}
+
+impl Gathered {
+    fn add(&mut self, list: Vec<MemberLeases>) {
+        for leases in list {
+            if self.by_member.get(&leases.member).is_none_or(|known| known.silence.is_some()) {
+                self.by_member.insert(leases.member, leases);
+            }
+        }
+    }
+
+    fn may_learn_more(&self, member: u64) -> bool {
+        self.by_member.get(&member).is_none_or(|known| known.silence == Some(Silence::NeedsPeerCertificate))
+    }
+
+    fn silence(&self, member: u64) -> Option<Silence> {
+        if let Some(known) = self.by_member.get(&member) {
+            return known.silence;
+        }
+        // The caller's roles are the same on all members.
+        let failure = self.failures.iter().find(|(id, why)| *id == member || *why == Silence::NeedsRoot);
+        Some(failure.map_or(Silence::NoResponse, |(_, why)| *why))
     }
 }
 
@@ -136,7 +191,7 @@ async fn request(
     endpoint: &str,
     path: &str,
     token: Option<&str>,
-) -> Result<Vec<LeaseReport>, Silence> {
+) -> Result<Vec<MemberLeases>, Silence> {
     let response = http::get(context, endpoint, path, token).await.map_err(|_| Silence::NoResponse)?;
     match response.status {
         StatusCode::OK => serde_json::from_str(&response.body).map_err(|_| Silence::Unsupported),

@@ -1,10 +1,10 @@
 //! The command `lease list --long`.
 
 use cli::terminal::{display_width, pad};
-use doctor::leases::{REQUESTED_MAX, Renewer};
+use doctor::leases::{REQUESTED_MAX, Renewer, Silence};
 
 use super::connection_failure;
-use super::holders::{HeldLease, Holders, Silence, sorted_ids};
+use super::holders::{HeldLease, Holders, sorted_ids};
 use crate::failure::{ExitReason, Failure};
 use crate::key_tree::printable;
 use crate::output::{Format, Value, int, map, text, uint};
@@ -111,6 +111,7 @@ fn tree(lease: &HeldLease) -> Value {
 fn notes(silent: &[(String, Silence)]) -> Vec<String> {
     let reasons = [
         (Silence::NeedsRoot, "only users with the role root see them"),
+        (Silence::NeedsPeerCertificate, "name these members in --endpoints, or use peer certificates"),
         (Silence::Unsupported, "etcd and Keelson before 0.8.0 do not record them"),
         (Silence::NoResponse, "no response"),
     ];

@@ -13,6 +13,7 @@ use super::report::TopReport;
 use crate::failure::Failure;
 use crate::run::context::Context;
 use crate::run::http;
+use crate::run::member_http::MemberHttp;
 use crate::run::members::{FoundMember, Responding};
 use crate::run::survey::{Members, Survey};
 
@@ -125,7 +126,8 @@ impl<'a> Sampler<'a> {
         is_partial: bool,
     ) -> Result<Sampled, String> {
         let endpoint = &responding.endpoint;
-        let response = http::get(self.context, endpoint, http::INSIGHT, authorization).await;
+        let mut member = MemberHttp::new(self.context, endpoint, responding.id());
+        let response = member.get(http::INSIGHT, authorization).await;
         // On an error, fall back to the metrics, which need neither a password nor a leader. Earlier Keelson
         // releases cannot check a password without a leader.
         let response = response.ok();
@@ -143,7 +145,7 @@ impl<'a> Sampler<'a> {
             insight.member.server = Some(Server::Keelson);
             return Ok(Sampled { insight, is_keelson, reading: None });
         }
-        let metrics = http::metrics(self.context, endpoint).await?;
+        let metrics = member.metrics().await?;
         let now = Instant::now();
         let earlier = self.readings.get(&responding.id());
         let earlier = earlier.map(|(read, earlier)| (earlier, now.duration_since(*read)));
