@@ -89,6 +89,9 @@ impl Watcher {
 
     /// Requests a progress notification. It arrives among the events, after all events up to its revision.
     /// The server sends none while some of the client's watchers are still catching up.
+    ///
+    /// Old servers, such as etcd 3.4.23 and 3.5.0, send it ahead of pending events. If the connection is lost
+    /// then, the client's watchers skip those events. `progress_notify` has no such risk.
     pub async fn request_progress(&self) -> Result<(), Error> {
         let command = Command::Progress(self.id);
         self.hub.send(command).await.map_err(|_| Error::Closed)

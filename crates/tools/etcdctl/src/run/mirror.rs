@@ -86,9 +86,7 @@ impl Mirror {
             ..=1 => self.copy_current_keys().await? + 1,
             first => first,
         };
-        let range = ranges::under(&self.prefix);
-        let request = WatchCreateRequest { start_revision: next, ..range.into() };
-        let mut watcher = self.source.watch_with_quorum(request).await?;
+        let mut watcher = self.source.watch_with_quorum(watch_request(&self.prefix, next)).await?;
         let mut count_interval = interval_at(Instant::now() + COUNT_INTERVAL, COUNT_INTERVAL);
         loop {
             tokio::select! {
@@ -96,11 +94,7 @@ impl Mirror {
                     Some(next) => self.copy_events(next?.events).await?,
                     None => return Err(Failure::error("the watch has ended")),
                 },
-                _ = count_interval.tick() => {
-                    context::print(format!("{}\n", self.copied))?;
-                    // A quiet prefix would otherwise resume from a revision that is compacted by then.
-                    watcher.request_progress().await?;
-                }
+                _ = count_interval.tick() => context::print(format!("{}\n", self.copied))?,
             }
         }
     }
@@ -187,6 +181,12 @@ impl Mirror {
     }
 }
 
+/// The server's periodic notifications keep the revision of a quiet prefix ahead of compactions. Requests for
+/// progress would lose changes: etcd 3.4.23 and 3.5.0, among others, answer them ahead of pending events.
+fn watch_request(prefix: &[u8], start_revision: i64) -> WatchCreateRequest {
+    WatchCreateRequest { start_revision, progress_notify: true, ..ranges::under(prefix).into() }
+}
+
 fn destination_failure(error: client::Error) -> Failure {
     advice::for_destination(error.into())
 }
@@ -245,6 +245,14 @@ mod tests {
         let (put, delete) = (EventType::Put, EventType::Delete);
         let events = [event(delete, "a"), event(delete, "b"), event(put, "a"), event(put, "c")];
         assert_eq!(last_event_of_each_key(&events), [&events[3], &events[2], &events[1]]);
+    }
+
+    #[test]
+    fn mirror_subscribes_to_periodic_progress() {
+        let request = watch_request(b"a/", 7);
+        assert!(request.progress_notify);
+        assert_eq!((&request.key[..], &request.range_end[..]), (&b"a/"[..], &b"a0"[..]));
+        assert_eq!(request.start_revision, 7);
     }
 
     #[test]
