@@ -106,7 +106,8 @@ impl Client {
         if response.kvs.is_empty() { Err(Error::NobodyElected) } else { Ok(response) }
     }
 
-    /// Follows an election: returns the leader now, and then each new leader and each new value.
+    /// Follows an election: returns the leader now, and then each new leader and each new value. The
+    /// client's timeout limits only the first lookup. After that, it waits through outages.
     pub fn follow_election(&self, name: impl AsRef<[u8]>) -> Followed {
         Followed {
             client: self.clone(),
@@ -114,6 +115,7 @@ impl Client {
             watched: None,
             unread: VecDeque::new(),
             seen: 0,
+            has_begun: false,
             has_resumed: false,
             reported: None,
             is_over: false,
@@ -132,6 +134,8 @@ pub struct Followed {
     unread: VecDeque<(ResponseHeader, Event)>,
     /// The latest revision that the cluster has shown.
     seen: i64,
+    /// Whether the first lookup has succeeded. From then on, the client's timeout does not end the wait.
+    has_begun: bool,
     /// Whether the watcher has resumed on a new stream, and that has not been checked yet.
     has_resumed: bool,
     /// The leader's key as it was last returned. Looking the leader up again may find the same.
@@ -182,7 +186,9 @@ impl Followed {
             self.has_resumed = false;
 
             let Some(Watched::WholeQueue(watcher) | Watched::Leader(watcher)) = &mut self.watched else {
-                match self.look_up_leader().await? {
+                let found = self.look_up_leader().await?;
+                self.has_begun = true;
+                match found {
                     Some(found) => return Ok(found),
                     None => continue,
                 }
@@ -206,7 +212,7 @@ impl Followed {
     /// Whether the watcher's next events lead to the current leader. They don't after a restore, because the
     /// watcher skips all revisions up to `seen`.
     async fn is_same_history(&self) -> Result<bool, Error> {
-        let found = self.client.range(self.queue.first()).await?;
+        let found = self.read_first().await?;
         if found.header.unwrap_or_default().revision < self.seen {
             return Ok(false);
         }
@@ -244,7 +250,7 @@ impl Followed {
 
     /// Looks up the leader and watches its key, or the whole queue if there is no leader.
     async fn look_up_leader(&mut self) -> Result<Option<RangeResponse>, Error> {
-        let mut found = self.client.range(self.queue.first()).await?;
+        let mut found = self.read_first().await?;
         let seen = found.header.unwrap_or_default().revision;
         self.seen = seen;
         if let Some(kv) = found.kvs.pop() {
@@ -270,8 +276,15 @@ impl Followed {
         Ok(())
     }
 
+    async fn read_first(&self) -> Result<RangeResponse, Error> {
+        let read = || self.client.range(self.queue.first());
+        if self.has_begun { self.client.despite_outages(read).await } else { read().await }
+    }
+
     async fn watch(&self, create: WatchCreateRequest) -> Result<Watcher, Error> {
-        self.client.watch_at_member_with_leader(create, AfterLoss::ResumeAndTell).await
+        let timeout = if self.has_begun { None } else { self.client.timeout };
+        let client = Client { timeout, ..self.client.clone() };
+        client.watch_at_member_with_leader(create, AfterLoss::ResumeAndTell).await
     }
 }
 

@@ -595,12 +595,14 @@ impl Leasing {
             success: vec![op(Request::RequestPut(revoke))],
             failure: vec![],
         };
+        let request = || self.client.repeatable_txn(txn.clone());
+        let mut response = request().await?;
         loop {
-            let response = self.client.repeatable_txn(txn.clone()).await?;
             let revoked_at = response.header.unwrap_or_default().revision;
             if !response.succeeded || self.client.wait_for_deletion(owner.key.clone(), revoked_at).await? {
                 return Ok(());
             }
+            response = self.client.despite_outages(request).await?;
         }
     }
 }

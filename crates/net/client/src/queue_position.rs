@@ -76,11 +76,18 @@ async fn contend(key: &QueueKey, mut contender: Contender, if_locked: IfLocked) 
                 tasks::spawn(async move { drop(respond.send(write(&key, contender, *txn).await)) });
                 contender = response.await.unwrap_or(Err(Error::Closed))?;
             }
-            LockStep::Txn(txn) => match client.repeatable_txn(*txn).await {
-                Ok(response) => contender.responded(response),
-                Err(error) if error.kind() == Some(ErrorKind::Compacted) => contender.compacted(),
-                Err(error) => return Err(error),
-            },
+            LockStep::Txn(txn) => {
+                let read = || client.repeatable_txn(TxnRequest::clone(&txn));
+                let response = match if_locked {
+                    IfLocked::Wait => client.despite_outages(read).await,
+                    IfLocked::Fail => read().await,
+                };
+                match response {
+                    Ok(response) => contender.responded(response),
+                    Err(error) if error.kind() == Some(ErrorKind::Compacted) => contender.compacted(),
+                    Err(error) => return Err(error),
+                }
+            }
             LockStep::Wait { .. } if if_locked == IfLocked::Fail => return Err(Error::Locked),
             LockStep::Wait { keys: [older, own], from } => {
                 tokio::select! {

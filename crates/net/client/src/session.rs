@@ -13,10 +13,13 @@ use proto::etcdserverpb::{
 };
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
+use tracing::debug;
+use types::ErrorKind;
 
+use crate::call::jittered;
 use crate::lease::{Granted, OnRefusal};
-use crate::queue_keys::{LeaseKeys, QueueKey};
+use crate::queue_keys::{LeaseKeys, QueueKey, RETRY_WAIT};
 use crate::watch::AfterLoss;
 use crate::{Client, Error, KeepAlive};
 
@@ -183,6 +186,24 @@ async fn keep(mut kept: KeepAlive, ends: watch::Sender<Option<Error>>, until: Ar
 }
 
 impl Client {
+    /// Repeats an idempotent call until the cluster answers or refuses it. This is for calls within a long
+    /// wait, which must outlast an outage as its watch does, whatever the client's timeout.
+    pub(crate) async fn despite_outages<T, F>(&self, call: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        loop {
+            match call().await {
+                Err(error) if self.requires_leader && error.kind() == Some(ErrorKind::NoLeader) => {
+                    return Err(error);
+                }
+                Err(error) if !error.is_refusal() => debug!(%error, "waiting for the cluster"),
+                result => return result,
+            }
+            sleep(jittered(RETRY_WAIT)).await;
+        }
+    }
+
     /// Waits for the deletion of `key`, which existed at revision `seen`. Returns false if it may have missed
     /// the deletion: after a compaction, or after a lost connection, which may have been a restore.
     pub(crate) async fn wait_for_deletion(&self, key: Bytes, seen: i64) -> Result<bool, Error> {

@@ -1,6 +1,7 @@
-//! Calls and the client's own watches leave a member that has no leader.
+//! Calls and the client's own watches leave a member that has no leader, or wait for one.
 
 use std::path::Path;
+use std::time::Duration;
 
 use client::{Client, Config, ErrorKind, Session};
 use proto::etcdserverpb::{RangeRequest, StatusRequest};
@@ -8,11 +9,12 @@ use testkit::server::Server;
 use testkit::{eventually, on_each_server};
 
 use crate::common::{get, put, start, watch};
-use crate::faults::Gateway;
+use crate::faults::{Gateway, Link, Traffic};
 use crate::local_copy::CheckedCopy;
 
 on_each_server! {
     client_leaves_a_member_without_a_leader,
+    waiters_outlast_an_outage_that_is_longer_than_their_timeout,
 }
 
 /// The healthy member is a cluster of its own, so that its keys show where a call has gone.
@@ -42,11 +44,7 @@ async fn client_leaves_a_member_without_a_leader(program: &Path) {
     watching.set_endpoints(&endpoints).unwrap();
 
     peer.kill();
-    let has_no_leader = async || match at_cut_off.status(StatusRequest {}).await.unwrap().leader {
-        0 => Ok(()),
-        leader => Err(format!("{leader:x} leads")),
-    };
-    eventually("the member has no leader", has_no_leader).await.unwrap();
+    loses_its_leader(&at_cut_off).await;
 
     // Each write succeeds, and takes effect once.
     let writing = Client::connect(Config::new(&endpoints)).await.unwrap();
@@ -68,4 +66,54 @@ async fn client_leaves_a_member_without_a_leader(program: &Path) {
     assert_eq!(strict.next().await.unwrap().unwrap_err().kind(), Some(ErrorKind::NoLeader));
     let found = at_cut_off.range(RangeRequest { serializable: true, ..get("a/old") }).await.unwrap();
     assert_eq!(found.kvs.len(), 1);
+}
+
+async fn waiters_outlast_an_outage_that_is_longer_than_their_timeout(program: &Path) {
+    let [member, peer] = Server::start_pair(program, |_| ()).await.unwrap();
+    let direct = Client::connect(Config::new([member.endpoint()])).await.unwrap();
+    let office = Session::new(&direct, 3600).await.unwrap().campaign("job", "old").await.unwrap();
+    let link = Link::to(&member).await;
+    let patient = Client::connect(Config::new([&link.endpoint])).await.unwrap();
+    let client = patient.with_timeout(Duration::from_secs(1));
+
+    // On a slow machine, the first calls may time out.
+    let begin = async || {
+        let mut followed = client.follow_election("job");
+        followed.next().await.unwrap().map_err(|error| error.to_string())?;
+        let copy = client.kv().local_copy("job").await.map_err(|error| error.to_string())?;
+        let session = Session::new(&client, 3600).await.map_err(|error| error.to_string())?;
+        let key = format!("job/{:x}", session.lease());
+        let waiter = tokio::spawn(async move { session.lock("job").await });
+        while patient.kv().get(&key).await.unwrap().is_none() && !waiter.is_finished() {}
+        patient.put(put("round-trip", "")).await.unwrap();
+        if waiter.is_finished() { Err(format!("{:?}", waiter.await)) } else { Ok((followed, copy, waiter)) }
+    };
+    let (mut followed, copy, waiter) = eventually("the waiters have begun", begin).await.unwrap();
+    let follower = tokio::spawn(async move { followed.next().await });
+
+    // The watches resume while the member still believes in its leader, so the reads after them time out.
+    link.set(Traffic::Breaks);
+    client.with_timeout(Duration::from_millis(50)).range(get("any")).await.unwrap_err();
+    peer.freeze().unwrap();
+    link.set(Traffic::Flows);
+    loses_its_leader(&direct).await;
+    client.range(get("any")).await.unwrap_err();
+    peer.thaw().unwrap();
+
+    let write = async || direct.put(put("any", "")).await.map_err(|error| error.to_string());
+    eventually("the cluster is back", write).await.unwrap();
+    office.resign().await.unwrap();
+    let lock = waiter.await.unwrap().unwrap();
+    assert_eq!(follower.await.unwrap().unwrap().unwrap().kvs[0].key, lock.key());
+    while copy.list().kvs.iter().map(|kv| &kv.key).ne([lock.key()]) {
+        copy.changes().await.unwrap();
+    }
+}
+
+async fn loses_its_leader(member: &Client) {
+    let has_no_leader = async || match member.status(StatusRequest {}).await.unwrap().leader {
+        0 => Ok(()),
+        leader => Err(format!("{leader:x} leads")),
+    };
+    eventually("the member has no leader", has_no_leader).await.unwrap();
 }
