@@ -33,6 +33,15 @@ pub struct DiskSpace {
     pub appendable_bytes: u64,
 }
 
+impl DiskSpace {
+    /// Whether the log and the store have their reserves. If not, the disk counts as full already, or will
+    /// after a few more writes.
+    pub fn has_reserves(&self) -> bool {
+        self.appendable_bytes >= LOG_RESERVE_BYTES
+            && self.free_bytes >= self.store_bytes.clamp(1, STORE_RESERVE_BYTES)
+    }
+}
+
 /// Decides whether the disk of this member counts as full.
 #[derive(Debug, Default)]
 pub struct FullDiskDetector {
@@ -112,6 +121,16 @@ mod tests {
 
     fn log_space(appendable_mb: u64) -> DiskSpace {
         DiskSpace { appendable_bytes: appendable_mb * MB, ..AMPLE }
+    }
+
+    #[test]
+    fn reserves_are_lacking_without_any_write() {
+        for enough in [log_space(32), space(1000, 135, 0), space(10, 10, 0)] {
+            assert!(enough.has_reserves(), "{enough:?}");
+        }
+        for lacking in [log_space(31), space(1000, 134, 0), space(10, 9, 0), space(0, 0, 0)] {
+            assert!(!lacking.has_reserves(), "{lacking:?}");
+        }
     }
 
     #[test]

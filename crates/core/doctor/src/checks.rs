@@ -200,16 +200,17 @@ fn is_out_of_reach(facts: &ClusterFacts, member: &MemberFacts) -> bool {
     is_only_witnessed(facts, member) || member.is_name_unknown && !has_witness
 }
 
-/// The number of voters that respond to the observer, or to which a responding member is connected.
-fn responding_voters(facts: &ClusterFacts) -> usize {
+/// The voters that respond to the observer, or to which a responding member is connected.
+fn responding_voters(facts: &ClusterFacts) -> impl Iterator<Item = &MemberFacts> {
     voters(facts)
         .filter(|member| !member.name.is_empty() || listed::has_run(facts, member))
         .filter(|member| member.failure.is_none() || is_only_witnessed(facts, member))
-        .count()
 }
 
+/// A member that has lost its files responds, but does not vote for the others.
 fn are_enough_up(facts: &ClusterFacts) -> bool {
-    !facts.is_partial && responding_voters(facts) > voters(facts).count() / 2
+    let with_files = responding_voters(facts).filter(|member| member.notice(Notice::FilesLost).is_none());
+    !facts.is_partial && with_files.count() > voters(facts).count() / 2
 }
 
 /// Whether the cluster has a quorum, so that its membership can be changed. A known leader proves a quorum,
@@ -222,9 +223,9 @@ fn responses(facts: &ClusterFacts) -> Vec<Finding> {
     if facts.is_partial {
         return responses_without_member_list(facts);
     }
-    let (left, voters) = (responding_voters(facts), voters(facts).count());
+    let (left, voters) = (responding_voters(facts).count(), voters(facts).count());
     let has_quorum = has_quorum(facts);
-    let gravity = if left > voters / 2 { Warning } else { Critical };
+    let gravity = if are_enough_up(facts) { Warning } else { Critical };
     each_member(facts, |member| match &member.failure {
         _ if member.name.is_empty() && !listed::has_run(facts, member) => Some((
             Warning,

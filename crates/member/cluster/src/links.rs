@@ -3,6 +3,7 @@
 //!
 //! The probes go only to the peer URLs in this member's own list. A caller can't name a target.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use doctor::{Link, LinkReport};
@@ -12,7 +13,7 @@ use replica::Replica;
 use serde::Deserialize;
 use settings::PeerMismatch;
 use state_machine::Member;
-use tasks::join_all;
+use tasks::{join_all, run_blocking};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 use types::print::without_user;
@@ -36,7 +37,7 @@ pub struct LinkProber(Mutex<Option<(Instant, LinkReport)>>);
 
 impl LinkProber {
     /// Returns the report of a round that has begun after this call.
-    pub fn report<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, LinkReport> {
+    pub fn report<'a>(&'a self, replica: &'a Arc<Replica>) -> BoxFuture<'a, LinkReport> {
         Box::pin(async move {
             let asked = Instant::now();
             let mut last = self.0.lock().await;
@@ -52,7 +53,7 @@ impl LinkProber {
     }
 }
 
-async fn probe_all(replica: &Replica) -> LinkReport {
+async fn probe_all(replica: &Arc<Replica>) -> LinkReport {
     let members = replica.members();
     let others = members.iter().filter(|member| member.id != replica.id);
     let links = join_all(others.map(|member| probe_member(replica, member)));
@@ -63,10 +64,31 @@ async fn probe_all(replica: &Replica) -> LinkReport {
     LinkReport { id: replica.id.to_string(), links, write_error, authorities }
 }
 
-async fn write_error(replica: &Replica) -> Option<String> {
-    if replica.status.is_disk_full() {
-        return Some("its disk is full".to_owned());
-    }
+async fn write_error(replica: &Arc<Replica>) -> Option<String> {
+    let (of_disk, of_raft) = tokio::join!(disk_error(replica.clone()), raft_error(replica));
+    of_disk.map(str::to_owned).or(of_raft)
+}
+
+/// Examines the disk now, because the periodic checks take seconds to confirm a loss of files, and count a
+/// disk as full only after more writes.
+async fn disk_error(replica: Arc<Replica>) -> Option<&'static str> {
+    const HANGS: &str = "its disk does not respond";
+    let examined = run_blocking(move || {
+        if let Some(presence) = replica.status.file_loss.presence() {
+            // Without a timeout, each probe of a disk that hangs would leave a thread behind.
+            let Some(mut presence) = presence.try_lock_for(WRITES_TIMEOUT) else { return Some(HANGS) };
+            // One check may miss a file that the store has just replaced.
+            if (0..2).all(|_| presence.first_missing(&replica.store.needed_files()).is_some()) {
+                return Some("its files were removed or moved; do not restart it");
+            }
+        }
+        let is_full = replica.status.is_disk_full() || !replica.disk_space().has_reserves();
+        is_full.then_some("its disk is full")
+    });
+    timeout(WRITES_TIMEOUT, examined).await.ok().and_then(Result::ok).unwrap_or(Some(HANGS))
+}
+
+async fn raft_error(replica: &Replica) -> Option<String> {
     if replica.leader().is_none() {
         return Some(ErrorKind::NoLeader.to_string());
     }

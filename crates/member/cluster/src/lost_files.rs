@@ -91,11 +91,12 @@ struct Checker<'a> {
 impl<'a> Checker<'a> {
     async fn start(replica: &'a Replica) -> Result<Self, Stopped> {
         let dir = replica::data_dir_of(&replica.config);
-        let presence = run_blocking(move || Presence::hold(&dir)).await?;
+        let presence = run_blocking(move || Arc::new(Mutex::new(Presence::hold(&dir)))).await?;
+        replica.status.file_loss.share_presence(&presence);
 
         // Until there is a leader, nothing is acknowledged, and the start handles data that arrives late.
         replica.status.wait_leader().await;
-        Ok(Checker { replica, presence: Arc::new(Mutex::new(presence)), first_log_index: AtomicU64::new(0) })
+        Ok(Checker { replica, presence, first_log_index: AtomicU64::new(0) })
     }
 
     async fn run<T: Send + 'static>(&self, check: Check<T>) -> Result<Option<T>, Stopped> {

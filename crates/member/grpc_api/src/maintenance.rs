@@ -24,6 +24,7 @@ use state_machine::{Outcome, check};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::BoxStream;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, MemberId};
 
@@ -38,6 +39,9 @@ const SNAPSHOT_QUEUE: usize = 8;
 /// The gRPC metadata key under which a `Status` response carries each of the member's [`notices`]. Crate
 /// `client` reads it.
 const NOTICE_KEY: &str = "keelson-notice";
+/// The gRPC metadata key by which a `Status` response tells that the member reports its links. `etcdctl` then
+/// does not take it for an older release if the report is out of reach. Crate `client` reads it.
+const LINKS_KEY: &str = "keelson-links";
 
 pub(crate) struct Maintenance {
     pub replica: Arc<Replica>,
@@ -126,6 +130,7 @@ impl maintenance_server::Maintenance for Maintenance {
         for notice in notices(&self.replica).filter_map(|notice| notice.parse().ok()) {
             response.metadata_mut().append(NOTICE_KEY, notice);
         }
+        response.metadata_mut().insert(LINKS_KEY, MetadataValue::from_static("true"));
         Ok(response)
     }
 

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Weak};
 
-use parking_lot::RwLock;
+use data_dir::presence::Presence;
+use parking_lot::{Mutex, RwLock};
 use types::MemberId;
 
 #[derive(Default)]
@@ -13,9 +15,20 @@ pub struct FileLoss {
     is_ending: AtomicBool,
     /// The members whose raft messages are still accepted. `None` stands for all.
     accepted: RwLock<Option<BTreeSet<MemberId>>>,
+    /// Weak, so that the directories are released when their periodic check ends.
+    presence: RwLock<Weak<Mutex<Presence>>>,
 }
 
 impl FileLoss {
+    /// Lets others check the files between the periodic checks.
+    pub fn share_presence(&self, presence: &Arc<Mutex<Presence>>) {
+        *self.presence.write() = Arc::downgrade(presence);
+    }
+
+    pub fn presence(&self) -> Option<Arc<Mutex<Presence>>> {
+        self.presence.read().upgrade()
+    }
+
     /// Makes this member refuse writes and fail its health checks.
     pub fn set_found(&self) {
         self.is_found.store(true, SeqCst);

@@ -166,11 +166,21 @@ calls! {
 /// The gRPC metadata key under which a `Status` response carries notices: informational messages for
 /// operators.
 const NOTICE_KEY: &str = "keelson-notice";
+/// The gRPC metadata key by which a `Status` response tells that the member reports its links.
+const LINKS_KEY: &str = "keelson-links";
 
 impl Client {
     /// Like [`status`](Self::status), and also returns the member's notices: texts for operators that are not
     /// errors, such as the progress of a transfer. Only members that run Keelson have any.
     pub async fn status_with_notices(&self) -> Result<(StatusResponse, Vec<String>), Error> {
+        let (status, notices, _) = self.status_with_metadata().await?;
+        Ok((status, notices))
+    }
+
+    /// Like [`status_with_notices`](Self::status_with_notices), and also returns whether the member reports
+    /// its links. Only for `etcdctl`.
+    #[doc(hidden)]
+    pub async fn status_with_metadata(&self) -> Result<(StatusResponse, Vec<String>, bool), Error> {
         let path = "/etcdserverpb.Maintenance/Status";
         let response = self.call_encoded(Call::new(path, &StatusRequest {}, Retry::Always)).await?;
         let notices = response
@@ -179,7 +189,8 @@ impl Client {
             .iter()
             .filter_map(|notice| Some(notice.to_str().ok()?.to_owned()))
             .collect();
-        Ok((decode(response.into_inner())?, notices))
+        let reports_links = response.metadata().contains_key(LINKS_KEY);
+        Ok((decode(response.into_inner())?, notices, reports_links))
     }
 
     /// Makes a call that contains keys: adds the namespace prefix to the request's keys, and strips the

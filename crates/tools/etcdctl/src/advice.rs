@@ -190,9 +190,9 @@ fn advice_for(message: &str) -> Option<&'static str> {
 fn advice_for_server_error(kind: ErrorKind) -> Option<&'static str> {
     Some(match kind {
         ErrorKind::NoSpace => {
-            "Compact old revisions (`etcdctl compaction`), free their space (`etcdctl defrag`; not needed if \
-             the server is Keelson), and clear the alarm with `etcdctl alarm disarm`; or raise the server's \
-             --quota-backend-bytes."
+            "Compact old revisions (`etcdctl compaction --current`), free their space (`etcdctl defrag`; not \
+             needed if the server is Keelson), and clear the alarm with `etcdctl alarm disarm`; or raise the \
+             server's --quota-backend-bytes."
         }
         ErrorKind::Compacted => {
             "Revisions before the last compaction are no longer available. Omit --rev to read the newest \

@@ -5,7 +5,7 @@ mod members;
 
 use conformance::command::etcdctl;
 use conformance::load::Load;
-use conformance::trial::{Trial, TrialResult};
+use conformance::trial::{Trial, TrialResult, text};
 use serde_json::json;
 use testkit::ports::Ports;
 use testkit::server::Server;
@@ -22,6 +22,9 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("skipped_member_update_is_refused", skipped_member_update),
         Trial::new("other_secret_behind_open_streams_is_refused", hidden_secret),
         Trial::new("wrong_url_behind_open_streams_is_refused", hidden_url),
+        Trial::new("member_with_a_separate_http_port_reports_its_links", separate_http_port),
+        Trial::new("report_out_of_reach_is_not_taken_for_an_older_release", report_out_of_reach),
+        Trial::new("deleted_files_are_refused_at_once", deleted_files),
         Trial::new("etcd_member_is_judged_by_what_it_tells", with_etcd).with_etcd(),
         Trial::new("writes_go_on_after_each_yes", faults::run_seeds),
     ]
@@ -154,6 +157,43 @@ async fn hidden_url(tools: &Tools) -> TrialResult {
         members.wait_for_refusal(0, &[&link]).await?;
         members.wait_for_finding("link-fails").await?;
     }
+    Ok(())
+}
+
+async fn separate_http_port(tools: &Tools) -> TrialResult {
+    let mut members = Members::new(tools, 3, "http", &[])?;
+    members.servers[1].add_flag(format!("--listen-client-http-urls=http://127.0.0.1:{}", Ports::next()));
+    // `start` would wait for `/health` on the port for gRPC.
+    for number in 0..3 {
+        members.spawn(number).await?;
+    }
+    let verdict = members.verdict(0, &[WAIT]).await?;
+    assert_eq!((&verdict["ok"], &verdict["unchecked"]), (&json!(true), &json!([])), "{verdict}");
+
+    members.list_url(2, &format!("http://127.0.0.1:{}", Ports::next())).await?;
+    members.wait_for_refusal(0, &["m1 cannot open a new connection to m2"]).await
+}
+
+/// etcdctl sends no HTTP requests to a Unix socket.
+async fn report_out_of_reach(tools: &Tools) -> TrialResult {
+    let mut members = Members::new(tools, 3, "http", &[])?;
+    let directory = tempfile::tempdir().map_err(text)?;
+    let socket = format!("unix://{}/socket", directory.path().display());
+    let server = &mut members.servers[1];
+    server.add_flag(format!("--listen-client-urls=http://{},{socket}", server.address()));
+    server.add_flag(format!("--advertise-client-urls={socket}"));
+    members.start().await?;
+    members.wait_for_refusal(0, &["m1 has not reported its links"]).await
+}
+
+async fn deleted_files(tools: &Tools) -> TrialResult {
+    let mut members = Members::new(tools, 3, "http", &[])?;
+    members.start().await?;
+    assert_eq!(members.verdict(0, &[WAIT]).await?["ok"], true);
+
+    std::fs::remove_dir_all(members.servers[1].data_dir().join("member")).map_err(text)?;
+    let verdict = members.verdict(0, &[]).await?;
+    assert_eq!(verdict["ok"], false, "{verdict}");
     Ok(())
 }
 

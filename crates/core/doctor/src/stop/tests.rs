@@ -263,3 +263,19 @@ fn secrets_differ_only_if_a_certificate_would_be_refused() {
         assert_eq!((verdict.is_ok(), ids(&verdict.warnings)), (true, expected));
     }
 }
+
+#[test]
+fn doctor_does_not_count_a_member_without_files_toward_a_quorum() {
+    let mut facts = healthy(3, 0);
+    take_down(member(&mut facts, 3));
+    for id in [1, 2] {
+        member(&mut facts, id).status.as_mut().unwrap().leader = 0;
+    }
+    let blames_the_network = |facts: &ClusterFacts| {
+        let finding = examine(facts).into_iter().find(|finding| finding.id == "no-leader").unwrap();
+        matches!(finding.problem, crate::finding::Problem::NoLeader { are_enough_up: true })
+    };
+    assert!(blames_the_network(&facts));
+    add_error(member(&mut facts, 2), &Notice::FilesLost.with_details("gone"));
+    assert!(!blames_the_network(&facts));
+}

@@ -200,7 +200,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::SpaceExceeded => Text::new(
             format!("{member} 的配額或磁碟空間已用完：NOSPACE 警報"),
             "叢集只接受讀取與刪除。",
-            "刪除鍵或壓縮歷史（etcd 還需重組），或提高 --quota-backend-bytes，或清出磁碟空間，然後執行：etcdctl alarm disarm",
+            "刪除鍵或壓縮歷史（etcd 還需重組），或提高 --quota-backend-bytes，或清出磁碟空間。\
+             若 member ok-to-stop 只指出這個警報，可以為了提高配額而重新啟動。然後執行：etcdctl alarm disarm",
         ),
         Problem::DataDiffers => Text::new(
             format!("{member} 的資料損壞或與其他成員不同：CORRUPT 警報"),
@@ -362,7 +363,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::NoCompaction { revisions } => Text::new(
             format!("歷史有 {revisions} 個修訂版本，沒有壓縮"),
             "所有舊值都會保留，每次寫入都使資料庫增長，直到配額用完。",
-            "為所有成員設定 --auto-compaction-retention=1h，或定期執行 etcdctl compaction。",
+            "為所有成員設定 --auto-compaction-retention=1h，或定期執行 etcdctl compaction --current。",
         ),
         Problem::LearnerLeft { id, is_ready: true } => Text::new(
             format!("{member} 仍是學習者"),
@@ -387,12 +388,12 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::UnreachableAddress { url, port, why, observer } => Text::new(
             format!("從 {} 無法連線到 {member} 公布的 {url}", observer.as_deref().unwrap_or("本機")),
             format!("原因：{why}。"),
-            format!("在防火牆開放它的連接埠，或更正 {}。", url_flag(*port)),
+            format!("在防火牆開放它的連接埠，或更正 {}。", url_setting(*port)),
         ),
         Problem::UnknownName { url, port } => Text::new(
             format!("{member} 公布的 {url} 中的名稱在本機無法解析"),
             "在容器的網路之外，這是常見的情況。",
-            format!("若必須能從本機連線，請更正 DNS 或 {}。", url_flag(*port)),
+            format!("若必須能從本機連線，請更正 DNS 或 {}。", url_setting(*port)),
         ),
         Problem::FlagDiffers { flag, values } => Text::new(
             format!("--{flag} 不一致：{}", pairs(values)),
@@ -437,6 +438,13 @@ const DAMAGED_DATA: &str = "請保留檔案並檢查磁碟。若成員無法修�
 const MAY_BE_WAITING: &str = "它可能正在等待其他成員或管理員：原因見其監控連接埠的 /health 與日誌。";
 
 const UNITS: [&str; 4] = ["秒", "分鐘", "小時", "天"];
+
+fn url_setting(port: Port) -> String {
+    match port {
+        Port::Client => url_flag(port).to_owned(),
+        Port::Peer => format!("URL（執行 etcdctl member update，並修改 {}）", url_flag(port)),
+    }
+}
 
 fn port_name(port: Port) -> &'static str {
     match port {

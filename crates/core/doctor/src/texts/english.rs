@@ -222,7 +222,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             format!("The quota or the disk of {member} is used up: alarm NOSPACE"),
             "The cluster accepts only reads and deletions.",
             "Delete keys or compact (on etcd also defragment), or raise \
-             --quota-backend-bytes, or free disk space. Then: etcdctl alarm disarm",
+             --quota-backend-bytes, or free disk space. A restart to raise the quota may go ahead if \
+             member ok-to-stop names only this alarm. Then: etcdctl alarm disarm",
         ),
         Problem::DataDiffers => Text::new(
             format!("The data of {member} is damaged or differs from the others': alarm CORRUPT"),
@@ -420,7 +421,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             "Every old value is kept, so the database grows with each write until the quota \
              is used up.",
             "Set --auto-compaction-retention=1h for all members, or run etcdctl compaction \
-             regularly.",
+             --current regularly.",
         ),
         Problem::LearnerLeft { id, is_ready: true } => Text::new(
             format!("{member} is still a learner"),
@@ -449,12 +450,12 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
                 observer.as_deref().unwrap_or("here")
             ),
             format!("Reason: {why}."),
-            format!("Open its port in the firewall, or correct {}.", url_flag(*port)),
+            format!("Open its port in the firewall, or correct {}.", url_setting(*port)),
         ),
         Problem::UnknownName { url, port } => Text::new(
             format!("The name in {url}, which {member} announces, does not resolve here"),
             "That is usual outside the network of containers.",
-            format!("If it has to work from here, correct the DNS or {}.", url_flag(*port)),
+            format!("If it has to work from here, correct the DNS or {}.", url_setting(*port)),
         ),
         Problem::FlagDiffers { flag, values } => Text::new(
             format!("--{flag} differs: {}", pairs(values)),
@@ -491,6 +492,14 @@ const MAY_BE_WAITING: &str = "It may be waiting, for other members or for an ope
     metrics port and its log say why.";
 
 const UNITS: [&str; 4] = ["seconds", "minutes", "hours", "days"];
+
+/// What sets the URL that the member list has for `port`. For peers, the flag counts only at the first start.
+fn url_setting(port: Port) -> String {
+    match port {
+        Port::Client => url_flag(port).to_owned(),
+        Port::Peer => format!("the URL, with etcdctl member update and in {}", url_flag(port)),
+    }
+}
 
 fn port_name(port: Port) -> &'static str {
     match port {

@@ -35,6 +35,8 @@ pub(crate) struct Router {
     grpc: Option<Metered>,
     gateway: Option<Gateway>,
     endpoints: Option<HttpEndpoints>,
+    /// Serves [`Route::Links`] on a port that has no `endpoints`.
+    links: Option<HttpEndpoints>,
     /// Used instead of `endpoints` on a port that is served before the member has started.
     early: Option<EarlyEndpoints>,
     peers: Option<PeerRoutes>,
@@ -83,9 +85,14 @@ impl Router {
         Router { peers: Some(peers), ..Router::http(endpoints) }
     }
 
-    /// Serves gRPC and, if there are `endpoints`, also HTTP.
-    pub(crate) fn grpc(services: Metered, endpoints: Option<HttpEndpoints>) -> Self {
-        Router { grpc: Some(services), endpoints, ..Router::default() }
+    /// Serves gRPC and HTTP.
+    pub(crate) fn grpc(services: Metered, endpoints: HttpEndpoints) -> Self {
+        Router { grpc: Some(services), ..Router::http(endpoints) }
+    }
+
+    /// Serves gRPC, and of HTTP only [`Route::Links`], because `etcdctl` can't find a separate HTTP port.
+    pub(crate) fn grpc_only(services: Metered, endpoints: HttpEndpoints) -> Self {
+        Router { grpc: Some(services), links: Some(endpoints), ..Router::default() }
     }
 
     /// Adds the JSON gateway, unless this router serves no HTTP.
@@ -166,7 +173,8 @@ impl Service for Router {
         }
         let (head, body) = request.map(DrainOnDrop::new).into_parts();
         let early = self.early.as_ref();
-        let Some(endpoints) = self.endpoints.clone().or_else(|| early?.started()) else {
+        let links = self.links.as_ref().filter(|_| Route::of(head.uri.path()) == Some(Route::Links));
+        let Some(endpoints) = self.endpoints.as_ref().or(links).cloned().or_else(|| early?.started()) else {
             return ready(early.map_or_else(not_found, |early| early.respond(&head)));
         };
         // Don't redirect `OPTIONS`: a browser does not follow redirects of a CORS preflight request.

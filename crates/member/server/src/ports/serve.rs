@@ -64,10 +64,13 @@ impl Ports {
             listeners.client_connections_reserved,
             listeners.spare_files.clone(),
         );
-        let endpoints_beside_grpc = listeners.client_http.is_empty().then(|| endpoints.clone());
         let gateway =
             config.enable_grpc_gateway.then(|| Gateway::new(services.clone(), config, self.0.stop_signal()));
-        let grpc = Router::grpc(services, endpoints_beside_grpc).with_gateway(gateway.clone());
+        let grpc = if listeners.client_http.is_empty() {
+            Router::grpc(services, endpoints.clone()).with_gateway(gateway.clone())
+        } else {
+            Router::grpc_only(services, endpoints.clone())
+        };
         let grpc = grpc.out_of_service(is_out_of_service);
         self.serve(Port::Client, &mut listeners.client, &grpc, &limit);
         let http = Router::http(endpoints).with_gateway(gateway);

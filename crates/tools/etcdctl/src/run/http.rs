@@ -18,6 +18,9 @@ use super::context::Context;
 /// The route at which Keelson's members report their state.
 pub const INSIGHT: &str = "/keelson/insight";
 
+/// The error of a request that has exceeded `--command-timeout`.
+pub const NO_RESPONSE: &str = "no response in time";
+
 pub enum GetError {
     /// The server was not reached, or has not responded in time.
     Unreachable(String),
@@ -54,7 +57,7 @@ pub async fn try_get(
     let server = server_at(context, endpoint).map_err(GetError::Other)?;
     let response = timeout(context.global.command_timeout, server.get(path, token))
         .await
-        .map_err(|_| GetError::Unreachable("no response in time".to_owned()))?
+        .map_err(|_| GetError::Unreachable(NO_RESPONSE.to_owned()))?
         .map_err(|error| match error {
             http_probe::Error::Other(why) => GetError::Other(why),
             error => GetError::Unreachable(error.to_string()),

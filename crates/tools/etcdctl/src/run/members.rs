@@ -33,6 +33,8 @@ pub struct Responding {
     pub endpoint: String,
     pub status: StatusResponse,
     pub notices: Vec<String>,
+    /// Whether the status says that the member reports its links.
+    pub reports_links: bool,
 }
 
 /// Finds all members and queries their status. A member is called at an endpoint from `--endpoints` if one
@@ -98,11 +100,11 @@ pub async fn find_one(client: &Client, cluster_id: u64, member: &Member) -> Resu
 async fn call(client: &Client, endpoint: &str) -> Result<Responding, NoResponse> {
     let client = client.at(endpoint).map_err(|error| NoResponse::Other(error.to_string()))?;
     client.reached().await.map_err(NoResponse::Unreachable)?;
-    let (status, notices) = client
-        .status_with_notices()
+    let (status, notices, reports_links) = client
+        .status_with_metadata()
         .await
         .map_err(|error| NoResponse::Other(format!("{endpoint}: {}", Failure::from(error).text)))?;
-    Ok(Responding { endpoint: endpoint.to_owned(), status, notices })
+    Ok(Responding { endpoint: endpoint.to_owned(), status, notices, reports_links })
 }
 
 impl Responding {

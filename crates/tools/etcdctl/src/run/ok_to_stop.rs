@@ -7,6 +7,7 @@ use cli::terminal::escape;
 use client::Client;
 use doctor::{ClusterFacts, Links, MemberFacts, Obstacle, StopVerdict};
 use futures_util::future::join_all;
+use proto::etcdserverpb::Member;
 use tokio::time::{Instant, sleep};
 use types::ErrorKind;
 
@@ -23,6 +24,9 @@ use crate::output::{Value, map};
 /// The exit status of a refusal. As with `doctor`, lower statuses mean that the command itself failed.
 const STATUS_REFUSED: u8 = 10;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+const NAME_ENDPOINTS: &str = "Each member must be reached directly, not through a proxy. If its client URL \
+    does not work from here, name the addresses of all members in --endpoints.";
 
 pub async fn run(context: &Context, words: &[OsString], wait: Duration) -> Result<(), Failure> {
     let name = text(one_argument(words, "member name is not provided")?)?;
@@ -74,11 +78,11 @@ async fn check(context: &Context, survey: &mut Survey<'_>, name: &str) -> Result
     };
 
     let listed = Vec::from_iter(members.found.iter().map(|found| found.member.clone()));
-    let id = ids::member(name, &listed)?;
-    if listed.iter().all(|member| member.id != id) {
-        return Err(Failure::arguments(format!("{name} is not a member of the cluster"))
-            .advice("`etcdctl member list` shows the names and IDs."));
-    }
+    let id = match listed_id(name, &listed) {
+        // A gRPC proxy lists only itself, but passes on the status of a member.
+        Err(failure) if !members.unlisted.is_empty() => return Err(failure.advice(NAME_ENDPOINTS)),
+        id => id?,
+    };
 
     let unlisted = members.unlisted.iter().map(|server| MemberFacts {
         name: types::print::without_user(&server.endpoint),
@@ -99,6 +103,15 @@ async fn check(context: &Context, survey: &mut Survey<'_>, name: &str) -> Result
     Ok(doctor::judge_stop(&facts, id))
 }
 
+fn listed_id(name: &str, listed: &[Member]) -> Result<u64, Failure> {
+    let id = ids::member(name, listed)?;
+    if listed.iter().all(|member| member.id != id) {
+        return Err(Failure::arguments(format!("{name} is not a member of the cluster"))
+            .advice("`etcdctl member list` shows the names and IDs."));
+    }
+    Ok(id)
+}
+
 async fn member_facts(context: &Context, client: &Client, found: &FoundMember) -> MemberFacts {
     let member = &found.member;
     let mut facts = MemberFacts {
@@ -113,10 +126,10 @@ async fn member_facts(context: &Context, client: &Client, found: &FoundMember) -
     };
     facts.status = Some(status(responding.status.clone(), responding.notices.clone()));
 
-    let endpoint = probes::direct_endpoint(client, member, responding).await;
-    facts.probes = probes::probe(context, client, responding, &endpoint).await;
+    let direct = probes::direct(client, member, responding).await;
+    facts.probes = probes::probe(context, client, member, &direct).await;
     if matches!(facts.probes.links, Links::Unsupported) {
-        let metrics = MemberHttp::new(context, &endpoint, member.id).metrics().await.ok();
+        let metrics = MemberHttp::new(context, &direct.endpoint, member.id).metrics().await.ok();
         facts.connected = metrics.as_ref().and_then(MemberFacts::connections);
     }
     facts
@@ -139,10 +152,20 @@ fn to_text(name: &str, verdict: &StopVerdict) -> String {
     lines.extend(verdict.obstacles.iter().map(|obstacle| format!("  {}", obstacle.text)));
     lines.extend(verdict.warnings.iter().map(|warning| format!("Warning: {}", warning.text)));
     lines.extend(verdict.unchecked.iter().map(|unchecked| format!("Not checked: {unchecked}")));
+    let ids = || verdict.obstacles.iter().map(|obstacle| obstacle.id);
     if verdict.is_final {
         lines.push("Writes pause while it is stopped. Three voting members would avoid that.".to_owned());
+    } else if ids().eq(["alarm-nospace"]) {
+        lines.push(
+            "A restart to raise --quota-backend-bytes may go ahead, because the alarm is the only obstacle. \
+             `etcdctl doctor` names the other cures."
+                .to_owned(),
+        );
     } else if !verdict.is_ok() {
         lines.push("Leave it running, and run `etcdctl doctor`. --wait=2m waits for a restart.".to_owned());
+    }
+    if ids().any(|id| matches!(id, "no-response" | "links-unknown" | "not-a-member")) {
+        lines.push(NAME_ENDPOINTS.to_owned());
     }
     lines.iter().map(|line| escape(line) + "\n").collect()
 }
@@ -164,4 +187,29 @@ fn to_tree(name: &str, verdict: &StopVerdict) -> Value {
         ("warnings", Value::List(verdict.warnings.iter().map(obstacle).collect())),
         ("unchecked", texts(&verdict.unchecked)),
     ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refusal(ids: &[&'static str]) -> String {
+        let obstacle = |id: &&'static str| Obstacle { id, members: Vec::new(), text: String::new() };
+        to_text("a", &StopVerdict { obstacles: ids.iter().map(obstacle).collect(), ..Default::default() })
+    }
+
+    #[test]
+    fn restart_for_the_quota_is_allowed_only_if_the_alarm_is_the_only_obstacle() {
+        assert!(refusal(&["alarm-nospace"]).contains("may go ahead"));
+        for ids in [&["alarm-nospace", "no-response"][..], &["alarm-corrupt"], &[]] {
+            assert!(!refusal(ids).contains("may go ahead"), "{ids:?}");
+        }
+    }
+
+    #[test]
+    fn endpoints_are_mentioned_only_if_a_member_is_out_of_reach() {
+        assert!(refusal(&["no-response"]).contains("--endpoints"));
+        assert!(refusal(&["links-unknown"]).contains("--endpoints"));
+        assert!(!refusal(&["link-fails"]).contains("--endpoints"));
+    }
 }

@@ -11,27 +11,43 @@ use super::http::{self, GetError};
 use super::members::{self, Responding};
 use crate::failure::Failure;
 
-/// Returns the endpoint at which to probe `member`. Its own client URL comes first, because a given endpoint
-/// may be a proxy or a load balancer, which passes each request to any member.
-pub async fn direct_endpoint(client: &Client, member: &Member, found: &Responding) -> String {
+/// Returns the response of `member` at the endpoint at which to probe it. Its own client URL comes first,
+/// because a given endpoint may be a proxy or a load balancer, which passes each request to any member.
+pub async fn direct(client: &Client, member: &Member, found: &Responding) -> Responding {
     if member.client_ur_ls.contains(&found.endpoint) {
-        return found.endpoint.clone();
+        return found.clone();
     }
-    match members::find_one(client, found.cluster_id(), member).await {
-        Ok(direct) => direct.endpoint,
-        Err(_) => found.endpoint.clone(),
-    }
+    members::find_one(client, found.cluster_id(), member).await.unwrap_or_else(|_| found.clone())
 }
 
-/// Probes the member that has responded as `found`, at `endpoint`.
-pub async fn probe(context: &Context, client: &Client, found: &Responding, endpoint: &str) -> Probes {
-    let links = links(context, endpoint, found.id(), client.current_token().as_deref()).await;
+/// Probes `member`, which has responded as `found`.
+pub async fn probe(context: &Context, client: &Client, member: &Member, found: &Responding) -> Probes {
+    let endpoint = &found.endpoint;
+    let links = match links(context, endpoint, found.id(), client.current_token().as_deref()).await {
+        Links::Unsupported if !is_older(context, member, found).await => {
+            Links::Failed(format!("{} passes on only gRPC, or is a Unix socket", without_user(endpoint)))
+        }
+        links => links,
+    };
 
     // The read comes last, so that it also fails for a member that has stopped in the meantime, and only for
     // that reason seems to lack the route. A learner serves no such read.
     let can_read = !found.status.is_learner && found.status.leader != 0;
     let current_list = if can_read { current_list(client, endpoint, found.id()).await } else { None };
     Probes { current_list, links }
+}
+
+/// Whether a member whose report is not available is etcd or an older release, which has none.
+async fn is_older(context: &Context, member: &Member, found: &Responding) -> bool {
+    if found.reports_links {
+        return false;
+    }
+    if member.client_ur_ls.contains(&found.endpoint) {
+        return true;
+    }
+    // A gRPC proxy may have dropped the metadata of the status. Unlike a tunnel, it lacks this route.
+    let version = http::get(context, &found.endpoint, "/version", None).await;
+    version.is_ok_and(|version| matches!(version.status, StatusCode::OK | StatusCode::MISDIRECTED_REQUEST))
 }
 
 async fn links(context: &Context, endpoint: &str, id: u64, token: Option<&str>) -> Links {

@@ -169,6 +169,7 @@ async fn describe(context: &Context, endpoint: &str) -> FoundMember {
             endpoint: endpoint.to_owned(),
             status: status(&metrics).ok_or("it serves no metrics of a member")?,
             notices: Vec::new(),
+            reports_links: false,
         })
     });
     let url = without_user(endpoint);

@@ -62,7 +62,7 @@ fn connect_as(port: PortKind, client: Client) -> DuplexStream {
     let services = Metered::new(Arc::new(Services), metrics.into());
     let gateway = Gateway::new(services.clone(), &config, StopSignal::default());
     let router = match port {
-        PortKind::Grpc => Router::grpc(services, Some(endpoints)),
+        PortKind::Grpc => Router::grpc(services, endpoints),
         PortKind::HttpOnly => Router::http(endpoints),
     };
     let router = Box::new(router.with_gateway(Some(gateway)));

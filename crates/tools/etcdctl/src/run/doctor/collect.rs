@@ -52,13 +52,40 @@ pub async fn collect(context: &Context) -> Result<Collected, Failure> {
     survey.is_thorough = true;
     let collected = match collect_with(context, &mut survey).await {
         Ok(collected) => collected,
-        Err(failure) => return out_of_service(context).await.ok_or(failure),
+        Err(failure) => {
+            let (collected, failure) =
+                tokio::join!(out_of_service(context), with_silent_endpoints(context, failure));
+            return collected.ok_or(failure);
+        }
     };
     if !doctor::relies_on_connections(&collected.facts) {
         return Ok(collected);
     }
     sleep(STALE_CONNECTION_WAIT).await;
     collect_with(context, &mut survey).await
+}
+
+/// Names the endpoints that do not respond, because `failure` tells only of the first of several. A member
+/// that has restarted without a quorum is such an endpoint.
+async fn with_silent_endpoints(context: &Context, failure: Failure) -> Failure {
+    let Some(endpoints) = context.endpoints().await.ok().filter(|endpoints| endpoints.len() > 1) else {
+        return failure;
+    };
+    let silent = endpoints.iter().map(async |endpoint| {
+        let response = http::get(context, endpoint, "/version", None).await;
+        response.is_err_and(|why| why == http::NO_RESPONSE).then(|| without_user(endpoint))
+    });
+    let silent = Vec::from_iter(join_all(silent).await.into_iter().flatten());
+    if silent.is_empty() {
+        return failure;
+    }
+
+    let before = failure.advice.as_ref().map(|advice| format!("{advice}\n  ")).unwrap_or_default();
+    failure.advice(format!(
+        "{before}No response from {}. A member may be waiting there for a quorum: start the members that \
+         are down. /health on its metrics port and its log say why it waits.",
+        silent.join(", ")
+    ))
 }
 
 /// Describes the members at the endpoints that are out of service, if there are any. They refuse the call
@@ -167,8 +194,8 @@ async fn quorum_probes(context: &Context, survey: &Survey<'_>, found: &FoundMemb
     else {
         return Probes::default();
     };
-    let endpoint = probes::direct_endpoint(client, &found.member, responding).await;
-    probes::probe(context, client, responding, &endpoint).await
+    let direct = probes::direct(client, &found.member, responding).await;
+    probes::probe(context, client, &found.member, &direct).await
 }
 
 /// Returns the alarms that the member with the highest applied index reports.
