@@ -40,7 +40,7 @@ const SNAPSHOT_QUEUE: usize = 8;
 /// `client` reads it.
 const NOTICE_KEY: &str = "keelson-notice";
 /// The gRPC metadata key by which a `Status` response tells that the member reports its links. `etcdctl` then
-/// does not take it for an older release if the report is out of reach. Crate `client` reads it.
+/// does not take it for an older release if the report is out of reach. Only a request with this key gets it.
 const LINKS_KEY: &str = "keelson-links";
 
 pub(crate) struct Maintenance {
@@ -90,6 +90,7 @@ impl maintenance_server::Maintenance for Maintenance {
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Reply<StatusResponse> {
+        let asks_about_links = request.metadata().contains_key(LINKS_KEY);
         let (head, _) = access::split(request);
         self.access.admit_on_learner(&head)?;
         self.access.may_see_members(&head).await.map_err(status)?;
@@ -130,7 +131,9 @@ impl maintenance_server::Maintenance for Maintenance {
         for notice in notices(&self.replica).filter_map(|notice| notice.parse().ok()) {
             response.metadata_mut().append(NOTICE_KEY, notice);
         }
-        response.metadata_mut().insert(LINKS_KEY, MetadataValue::from_static("true"));
+        if asks_about_links {
+            response.metadata_mut().insert(LINKS_KEY, MetadataValue::from_static("true"));
+        }
         Ok(response)
     }
 

@@ -53,6 +53,8 @@ pub(crate) struct Call {
     pub request: Bytes,
     pub retry: Retry,
     pub needs_leader: bool,
+    /// A metadata key that the request carries, with the value `true`.
+    pub flag: Option<&'static str>,
 }
 
 impl Call {
@@ -62,6 +64,7 @@ impl Call {
             request: request.encode_to_vec().into(),
             retry,
             needs_leader: needs_leader(path, request),
+            flag: None,
         }
     }
 }
@@ -233,6 +236,9 @@ impl Client {
         let mut detours_left = if prefers_leader { self.core.channel.len() + EXTRA_DETOURS } else { 0 };
         loop {
             let mut request = self.request(call.request.clone());
+            if let Some(key) = call.flag {
+                request.metadata_mut().insert(key, MetadataValue::from_static("true"));
+            }
             request.extensions_mut().insert(route.clone());
             if detours_left > 0 {
                 request.extensions_mut().insert(PrefersLeader);

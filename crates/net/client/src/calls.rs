@@ -166,7 +166,7 @@ calls! {
 /// The gRPC metadata key under which a `Status` response carries notices: informational messages for
 /// operators.
 const NOTICE_KEY: &str = "keelson-notice";
-/// The gRPC metadata key by which a `Status` response tells that the member reports its links.
+/// The gRPC metadata key by which `Status` asks whether the member reports its links, and is told so.
 const LINKS_KEY: &str = "keelson-links";
 
 impl Client {
@@ -182,7 +182,8 @@ impl Client {
     #[doc(hidden)]
     pub async fn status_with_metadata(&self) -> Result<(StatusResponse, Vec<String>, bool), Error> {
         let path = "/etcdserverpb.Maintenance/Status";
-        let response = self.call_encoded(Call::new(path, &StatusRequest {}, Retry::Always)).await?;
+        let call = Call { flag: Some(LINKS_KEY), ..Call::new(path, &StatusRequest {}, Retry::Always) };
+        let response = self.call_encoded(call).await?;
         let notices = response
             .metadata()
             .get_all(NOTICE_KEY)
