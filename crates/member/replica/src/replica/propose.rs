@@ -29,6 +29,7 @@ use types::go;
 use types::{Arena, ErrorKind, MemberId, Term};
 
 use super::{RaftGroup, Reads, submit};
+use crate::compactions::Compactions;
 use crate::loops::raft::{Command, RaftLoop};
 use crate::pending::{PendingRequests, ProposalResult, RequestId};
 use crate::request_ids::RequestIds;
@@ -124,6 +125,8 @@ pub struct Proposals {
     pub(crate) started: Instant,
     /// Its size is checked against the quota.
     pub(crate) store: Arc<Store>,
+    /// An unfinished compaction is about to make room in the store.
+    pub(crate) compactions: Arc<Compactions>,
     /// The revision at which this member last caught up after a restart, a snapshot or a lag.
     pub(crate) backlog_end: AtomicI64,
     /// Some requests are checked against the leases before they are proposed.
@@ -210,16 +213,17 @@ impl Proposals {
     /// Slows down writers that are faster than the rewriting of compacted records. Returns whether `cost`
     /// bytes fit now. It does not wait if the store would lack room without those records too.
     async fn wait_for_rewriting(&self, cost: u64, quota: u64) -> bool {
-        if self.store.size_after_rewriting() + cost >= quota {
-            return false;
-        }
-
-        let freed = async {
+        let make_room = async {
+            self.compactions.wait(self.store.appended().compact_revision).await;
+            if self.store.size_after_rewriting() + cost >= quota {
+                return false;
+            }
             while self.store.size() + cost >= quota {
                 tokio::time::sleep(REWRITING_POLL_INTERVAL).await;
             }
+            true
         };
-        tokio::time::timeout(REWRITING_WAIT_MAX, freed).await.is_ok()
+        tokio::time::timeout(REWRITING_WAIT_MAX, make_room).await.unwrap_or(false)
     }
 
     fn nospace_alarm(&self) -> AlarmMember {

@@ -118,6 +118,7 @@ pub(crate) fn create(
         metrics: metrics.clone(),
         started,
         store: data.store.clone(),
+        compactions: compactions.clone(),
         backlog_end: 0.into(),
         lessor: data.lessor.clone(),
         reads: reads.clone(),

@@ -33,7 +33,7 @@ async fn update_random_keys(tools: &Tools) -> TrialResult {
         let revision = kv.put(put).await?.into_inner().header.unwrap().revision;
 
         if number >= KEYS && number % KEPT_UPDATES == 0 {
-            kv.compact(CompactionRequest { revision, physical: true }).await?;
+            kv.compact(CompactionRequest { revision, physical: false }).await?;
         }
     }
     assert!(!server.has_logged("raising alarm NOSPACE"));
