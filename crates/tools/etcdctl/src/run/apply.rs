@@ -71,6 +71,11 @@ async fn propose(job: &Job<'_>, apply: &Apply) -> Result<(Client, UndoPlan), Fai
         return Err(Failure::arguments(format!("{prefix} is empty, as after an unset variable"))
             .advice(format!("--prune would delete all other keys of the cluster.\n  {IF_MEANT}")));
     }
+    if apply.prune && is_unasked && file.lacks_final_slash() {
+        let text = format!("the prefix {} does not end with a slash", quoted(file.prefix()));
+        return Err(Failure::arguments(text)
+            .advice(format!("--prune would also delete directories whose names begin so.\n  {IF_MEANT}")));
+    }
 
     let client = job.context.connect_for_pages().await?;
     let unlisted = if apply.prune { Unlisted::Delete } else { Unlisted::Keep };

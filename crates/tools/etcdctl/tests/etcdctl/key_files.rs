@@ -175,13 +175,15 @@ fn apply_writes_nothing_for_an_incomplete_or_wrong_file() {
 fn doubtful_prefix_is_applied_by_way_of_a_saved_plan() {
     let cluster = Cluster::start(&[]);
     cluster.put("a/1", "one");
-    for (prefix, flag, expected) in [("", "--prune", "a/1\n"), ("a/", "--to-prefix=b", "a/1\nb1\nc\n")] {
+    for (prefix, flag, expected) in
+        [("", "--prune", "a/1\n"), ("a", "--prune", "a/1\nc\n"), ("a/", "--to-prefix=b", "a/1\nb1\nc\n")]
+    {
         let file = cluster.file(&cluster.stdout(&["export", prefix]));
         cluster.put("c", "other");
         let refusal = cluster.failure(128, &["apply", &file, flag, "--yes"]);
         assert!(refusal.contains("add --dry-run --plan-file=FILE"), "{refusal}");
 
-        let plan = format!("{file}{flag}");
+        let plan = format!("{file}{flag}{}", prefix.len());
         cluster.stdout(&["apply", &file, flag, "--yes", "--dry-run", "--plan-file", &plan]);
         cluster.stdout(&["apply", "--continue", &plan, "--yes"]);
         assert_eq!(cluster.stdout(&["ls"]), expected);

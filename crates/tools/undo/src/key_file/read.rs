@@ -103,6 +103,13 @@ impl KeyFile {
         &self.prefix
     }
 
+    /// Whether the prefix lacks the slash with which all keys continue, as `/app` for `/app/a`. It then also
+    /// covers neighbours such as `/app-eu/`.
+    pub fn lacks_final_slash(&self) -> bool {
+        let continues_with_slash = |entry: &Entry| entry.key.get(self.written_prefix_bytes) == Some(&b'/');
+        !self.prefix.ends_with(b"/") && !self.is_empty() && self.entries.iter().all(continues_with_slash)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
