@@ -83,21 +83,22 @@ pub(super) async fn compact_when_full_pauses_for_live_keys_and_names_their_prefi
 pub(super) async fn compact_when_full_does_not_take_compacted_records_for_history(
     tools: &Tools,
 ) -> TrialResult {
-    // Too little of each file is compacted for a rewrite.
+    // The compacted records take 6 % of the quota. That is too little for a rewrite, but as much history
+    // would be worth a compaction.
     let mut server = start(tools, &[QUOTA]).await?;
     let at = server.address();
-    for number in 0..75 {
-        let key = if number % 6 == 0 { "k".to_owned() } else { format!("/live/{number}") };
+    for number in 0..80 {
+        let key = if number % 12 == 0 { "k".to_owned() } else { format!("/live/{number}") };
         put(at, &key, VALUE_BYTES).await?;
     }
-    run(tools, at, "compaction 76 --physical").await?;
+    run(tools, at, "compaction 81 --physical").await?;
     put(at, "heartbeat", 1).await?;
 
     server.stop().await?;
     server.add_flag(FLAG.to_owned());
     server.launch().await?;
     logged(&server, &[PAUSES, "live keys fill the store"]).await?;
-    run(tools, at, "get heartbeat --rev=76").await?;
+    run(tools, at, "get heartbeat --rev=81").await?;
     Ok(())
 }
 
