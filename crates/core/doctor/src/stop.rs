@@ -28,7 +28,7 @@ pub struct StopVerdict {
     pub warnings: Vec<Obstacle>,
     /// What the remaining voters can't report, as English sentences.
     pub unchecked: Vec<String>,
-    /// Whether the verdict stays a refusal until somebody adds a member.
+    /// Whether only a further member can end the refusal, so that waiting is useless.
     pub is_final: bool,
 }
 

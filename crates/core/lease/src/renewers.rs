@@ -1,5 +1,5 @@
-//! Who renews each lease, and which expiries are worth telling an operator about. Nothing here changes what
-//! happens to a lease.
+//! Records the client of each lease's last renewal, and selects the expiries to report. It has no effect on
+//! the leases.
 //!
 //! The leader knows *when* a lease was renewed. But a forwarded renewal does not name its client, so only the
 //! member that the client called knows *who* renewed it. Tools combine the knowledge of all members.

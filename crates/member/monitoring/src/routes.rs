@@ -34,14 +34,14 @@ pub enum Route {
     Overview,
     /// The result of new connections to the other members, for `etcdctl member ok-to-stop`.
     Links,
-    /// Who has renewed some leases through this member and its peers, for `etcdctl lease list --long`.
+    /// The last renewals of given leases at this member and its peers, for `etcdctl lease list --long`.
     Leases,
     /// The client API as JSON. Like gRPC calls, its requests are authorized by their handlers.
     Gateway,
     Console(ConsoleRoute),
     /// The state of this member, for the console of another member.
     Report,
-    /// Who has renewed some leases through this member, for another member.
+    /// The last renewals of given leases at this member, for a peer.
     LeaseReports,
     /// Raft, and the requests of `PeerEndpoints` in crate `server`.
     Members,

@@ -34,7 +34,7 @@ use crate::{Client, Error, Watcher};
 
 /// The wait before a failed list or watch is repeated.
 const RETRY_WAIT: Duration = Duration::from_millis(500);
-/// How often a copy that waits for a connection notes why there is none.
+/// The interval at which a copy without a connection records the cause.
 const CONNECTION_CHECK: Duration = Duration::from_secs(1);
 /// A copy whose keys and values have at most this size is listed again after every interruption.
 const SMALL_BYTES_MAX: usize = 1 << 20;
@@ -161,7 +161,7 @@ struct State {
     out_of_touch: Option<OutOfTouch>,
 }
 
-/// What a spot check compares with the store.
+/// The part of the copy that a spot check compares with the store.
 struct Sample {
     revision: i64,
     count: usize,

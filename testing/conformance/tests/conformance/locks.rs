@@ -145,7 +145,7 @@ async fn run(tools: &Tools, service: Service, has_auth: bool) -> TrialResult {
             error = test.change_leaders(&cluster) => Err(error),
         }
     };
-    timeout(TIMEOUT, all).await.map_err(|_| "somebody waits for ever")??;
+    timeout(TIMEOUT, all).await.map_err(|_| "a lock call never returns")??;
     // Calls that gave up must not leave keys, which would block others.
     eventually("the queue is empty", async || {
         let left = test.read_queue().await?;

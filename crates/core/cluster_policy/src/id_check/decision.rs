@@ -11,7 +11,7 @@ use super::{
 };
 use crate::lineage::LineageIdentity;
 
-/// What a member knows when a round of reports has arrived.
+/// The inputs of a decision: one round of reports, and the member's state after it.
 #[derive(Debug)]
 pub struct Facts<'a> {
     pub member: &'a UnconfirmedMember,

@@ -15,7 +15,7 @@ const THIRD_ID: MemberId = MemberId(3);
 const PEER_URL: &str = "b";
 const THIRD_URL: &str = "c";
 
-/// How far this process has got.
+/// The stage of this process's start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Waiting,

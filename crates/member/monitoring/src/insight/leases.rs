@@ -1,4 +1,4 @@
-//! What this member knows about the renewals and expiries of leases: see [`doctor::leases`].
+//! This member's report of lease renewals and expiries: see [`doctor::leases`].
 
 use std::time::Duration;
 

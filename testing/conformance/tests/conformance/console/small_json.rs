@@ -146,7 +146,7 @@ pub(crate) async fn search_and_editor(tools: &Tools) -> TrialResult {
     let expected = CONFIG.replace("30,", "60,").replace("true", r#"true, "new":[1, 2]"#);
     assert_eq!(as_root(&["get", "/app/pg/config", "--print-value-only"]).await?.trim_end(), expected);
 
-    // Somebody else writes the key meanwhile.
+    // Another client writes the key during the edit.
     click(&browser, ".detail button", "Edit").await?;
     retype(&browser, "60", "90").await?;
     as_root(&["put", "/app/pg/config", "{}"]).await?;
