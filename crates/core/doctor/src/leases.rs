@@ -1,4 +1,4 @@
-//! What members report about leases. The server writes it, and `etcdctl` and the other members read it.
+//! The members' reports about leases. The server writes them, and `etcdctl` and the other members read them.
 //!
 //! Only the leader knows when a lease was last renewed, and only the member that served that renewal knows
 //! its client. [`last_renewal`] combines the reports of all members.

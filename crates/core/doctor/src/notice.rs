@@ -3,8 +3,8 @@
 //! The texts must not change: etcd's status response can carry notices only as plain text, and released
 //! Keelson versions already send these texts.
 
-/// In a [`Notice::TwoHistories`], this sentence begins the advice that fits every such conflict. What comes
-/// before it describes the two sides, and what the member can advise by its own evidence.
+/// In a [`Notice::TwoHistories`], this sentence begins the general advice. The text before it describes the
+/// two sides, and gives any advice that is specific to this conflict.
 pub(crate) const CHOOSE_HISTORY: &str = "Choose one history.";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

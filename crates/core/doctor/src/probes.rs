@@ -33,7 +33,7 @@ pub enum Links {
     Reported(LinkReport),
 }
 
-/// What a member has found out by opening a new connection to each other member.
+/// The results of a member's attempts to open a new connection to each other member.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LinkReport {

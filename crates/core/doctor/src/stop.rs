@@ -5,8 +5,8 @@
 //! name or firewall rule, until a restart or a pause of the network ends them. Raft could do with fewer
 //! links, but any member of that quorum may become its leader.
 //!
-//! A member counts only on evidence. The exception is what etcd and older releases can't report, which the
-//! verdict lists as unchecked.
+//! A member counts toward the quorum only if its checks have passed. Checks that etcd and older releases
+//! don't support are skipped, and the verdict lists them as unchecked.
 
 use std::collections::BTreeSet;
 
@@ -26,9 +26,9 @@ pub struct StopVerdict {
     pub obstacles: Vec<Obstacle>,
     /// Problems that do not change the verdict.
     pub warnings: Vec<Obstacle>,
-    /// What the remaining voters can't report, as English sentences.
+    /// The checks that the remaining voters don't support, as English sentences.
     pub unchecked: Vec<String>,
-    /// Whether only a further member can end the refusal, so that waiting is useless.
+    /// Whether the refusal lasts until a member is added, so that waiting is useless.
     pub is_final: bool,
 }
 
@@ -152,8 +152,8 @@ fn alarms(facts: &ClusterFacts) -> Vec<Obstacle> {
     BTreeSet::from_iter(kinds).into_iter().map(obstacle).collect()
 }
 
-/// Finds the members that are not listed alike by all who have caught up. Even the list of the member that is
-/// to stop counts, because nothing shows which list is right, and so what a quorum is.
+/// Finds the members about which the up-to-date member lists disagree. The list of the member that is to stop
+/// counts too, because nothing shows which list is right, and the quorum depends on that.
 fn differing_lists(facts: &ClusterFacts) -> Vec<Obstacle> {
     let lists = facts.members.iter().filter_map(|member| {
         let list = member.probes.current_list.as_ref()?.as_ref().ok()?;
@@ -186,7 +186,7 @@ fn differing_lists(facts: &ClusterFacts) -> Vec<Obstacle> {
     obstacles
 }
 
-/// Says how `list` has the member `id`. Equal entries get equal texts.
+/// Describes the entry of member `id` in `list`. Equal entries get equal texts.
 fn describe_entry(list: &[ListedMember], id: u64) -> String {
     let Some(entry) = list.iter().find(|entry| entry.id == id) else {
         return "does not list it".to_owned();

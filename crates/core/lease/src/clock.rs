@@ -23,7 +23,7 @@ pub(crate) struct Timer {
     pub set_by: SetBy,
 }
 
-/// What has set a deadline.
+/// The event that has set a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SetBy {
     Grant,

@@ -17,7 +17,7 @@ pub struct Lapses {
     pub leases: u64,
     /// The number of keys of all these leases.
     pub keys: u64,
-    /// What all those keys begin with. `None` if there are no keys.
+    /// The common prefix of those keys. `None` if there are no keys.
     pub shared_prefix: Option<Vec<u8>>,
 }
 

@@ -15,10 +15,10 @@ use crate::clock::SetBy;
 use crate::{AttachedKey, Lessor, deadline_ms};
 
 /// A new leader does not know which leases were being renewed. For this long after its election, it assumes
-/// that of every lease with keys, because clients that fail to reach the new leader lose their leases then.
+/// that every lease with keys was, because in that time clients that fail to reach it lose their leases.
 const AFTER_ELECTION_MS: u64 = 5 * 60 * 1000;
 
-/// Renewers without a lease are dropped when their number has doubled, but not below this number.
+/// Unused renewers are dropped when the set has doubled since the last sweep, and has at least this size.
 const SWEEP_FROM: usize = 64;
 
 /// A client that renews leases.
@@ -45,7 +45,7 @@ pub struct Lapse {
     pub id: LeaseId,
     pub ttl_secs: i64,
     pub keys: u64,
-    /// What all its keys begin with. `None` if it has no keys.
+    /// The common prefix of its keys. `None` if it has no keys.
     pub shared_prefix: Option<Vec<u8>>,
     /// The time since the last renewal, or since the election if `was_renewed` is false.
     pub silent_ms: u64,
@@ -144,7 +144,7 @@ impl Lessor {
         let renewed_at_ms = self.renewed_at_ms(id);
         let last = served.filter(|served| renewed_at_ms.is_some_and(|at_ms| at_ms <= served.at_ms));
         let (keys, last_key) = self.keys(id).fold((0, None), |(count, _), key| (count + 1, Some(key)));
-        // The keys are sorted, so all share what the first and the last share.
+        // The keys are sorted, so their common prefix is that of the first and the last.
         let shared = |(first, last): (&AttachedKey, &AttachedKey)| first[..shared_len(first, last)].to_vec();
         Some(Lapse {
             id,
@@ -158,7 +158,7 @@ impl Lessor {
     }
 }
 
-/// The number of bytes with which both names begin.
+/// The length of the common prefix.
 pub(crate) fn shared_len(first: &[u8], second: &[u8]) -> usize {
     first.iter().zip(second).take_while(|(a, b)| a == b).count()
 }

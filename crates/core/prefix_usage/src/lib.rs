@@ -11,8 +11,8 @@
 //! written to. Otherwise the writes before the next census, and those of short-lived keys, would be counted
 //! under its parent.
 //!
-//! If these are too many, the places go in turns to the largest, the most written, and the largest of the
-//! first level. So idle directories can't hide a small one that gets the writes.
+//! If there are too many such prefixes, they are picked in turn from three rankings: the largest, the most
+//! written, and the largest of the first level. So idle directories can't crowd out a small, busy one.
 //!
 //! Each key is counted under the longest selected prefix that it begins with, so the statistics of all
 //! prefixes add up to those of the store. [`Usage`] keeps the statistics of the last hour, and computes rates

@@ -11,8 +11,8 @@ pub const PREFIXES_MAX: usize = 64;
 /// A census leaves this many places free for prefixes that are written to before the next census.
 const FREE_PLACES: usize = 8;
 
-/// Of the free places, this many are only for the first level. A burst of writes to many new directories
-/// would otherwise take all, and leave later writes without any name.
+/// Of the free places, this many are reserved for first-level prefixes. A burst of writes to many new
+/// directories would otherwise take them all, and later writes would be counted under the empty prefix.
 const FIRST_LEVEL_PLACES: usize = 3;
 
 /// Directories up to this depth are reported even if they are small, as far as `PREFIXES_MAX` allows.

@@ -1,9 +1,10 @@
 //! The cure of each incident that more than one place reports: the log, `/health`, the tools and the console.
 //!
-//! People do what a message says. A step is *risky* if it removes or replaces a member, empties or overwrites
-//! data, restores, or changes who is served. Only code that has the evidence for such a step may advise it,
-//! and a trial must provoke that advice and follow it. Any other text names what is harmless, and then the
-//! section of the manual that helps to decide. [`REPLACE_MEMBER`] and [`SETTINGS_DIFFER`] are risky.
+//! Operators follow the advice in messages. A step is *risky* if it removes or replaces a member, empties or
+//! overwrites data, restores, or changes which clients are served. Only code that has the evidence for such a
+//! step may advise it, and a trial must provoke that advice and follow it. Any other text names the harmless
+//! steps, and then the section of the manual that helps to decide. [`REPLACE_MEMBER`] and [`SETTINGS_DIFFER`]
+//! are risky.
 //!
 //! The texts have no addresses, because anyone can read `/health`. They end without a full stop, so that a
 //! link at the end can be copied. The Chinese texts of crate `doctor` translate them.

@@ -102,7 +102,7 @@ impl<'a> IdCheck<'a> {
         let senders = self.replica.lineages.confirmers().senders();
         let received = self.request_reports(timeout).await;
 
-        // Calls take time, in which this member may learn its lineage. So it decides again after them.
+        // This member may learn its lineage during the calls, so it decides again after them.
         let mut decision = self.decide(&senders, &received)?;
         if !decision.urls_to_call.is_empty() {
             for url in &decision.urls_to_call {

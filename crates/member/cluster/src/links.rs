@@ -69,8 +69,8 @@ async fn write_error(replica: &Arc<Replica>) -> Option<String> {
     of_disk.map(str::to_owned).or(of_raft)
 }
 
-/// Examines the disk now, because the periodic checks take seconds to confirm a loss of files, and count a
-/// disk as full only after more writes.
+/// Checks the disk directly, because the periodic checks take seconds to confirm a loss of files, and report
+/// a full disk only after further writes.
 async fn disk_error(replica: Arc<Replica>) -> Option<&'static str> {
     const HANGS: &str = "its disk does not respond";
     let examined = run_blocking(move || {
@@ -130,8 +130,8 @@ async fn probe_url(replica: &Replica, id: MemberId, url: &str) -> Result<(), Str
     check_id(&client, &urls, id).await
 }
 
-/// Requests the member list, because with it every release of etcd sends the cluster ID, which `client`
-/// compares.
+/// Requests the member list, because every etcd release sends the cluster ID in that response, and `client`
+/// checks it.
 async fn check_cluster(
     client: &MemberClient,
     urls: &[String],
@@ -148,7 +148,7 @@ async fn check_cluster(
     Ok(())
 }
 
-/// etcd and early releases do not tell their ID, and pass.
+/// etcd and early Keelson releases do not report their ID, so they pass this check.
 async fn check_id(client: &MemberClient, urls: &[String], expected: MemberId) -> Result<(), String> {
     #[derive(Deserialize)]
     struct Contacts {

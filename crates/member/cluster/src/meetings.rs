@@ -317,7 +317,7 @@ impl Evidence<'_> {
     }
 }
 
-/// Returns the cure for two members with different cluster IDs, if only their identities are known.
+/// Returns the cure for two members with different cluster IDs, based only on their lineage identities.
 pub(crate) fn cure_for_strangers(own: LineageIdentity, other: Option<LineageIdentity>) -> &'static str {
     if are_both_new(own, other) { SETTINGS_DIFFER } else { TWO_HISTORIES }
 }

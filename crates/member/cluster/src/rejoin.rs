@@ -54,7 +54,7 @@ const NO_RESPONSE: &str = "this member has no data, and the members of its clust
     directory away";
 const NOT_LISTED: &str = "this member has no data, and waits to be added to the cluster, which has removed \
     it; run `etcdctl member add` for it";
-/// The reasons while a missing quorum is normal: during an election, and until connections count as stable.
+/// Reasons for a short, normal wait for a quorum: during an election, and until connections count as stable.
 const AWAITS_QUORUM: &str = "this member has lost its data, and waits until the other voters have a leader";
 const AWAITS_CONNECTIONS: &str = "this member has caught up, and waits until the voters are connected to it";
 const ANOTHER_WAITS: &str = "this member has no data, and neither has another one. Check --data-dir and the \

@@ -73,10 +73,11 @@ fn replay_members(mut members: Membership, entries: &[Entry], tables: &Tables) -
     members
 }
 
-/// Returns the learners that etcd has taken for voters since an update of their peer URLs, as releases before
-/// 3.5.31 and 3.6.12 do. It has refused their promotions, which are nevertheless in the log.
+/// Returns the learners that etcd has wrongly listed as voters since an update of their peer URLs, as
+/// releases before 3.5.31 and 3.6.12 do. etcd refused to promote them, but those entries are still in the
+/// log.
 ///
-/// The log does not show which release applied it, but the group that etcd `saved` in its database does.
+/// The log does not show whether an affected release applied it. The group `saved` in the database does.
 fn stuck_learners(
     before: &ConfState,
     in_snapshot: &Membership,

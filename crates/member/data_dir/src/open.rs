@@ -191,8 +191,8 @@ impl Storage {
         let Survey { facts, log, mut store } = survey;
         let mut log = log.ok_or_else(|| StorageError::LogVanished(dir.wal()))?;
 
-        // To save memory, the survey has dropped the data of older entries. Those that are still to be
-        // applied need it back, as do those from which an import takes the members' names.
+        // To save memory, the survey has dropped the data of older entries. Reload it for unapplied entries
+        // and, before an import, for those that publish the members' names.
         let state = if plan == StartPlan::ImportDatabase { &facts.database } else { &facts.store };
         let applied = state.as_ref().map_or(0, |state| state.index);
         if plan == StartPlan::ImportDatabase && log.wal.dropped > 0 {

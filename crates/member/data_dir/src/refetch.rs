@@ -152,7 +152,8 @@ impl Refetch {
 
         // The disk that damaged the store may also have lost the end of the log.
         let has_last_applied_entry = older.has(reached.applied_index, reached.term);
-        // A snapshot from the leader replaces entries, and the keys of a restored backup are in none.
+        // Each later snapshot must result from entries in the log. That is not so if a snapshot from the
+        // leader has replaced entries, or if the keys came from a restored backup.
         let mut later_snapshots = log.recorded.iter().filter(|it| it.index > from);
         let explains_snapshots = later_snapshots.all(|it| older.has(it.index, it.term) && !is_of_restore(it));
         if !has_last_applied_entry || !explains_snapshots {
@@ -218,7 +219,7 @@ impl Refetch {
     }
 }
 
-/// The log from an earlier snapshot on than the one with which a start would begin.
+/// The log, read from an older snapshot than a normal start would use.
 struct OlderLog {
     start: walpb::Snapshot,
     wal: UnopenedWal,
@@ -248,8 +249,8 @@ impl OlderLog {
     }
 }
 
-/// Does the second of the two renames with which [`Refetch::rebuild`] ends, after a crash between them has
-/// left no store. Returns false if there is no new store that reaches entry `end`.
+/// Completes a [`Refetch::rebuild`] that crashed between its two final renames, and so left no store. Returns
+/// false if there is no new store that reaches entry `end`.
 fn finish_interrupted_rebuild(disk: &dyn Disk, dir: &DataDir, end: Index) -> Result<bool, StorageError> {
     let commit = Store::last_commit(disk, &dir.fetched_store()).ok().flatten();
     let is_complete = commit.is_some_and(|it| it.applied_index >= end);

@@ -252,8 +252,8 @@ fn has_other_log(disk: &Arc<dyn Disk>, dir: &DataDir, index: u64) -> bool {
     dir.wal_dir.is_some() && ReadLog::of(disk, &hidden).is_ok_and(is_restored)
 }
 
-/// `etcdctl snapshot restore` of 3.4 resets the database's index to that of the new log, but leaves the term
-/// of a backup from a later release, which it does not know. So that term says nothing about the log.
+/// `etcdctl snapshot restore` of 3.4 resets the database's index to that of the new log. But it does not know
+/// the term row of later releases, and leaves it unchanged. So that term says nothing about the log.
 fn ignore_term_of_backup(log: &Log, database: &mut StoredState) {
     if log.is_restored && log.terms.first() == Some(&BOOTSTRAP_TERM) && database.index == log.start {
         database.term = None;

@@ -100,8 +100,8 @@ impl Auth {
         Ok(auth::hash_in_request(&hash))
     }
 
-    /// Checks a hash that the caller has made. etcd also stores one that no password matches, which locks the
-    /// user out.
+    /// Validates a hash that the caller supplies. etcd also accepts a malformed one, which locks the user
+    /// out.
     fn check_hash(&self, hash: String) -> Result<String, Status> {
         if self.password_length_min > 0 {
             return Err(Status::invalid_argument(

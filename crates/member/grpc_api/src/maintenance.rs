@@ -39,8 +39,8 @@ const SNAPSHOT_QUEUE: usize = 8;
 /// The gRPC metadata key under which a `Status` response carries each of the member's [`notices`]. Crate
 /// `client` reads it.
 const NOTICE_KEY: &str = "keelson-notice";
-/// The gRPC metadata key by which a `Status` response tells that the member reports its links. `etcdctl` then
-/// does not take it for an older release if the report is out of reach. Only a request with this key gets it.
+/// The gRPC metadata key that tells `etcdctl` that this member serves a link report, so that an unreachable
+/// report is not mistaken for an older release. A `Status` response has the key only if its request does.
 const LINKS_KEY: &str = "keelson-links";
 
 pub(crate) struct Maintenance {

@@ -111,9 +111,9 @@ pub async fn publish(replica: Arc<Replica>) {
     );
 }
 
-/// Publishes what this member's own list already has. The lists of others may lack it, because Keelson up to
-/// 0.7.0 imported them from the outdated rows of etcd 3.5. The start does not wait for that, so that a
-/// cluster which cannot write still serves reads.
+/// Publishes this member again, although its own member list is up to date. Other members may lack its name
+/// and client URLs, because Keelson up to 0.7.0 imported the outdated rows of etcd 3.5. The start does not
+/// wait for this, so that a cluster which cannot write still serves reads.
 async fn publish_for_others(replica: Arc<Replica>) {
     if let Err(error) = propose_publication(&replica, None).await {
         tracing::debug!(%error, "failed to publish local member again");

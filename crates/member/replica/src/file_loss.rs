@@ -20,7 +20,7 @@ pub struct FileLoss {
 }
 
 impl FileLoss {
-    /// Lets others check the files between the periodic checks.
+    /// Shares `presence`, so that link probes can check the files between the periodic checks.
     pub fn share_presence(&self, presence: &Arc<Mutex<Presence>>) {
         *self.presence.write() = Arc::downgrade(presence);
     }

@@ -46,7 +46,8 @@ impl ThreadCounts {
             Some(name) if self.unlisted.len() < PREFIXES_MAX => {
                 self.unlisted.entry(name.to_vec()).or_default()
             }
-            // There are too many new directories. Their first level still says more than the empty prefix.
+            // There are too many new directories. Count this one under its first level, which is more useful
+            // than the empty prefix.
             Some(name) if number == 0 && self.unlisted.len() < 2 * PREFIXES_MAX => {
                 self.unlisted.entry(top_levels(name, 1).to_vec()).or_default()
             }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Password;
 
-/// The beginning of the names of the variables that have the users' passwords.
+/// The prefix of the environment variables that hold the users' passwords.
 pub const PASSWORD_VARIABLE_PREFIX: &str = "KEELSON_PASSWORD_";
 
 const EXAMPLE: &str = "write NAME=PREFIX, separated by commas, as in patroni=/service/,shop=/shop/";
@@ -13,7 +13,7 @@ const EXAMPLE: &str = "write NAME=PREFIX, separated by commas, as in patroni=/se
 #[derive(Clone, Debug)]
 pub struct InitialUser {
     pub name: String,
-    /// The role may read and write the keys that begin with these. None is empty.
+    /// The key prefixes that the role may read and write. No prefix is empty.
     pub prefixes: BTreeSet<String>,
     /// `None` if no valid password is set, which only a member that does not bootstrap accepts.
     pub password: Option<Password>,
@@ -33,8 +33,8 @@ impl InitialUser {
 pub struct UserPrefixes(BTreeMap<String, BTreeSet<String>>);
 
 impl UserPrefixes {
-    /// Parses `NAME=PREFIX,…`. A repeated name gets all its prefixes. An error repeats no part of the text,
-    /// because somebody may have written a password into it.
+    /// Parses `NAME=PREFIX,…`. A repeated name gets all its prefixes. Errors quote no part of the text,
+    /// because it may contain a password by mistake.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut users = Self::default();
         for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
@@ -72,7 +72,7 @@ fn check_name(name: &str) -> Result<(), String> {
     }
 }
 
-/// Refuses what is more likely a slip than a part of keys, because a restart cannot correct a wrong prefix.
+/// Refuses characters that are probably typing mistakes, because a restart cannot correct a wrong prefix.
 fn check_prefix(prefix: &str) -> Result<(), String> {
     let is_plain = |c: char| c.is_alphanumeric() || c.is_ascii_graphic() && !"=*\"'`".contains(c);
     if prefix.is_empty() {

@@ -1,14 +1,14 @@
-//! Corrects the members of an imported database, so that they are those that its etcd listed.
+//! Corrects the member tables of an imported database to match the member list that etcd served.
 //!
-//! etcd up to 3.5 lists what its raft snapshot and its log say. The buckets are only a copy, and often wrong:
+//! etcd up to 3.5 builds that list from its raft snapshot and log. The buckets are a copy, and often wrong:
 //!
 //! * 3.5.1 to 3.5.19 never change an existing row, so it lacks the published name and client URLs, a new peer
 //!   URL, and a promotion. Later releases leave such a row until its member changes again.
 //! * A restore by 3.4 leaves the members and the removed members of the former cluster, and adds no new ones.
 //! * `--force-new-cluster` before 3.5.25 may leave members that it has removed.
 //!
-//! From 3.6 on, etcd lists the buckets. Only the raft group knows better who is a learner: before 3.6.12, an
-//! update of a learner's peer URLs makes its row that of a voter.
+//! From 3.6 on, etcd builds the list from the buckets. The learner flag must still come from the raft group:
+//! before 3.6.12, an update of a learner's peer URLs clears that flag in its row.
 
 use bytes::Bytes;
 use mvcc::Table;
@@ -45,7 +45,7 @@ pub(crate) fn correct(
         };
 
         let is_learner = group.learners.contains(&id.0);
-        // Only a row can have this flag of Keelson.
+        // This flag is a Keelson extension, which only the row stores.
         let promote_when_ready = is_learner && stored.as_ref().is_some_and(|it| it.promote_when_ready);
         let member = Member { is_learner, promote_when_ready, ..listed.clone() };
         if stored.as_ref() != Some(&member) {

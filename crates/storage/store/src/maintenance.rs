@@ -24,8 +24,8 @@ const VERIFY_PAUSE: Duration = Duration::from_millis(5);
 pub struct Intervals {
     /// Time between two searches for segments to rewrite.
     pub rewriting: Duration,
-    /// Used instead of `rewriting` while space has to be freed soon: that of removed files which still have
-    /// readers, or that of dead records in a store which may grow to its quota.
+    /// Used instead of `rewriting` while removed files still have readers, or the store is above half of its
+    /// quota. In both cases, space has to be freed soon.
     pub soon: Duration,
     /// Time between two verifications of all segments.
     pub verification: Duration,

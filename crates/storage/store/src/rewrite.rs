@@ -357,7 +357,8 @@ impl Writer {
         })))
     }
 
-    /// Brings dead records that no job can reach into reach, if they take much space. Returns whether it did.
+    /// Seals the open segment or discards the index checkpoint, if that lets a job free many dead bytes.
+    /// Returns whether it did either.
     fn release_dead_records(&mut self, store: &Store) -> Result<bool, SyncError> {
         if self.open_extent(store).dead() * NEGLIGIBLE_DEAD_PART > store.segment_target() {
             self.seal(store)?;
@@ -571,8 +572,8 @@ enum Begun {
     Job(Box<Job>),
     /// Segments were sampled for compression, but compressing them would save too little.
     Incompressible,
-    /// Dead records were brought into reach of the next job: those of the open segment, or tombstones that
-    /// were kept for the index checkpoint.
+    /// The open segment was sealed or the index checkpoint was discarded, so that the next job can free more
+    /// dead records.
     Released,
     Nothing,
 }

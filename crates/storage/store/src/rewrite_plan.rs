@@ -31,8 +31,8 @@ pub(crate) enum RewritePolicy {
     Thorough { created_before: u64 },
 }
 
-/// Up to `1 / NEGLIGIBLE_DEAD_PART` of a segment is not worth freeing for its space. This limits the bytes
-/// that are copied to 19 for each freed one.
+/// A segment with at most `1 / NEGLIGIBLE_DEAD_PART` of dead bytes is not rewritten just to free space. So at
+/// most 19 bytes are copied for each freed one.
 pub(crate) const NEGLIGIBLE_DEAD_PART: u64 = 20;
 
 /// Dead records may take `1 / DEAD_ROOM_PART` of the room that live records leave below the quota. A store

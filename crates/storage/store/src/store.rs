@@ -182,7 +182,7 @@ impl Store {
         u64::from(SEGMENT_HEADER) + self.live.load(Ordering::Relaxed)
     }
 
-    /// The size to which rewriting can bring the store at least. It leaves a few dead bytes in each segment,
+    /// An upper estimate of the store's size after rewriting, which leaves a few dead bytes in each segment,
     /// and those that are held for the archive.
     pub fn size_after_rewriting(&self) -> u64 {
         let in_use = self.size_in_use();

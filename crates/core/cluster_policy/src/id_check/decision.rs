@@ -31,7 +31,8 @@ pub struct Facts<'a> {
     pub without_data: BTreeSet<String>,
 }
 
-/// What a member whose ID is not refused does. The calls come first, then the other fields in order.
+/// The actions of a member whose ID is not refused. It first calls `urls_to_call`, and then applies the other
+/// fields in order.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Decision<'a> {
     /// See [`Confirmers::make_all_final`](super::Confirmers::make_all_final).
@@ -79,8 +80,9 @@ pub fn decide<'a>(facts: &Facts<'a>) -> Result<Decision<'a>, IdRefusal> {
     let of_other_clusters = reports.iter().filter(|report| report.cluster_id != member.cluster_id);
     let urls_to_call = of_other_clusters.map(|report| report.url.as_str()).collect();
 
-    // A member of another lineage can refuse this ID, but can't confirm it. Neither can a member that still
-    // replays its log, and may not have reached this ID's past yet. For a move, the past does not matter.
+    // A member of another lineage can refuse this ID, but can't confirm it. Neither can a member that is
+    // still replaying its log, because it may not have reached this ID's earlier entries. After a change of
+    // peer URLs, those entries do not matter.
     reports.retain(|report| !report.lineage.is_some_and(|other| other.differs_from(facts.identity)));
     if member.data != LocalData::UrlsChanged {
         reports.retain(|report| report.has_replayed != Some(false));

@@ -163,7 +163,7 @@ impl Case {
         self.data == LocalData::UrlsChanged
     }
 
-    /// No earlier process has used this log, so whatever the ID has done before is lost.
+    /// No earlier process has used this log, so any earlier votes of this ID are lost.
     fn is_fresh(&self) -> bool {
         !self.has_moved() && self.progress == Participation::None
     }
@@ -184,7 +184,7 @@ impl Case {
         self.peer_replays && self.peer.descent != Descent::Etcd
     }
 
-    /// The peer is of this cluster, has nothing to say against the ID, and would know.
+    /// The peer belongs to this cluster, does not report a replay in progress, and lists the ID as unused.
     fn peer_is_good(&self) -> bool {
         self.peer.has_same_cluster_id
             && self.peer.listing == Listing::InFlags(OWN_ID)

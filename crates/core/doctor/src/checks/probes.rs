@@ -1,5 +1,5 @@
-//! Checks of the members' [probes](crate::Probes). They find what makes `member ok-to-stop` refuse, unless
-//! another check has a more precise finding for it.
+//! Checks of the members' [probes](crate::Probes). They report the obstacles of `member ok-to-stop`, unless
+//! another check has a more precise finding.
 
 use std::collections::BTreeMap;
 

@@ -110,7 +110,7 @@ pub struct Write<'a> {
 }
 
 impl Write<'_> {
-    /// Waits for the `result` of the write, and meanwhile ends its turn when that has lasted too long.
+    /// Waits for the `result` of the write. Its turn is released after `TURN_MAX` at the latest.
     pub async fn finish<F: Future>(mut self, mut result: Pin<&mut F>) -> F::Output {
         if let Some(turn) = self.turn.take() {
             // Boxed, because few writes have a turn, and the timer is large.

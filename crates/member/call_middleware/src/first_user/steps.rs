@@ -1,8 +1,8 @@
 //! Decides which log entry the creation of the initial users needs next.
 //!
-//! Nothing records the progress but the users and roles themselves. A member may see them long after the
-//! others have finished, and must not undo what an operator has changed since. So it continues only from a
-//! state that the steps alone lead to.
+//! The users and roles themselves are the only record of progress. A member may run this long after the
+//! others have finished, and must not undo an operator's later changes. So it continues only from a state
+//! that the steps alone can produce.
 
 use auth::Auth;
 use proto::authpb::{Permission, permission};
@@ -23,7 +23,7 @@ pub(super) enum Step<'a> {
 pub(super) enum Progress<'a> {
     Next(Step<'a>),
     Complete,
-    /// Somebody has changed users or roles in another way.
+    /// Users or roles were changed outside these steps.
     Diverged,
 }
 
@@ -34,8 +34,8 @@ pub(super) fn progress<'a>(users: &'a [InitialUser], auth: &Auth) -> Progress<'a
     };
     let (done, remaining) = steps.split_at(next);
 
-    // Each step increases the auth revision once, however many members propose it. Only a permission counts
-    // each time, which is why those come last.
+    // Each step increases the auth revision once, however many members propose it. The exception is a
+    // permission grant, which increases it with every proposal. So those grants come last.
     let is_countable = !matches!(done.last(), Some(Step::GrantPrefix { .. }));
     let expected_revision = Auth::default().revision() + AUTH_CHANGES + done.len() as u64;
     let has_other_changes = is_countable && auth.revision() != expected_revision;

@@ -1,4 +1,4 @@
-//! Serves a page of leases, with what all members know about their renewals.
+//! Serves a page of leases, with the renewal data of all members.
 
 use connections::response::HttpResponse;
 use console_page::{LEASES_MAX, LeasePage, LeaseRow, Query};
@@ -38,7 +38,7 @@ fn row(replica: &Replica, lease: &Lease, reports: &[LeaseReport]) -> LeaseRow {
     row
 }
 
-/// Returns the reports of all members, and the names of those that have withheld their clients.
+/// Returns the reports of all members, and the names of the members that did not report their clients.
 async fn all_reports(replica: &Replica, ids: &[i64]) -> (Vec<LeaseReport>, Vec<String>) {
     if ids.is_empty() {
         return (Vec::new(), Vec::new());
