@@ -9,8 +9,8 @@
 //! * The member is a learner, or the endpoint is a web server that refuses the call: every call is repeated
 //!   if there is another endpoint.
 //! * The member refuses the call because it knows no leader: every call is repeated. A call that needs a
-//!   leader asks for this refusal even if the client does not require one. It then waits for a leader only
-//!   when no connection has one.
+//!   leader sends `hasleader` even if the client does not require one. It waits for a leader only after it
+//!   has found no member with one.
 //! * The token is no longer valid: the call is repeated with a new one.
 //!
 //! Attempts are made in rounds, with a wait after each round. A round has as many attempts as a majority of
@@ -85,8 +85,8 @@ fn needs_leader(path: &str, request: &dyn Any) -> bool {
     ["/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/etcdserverpb.Auth/"].iter().any(|it| path.starts_with(it))
 }
 
-/// How many more members without a leader a call may meet than there are endpoints. A gateway is one endpoint
-/// for several members.
+/// A call is redirected after `no leader` at most once per endpoint, plus this many times, because a gateway
+/// is one endpoint for several members.
 const EXTRA_DETOURS: usize = 2;
 /// How long a call waits for a new connection when all others lack a leader.
 const DETOUR_WAIT: Duration = Duration::from_millis(250);
@@ -225,7 +225,8 @@ impl Client {
         Ok(())
     }
 
-    /// Sends a call until a member takes it. Refusals that the caller has not asked for don't count.
+    /// Makes one attempt of a call. If the channel has added `hasleader` by itself, a `no leader` error
+    /// redirects the call to another connection within the same attempt.
     pub(crate) async fn attempt(
         &self,
         call: &Call,
@@ -252,7 +253,7 @@ impl Client {
             }
 
             detours_left -= 1;
-            // Without a new connection, the call goes to the last resort, and waits there.
+            // If this times out, the call uses a last-resort connection, and waits there for a leader.
             let _ = timeout(DETOUR_WAIT, self.core.channel.wait_for_connection_in_use()).await;
         }
     }

@@ -166,7 +166,8 @@ calls! {
 /// The gRPC metadata key under which a `Status` response carries notices: informational messages for
 /// operators.
 const NOTICE_KEY: &str = "keelson-notice";
-/// The gRPC metadata key by which `Status` asks whether the member reports its links, and is told so.
+/// The gRPC metadata key with which a `Status` request asks whether the member reports its links. A member
+/// that does so sets the same key in its response.
 const LINKS_KEY: &str = "keelson-links";
 
 impl Client {

@@ -42,7 +42,8 @@ struct Shared {
     next_index: AtomicUsize,
 }
 
-/// An extension of a request, which makes the channel add [`HAS_LEADER`] unless it has only a last resort.
+/// An extension of a request, which makes the channel add [`HAS_LEADER`], except on a connection with
+/// [`Standing::LastResort`].
 #[derive(Clone, Copy)]
 pub(crate) struct PrefersLeader;
 

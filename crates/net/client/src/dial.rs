@@ -66,8 +66,8 @@ const CONNECTION_WINDOW: u32 = 8 << 20;
 /// with a short timeout, no attempt would ever succeed over a slow link. gRPC has the same minimum.
 const ATTEMPT_MIN: Duration = Duration::from_secs(20);
 
-/// The number of further connections that are opened while a handshake is silent. A gateway leads each to its
-/// next member.
+/// The number of extra connections that are opened while a handshake gets no response. A gateway forwards
+/// each one to its next member.
 const SPARE_HANDSHAKES: usize = 4;
 
 /// The timeout of a diagnostic connection, which is opened only to find out why the first connection failed.

@@ -132,11 +132,11 @@ pub struct Followed {
     watched: Option<Watched>,
     /// Events that have arrived and are not processed yet.
     unread: VecDeque<(ResponseHeader, Event)>,
-    /// The latest revision that the cluster has shown.
+    /// The highest revision in the responses since the leader was last looked up.
     seen: i64,
     /// Whether the first lookup has succeeded. From then on, the client's timeout does not end the wait.
     has_begun: bool,
-    /// Whether the watcher has resumed on a new stream, and that has not been checked yet.
+    /// Whether the watcher has resumed on a new stream, and the check for a restore is still pending.
     has_resumed: bool,
     /// The leader's key as it was last returned. Looking the leader up again may find the same.
     reported: Option<KeyValue>,

@@ -325,7 +325,7 @@ impl Error {
             // Members that run etcd return these also for writes that they carry out.
             (Some(ContextCanceled | ContextDeadlineExceeded | NoSpace), _) => true,
             (Some(kind), _) => ErrorKind::UNKNOWN_OUTCOME.contains(&kind),
-            // The client has refused the response.
+            // The write has succeeded if the client rejected its response as too large.
             (None, Code::OutOfRange) => self.is_message_too_large(),
             (None, code) => matches!(
                 code,

@@ -14,8 +14,8 @@ use tokio::time::sleep;
 /// member.
 pub(crate) const SILENCE: Duration = Duration::from_secs(1);
 
-/// Returns the result of `first`, or of a spare attempt that succeeds sooner. One more of these begins after
-/// each [`SILENCE`].
+/// Returns the result of `first`, or of a spare attempt that succeeds sooner. The spare attempts start one by
+/// one, at intervals of [`SILENCE`].
 pub(crate) async fn hedged<T, E>(
     first: BoxFuture<'_, Result<T, E>>,
     spares: Vec<BoxFuture<'_, Result<T, E>>>,

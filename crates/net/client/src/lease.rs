@@ -201,7 +201,7 @@ struct Keeper {
     due: VecDeque<i64>,
     /// Leases whose renewal was refused, and that wait for their turn to be tried again.
     refused: VecDeque<i64>,
-    /// When the first of `refused` has its turn.
+    /// When the first lease in `refused` is retried.
     next_turn: Instant,
     /// Futures that each yield the ID of a lease when one of its `KeepAlive` handles is dropped.
     dropped: FuturesUnordered<BoxFuture<'static, i64>>,
@@ -449,7 +449,7 @@ impl Keeper {
         }
     }
 
-    /// Lets a refused lease wait for its next turn. The other leases go on at once.
+    /// Queues a refused lease for a later retry. The other leases are renewed without a pause.
     fn set_aside(&mut self, id: i64, error: &Error) {
         self.reopen.wait = Duration::ZERO;
         let Some(lease) = self.leases.get_mut(&id) else {

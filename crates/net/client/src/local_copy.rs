@@ -1,10 +1,10 @@
 //! Keeps the keys with a prefix in memory: lists them, watches from the next revision, and lists them again
 //! if the changes that it has missed are compacted.
 //!
-//! Behind any lost connection, the cluster may have been restored or started empty. Its revisions then mean
-//! other changes, and no response says so: even the cluster's ID may be the same. So the watch never resumes
-//! by itself. A small copy is listed again, which is always right. A large one only has to pass a spot check,
-//! or the restart of a member would make all its clients fetch everything.
+//! While a connection is down, the cluster may be restored or started empty. The same revisions then stand
+//! for other changes, and no response shows that: even the cluster's ID may be the same. So the watch never
+//! resumes automatically. A small copy is listed again, which is always correct. A large one only has to pass
+//! a spot check, because the restart of a member would otherwise make all its clients fetch everything.
 //!
 //! Unread changes are merged by key instead of being queued. So a program that reads them slowly, or never,
 //! does not hold up the copy, and costs at most one earlier version of it.
@@ -75,7 +75,8 @@ pub struct KeyChange {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct OutOfTouch {
-    /// When the copy noticed it. A member that hangs is noticed only by pings, some 30 seconds later.
+    /// When the interruption was detected. A member that hangs is detected only by pings, some 30 seconds
+    /// later.
     pub since: Instant,
     /// Why the latest attempt has failed.
     pub error: Error,
@@ -283,7 +284,7 @@ impl Updater {
                 self.must_list = false;
             }
 
-            // Check after the watcher exists. A later change of the cluster then ends the watcher.
+            // Create the watcher before the check, so that a restore after the check ends the watcher.
             let watcher = self.watch().await?;
             if self.passes_spot_check().await? {
                 return Ok(watcher);
@@ -311,7 +312,8 @@ impl Updater {
         self.client.watch_at_member_with_leader(request, AfterLoss::End).await
     }
 
-    /// Whether the cluster has the copy's revision, and had as many keys and the same latest key then.
+    /// Whether the cluster has reached the copy's revision, and has the same key count and the same latest
+    /// key at that revision.
     async fn passes_spot_check(&self) -> Result<bool, Error> {
         let Sample { revision, count, latest } = self.state.read().sample();
         let (key, range_end) = prefix_range(&self.prefix);

@@ -24,7 +24,8 @@ use crate::error::Failure;
 use crate::hedge::hedged;
 use crate::{Client, Error};
 
-/// The number of further logins while a renewal is silent. It is small, because each one is costly.
+/// The number of extra logins that are sent while a token renewal gets no response. It is small, because each
+/// one is costly.
 const SPARE_LOGINS: usize = 2;
 
 const PATH: &str = "/etcdserverpb.Auth/Authenticate";
@@ -35,7 +36,8 @@ impl Client {
     /// Authenticates again to get a new token, unless another task has renewed the token since
     /// `token_generation` was read.
     pub(crate) async fn renew_token(&self, token_generation: u64) -> Result<(), Error> {
-        // The first login follows a handshake, so its member is slow rather than hung.
+        // The first login directly follows a successful handshake, so a delay means that the member is slow,
+        // not hung.
         let spares = if token_generation == 0 { 0 } else { SPARE_LOGINS };
         let sign_in = async |request: AuthenticateRequest| {
             let call = Call::new(PATH, &request, Retry::Always);

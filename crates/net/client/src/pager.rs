@@ -1,8 +1,8 @@
 //! Splits a range request into pages of one revision. The caller sends the requests.
 //!
 //! For each page, a server counts all keys up to the end of the requested range. Asking for the rest of a
-//! large range each time would take quadratic time. So a request then ends where the keys end that share
-//! their first bytes with its first key. The number of those bytes adapts to the keys that are found.
+//! large range each time would take quadratic time. So in a large range, a request covers only the keys that
+//! share a prefix with its first key. The length of that prefix adapts to the keys that are found.
 
 use bytes::Bytes;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
@@ -13,7 +13,7 @@ use crate::keys::prefix_end;
 
 /// The number of keys in the first page, when their size is not known yet.
 const FIRST_PAGE_KEYS: usize = 32;
-/// Later values may be larger than those seen so far. These two limits bound the harm of that.
+/// These two limits bound the size of a page whose values are larger than those seen so far.
 const PAGE_KEYS_MAX: usize = 4096;
 const PAGE_GROWTH_MAX: usize = 4;
 /// If the server has counted more keys than this for a page, the next request covers fewer keys.
@@ -67,7 +67,8 @@ impl Pager {
         can_shrink
     }
 
-    /// Moves past `page`, the response to the last request. `bytes` were read for its keys.
+    /// Moves past `page`, the response to the last request. `bytes` is the amount of data that was read for
+    /// its keys, and determines the size of the next page.
     pub fn advance(&mut self, page: &RangeResponse, bytes: usize) {
         // The headers of later pages have the store's current revision, not that of the read.
         if self.rest.revision == 0 {

@@ -72,7 +72,8 @@ impl Session {
         let sent = Instant::now();
         let grant = client.lease_grant(LeaseGrantRequest { ttl: ttl_secs, id: 0 }).await?;
 
-        // The TTL may have begun when the call did. After a slow call, too little of it is certain.
+        // The TTL may have started as soon as the request was sent. After a slow call, too little of it is
+        // guaranteed to remain, so the session waits for a renewal instead.
         let ttl = Duration::from_secs(grant.ttl.unsigned_abs());
         let expires_at = sent.checked_add(ttl).filter(|_| sent.elapsed() < ttl / 3);
         let granted = expires_at.map(|expires_at| Granted { ttl, expires_at });
@@ -138,7 +139,7 @@ impl Session {
         self.client.lease_revoke(revoke).await.map(drop)
     }
 
-    /// Keeps the lease alive for as long as a guard has the result.
+    /// Returns a handle with which a guard keeps the lease alive.
     pub(crate) fn renewals(&self) -> Arc<Renewals> {
         self.renewals.clone()
     }

@@ -3,8 +3,8 @@
 //! A connection is taken out of use when it is silent, or when its member has no leader. The endpoint is
 //! then connected again, because a gateway may lead to another member this time.
 //!
-//! A connection without a leader remains as the last resort until its successor is there, because some calls
-//! need no leader, and others may wait for one.
+//! A connection to a member without a leader remains as a last resort until its replacement is open, because
+//! some calls need no leader, and others may wait for one.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -177,8 +177,8 @@ async fn offer(
     }
 }
 
-/// Waits until the connection is demoted, and opens another. `attempts` counts those in quick succession, so
-/// that a cluster without a leader is not flooded with connections.
+/// Waits until the connection is demoted, and opens another. `attempts` counts recent reconnections for the
+/// backoff, so that a cluster without a leader is not flooded with connections.
 async fn successor(
     endpoint: &Endpoint,
     state: &watch::Sender<State>,

@@ -28,7 +28,7 @@ type Item = Result<(WatchResponse, Charge), Error>;
 #[derive(Debug, Default)]
 pub(crate) struct Backlog(Arc<AtomicUsize>);
 
-/// Counts in a backlog until it is dropped.
+/// The size of one queued response. It is subtracted from the backlog when this value is dropped.
 #[derive(Debug)]
 struct Charge {
     bytes: usize,
@@ -98,7 +98,7 @@ impl Sender {
         }
     }
 
-    /// Returns `id` once half of the queue's own room is free. Nothing may be offered until then.
+    /// Returns `id` once at most half of [`OWN_RESPONSES`] are unread. Nothing may be offered until then.
     pub(crate) fn drained(&self, id: u64) -> BoxFuture<'static, u64> {
         let items = self.items.clone();
         Box::pin(async move {

@@ -48,8 +48,8 @@ const PAUSE: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The number of renewed tokens in a row after which the client stops retrying.
 const RENEWALS_MAX: u32 = 3;
-/// The number of consecutive streams without a leader that a watcher outlasts if it looks for a member with
-/// one, but its caller requires one. They take about as long as the attempts of a call.
+/// How many consecutive streams may fail with `no leader` before [`Client::watch_with_quorum`] gives up, if
+/// the client requires a leader. These retries take about as long as those of a call.
 const LEADERLESS_MAX: u32 = 8;
 /// The maximum number of consecutive retries after `HistoryUnreadable`, which means that the member's stored
 /// history is damaged. The retries take about six seconds, during which the member may be repaired or the
@@ -195,7 +195,7 @@ pub(crate) struct WatcherState {
     request: WatchCreateRequest,
     events: unread::Sender,
     after_loss: AfterLoss,
-    /// The watcher ends with `no leader` once this many streams have failed before.
+    /// A `no leader` error ends the watcher if at least this many consecutive streams have already failed.
     leaderless_max: u32,
     /// Reports the creation to the caller of [`Client::watch`].
     ready: Option<oneshot::Sender<Event>>,
@@ -259,7 +259,7 @@ struct Hub {
     drained: FuturesUnordered<BoxFuture<'static, u64>>,
     /// The number of consecutive streams that have failed.
     failures: u32,
-    /// How many of those a new token should have cured.
+    /// How many of those failures have led to a token renewal.
     renewals: u32,
     /// The number of streams that have ended with `HistoryUnreadable`, and the time of the last one.
     /// `failures` can't count them, because such a stream creates its watchers successfully, which resets
@@ -531,7 +531,8 @@ impl Hub {
             entry.must_tell = entry.after_loss == AfterLoss::ResumeAndTell;
         }
         if self.may_renew(&error) {
-            // The token is no concern of the watchers. Those that are not created yet lose nothing.
+            // Hide the token error from the watchers. Those that are not created yet have missed no events,
+            // so they need not end.
             self.end_if(&stream_ended(), |entry| entry.after_loss == AfterLoss::End && entry.ready.is_none());
         } else {
             self.end_if(&error, |entry| entry.after_loss == AfterLoss::End);

@@ -81,8 +81,8 @@ impl Secrets {
         Ok(Some(secrets))
     }
 
-    /// Like [`Self::load`], for a tool beside a member: without `file`, it reads the one that the member's
-    /// variable names.
+    /// Like [`Self::load`], for a tool that runs in a member's environment: `file` defaults to
+    /// `ETCD_TLS_SECRET_FILE`.
     pub fn load_for_tool(file: Option<PathBuf>) -> Result<Option<Self>, SecretError> {
         let of_member = env::var_os("ETCD_TLS_SECRET_FILE").filter(|path| !path.is_empty());
         Secrets::load(file.or(of_member.map(PathBuf::from)).as_deref())
@@ -146,8 +146,8 @@ fn check(secret: &str) -> Result<(), SecretFault> {
     }
 }
 
-/// Describes what makes `secret` look like a slip. Such a text is still used as it is, because a running
-/// cluster may have it.
+/// Returns why `secret` looks like a mistake, if it does. Such a secret is still used unchanged, because a
+/// running cluster may depend on it.
 fn oddity(secret: &str) -> Option<&'static str> {
     // Base64 may begin with a slash too, but nearly always has a plus or padding.
     let is_path = secret.starts_with(['/', '.', '~'])

@@ -1,4 +1,4 @@
-//! Tells whether etcd could read a file that module `pem` has read, so that a return to etcd is no surprise.
+//! Warns about files that module `pem` accepts but etcd does not, because they would break a return to etcd.
 
 use std::path::Path;
 

@@ -11,8 +11,8 @@ use types::print;
 /// The interval between progress lines if standard error is not a terminal.
 pub const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A shorter job draws no bar. Its output then stays clean even if the terminal is piped on, as with
-/// `kubectl exec -it`.
+/// The delay before a bar appears. The output of a shorter job thus stays clean even if the terminal's output
+/// is piped to another program, as with `kubectl exec -it`.
 pub const BAR_DELAY: Duration = Duration::from_secs(1);
 
 /// The bar that was drawn last.

@@ -16,7 +16,7 @@ pub struct LeasePage {
     count: usize,
     /// The parameter `after` for the next page. It is a text, because JavaScript rounds large numbers.
     next: Option<String>,
-    /// The names of the members that did not say which clients renew through them.
+    /// The names of the members that have not reported which clients renew leases through them.
     silent_members: Vec<String>,
 }
 

@@ -102,7 +102,7 @@ async function requestAs({ authorization }, path, query, options = {}) {
 /** Asks whether to change something. The question has to be answered first. `action` is the text of the button. */
 async function confirmChange(question, action, details = []) {
   const dialog = byId("confirm-dialog");
-  // The back button works during a question, and one click must not answer two.
+  // The back button works while the dialog is open, and one click must not confirm two actions.
   if (dialog.open) return false;
   byId("confirm-details").replaceChildren(...details);
   byId("confirm-action").textContent = action;

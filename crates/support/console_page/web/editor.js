@@ -1,4 +1,4 @@
-// The field in which a value is edited, and what the question before a write says about it.
+// The editor for a value, and the warning and diff in the dialog that confirms a write.
 
 import { valueDifference } from "./differences.js";
 import { element } from "./elements.js";

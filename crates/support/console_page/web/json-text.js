@@ -51,8 +51,8 @@ function split(text) {
 }
 
 /**
- * Returns `edited`, which began as `indented(stored)`, with the white space of `stored`. Tokens that were not edited keep
- * their own. New ones get that of similar tokens.
+ * Returns `edited`, which began as `indented(stored)`, with the white space of `stored`. Unchanged tokens
+ * keep their original spacing, and new tokens get the spacing of similar ones.
  */
 export function withStoredSpacing(stored, edited) {
   if (!looksLikeJson(edited)) return edited;

@@ -178,7 +178,7 @@ export class KeyBrowser {
     });
   }
 
-  /** A search in values reads all of them, so it needs a request each time. */
+  /** Searches names by default. A search in values reads all of them, so the user must ask for it again. */
   async find(isInValues = false) {
     this.isInValues = isInValues && Boolean(this.search.value);
     this.recordAddress(!this.list.search);
@@ -294,7 +294,7 @@ export class KeyBrowser {
     return Boolean(this.draft?.isChanged());
   }
 
-  /** Closes the editor, if the user agrees to lose what it has. Returns whether it is closed. */
+  /** Closes the editor, unless the user keeps an unsaved draft. Returns whether it is closed. */
   async closeEditor() {
     if (this.hasDraft() && !await this.confirm(texts.askDiscard, texts.discard)) return false;
     if (this.draft) this.dropDraft();

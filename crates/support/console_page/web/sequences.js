@@ -1,6 +1,9 @@
 // Compares two sequences of texts, with Myers' algorithm ("An O(ND) Difference Algorithm and Its Variations").
 
-/** The search takes memory in the square of the number of edits. Beyond this, all between the first and the last edit differs. */
+/**
+ * Memory grows with the square of the number of edits. Beyond this limit, everything between the first and
+ * the last edit counts as changed.
+ */
 const EDITS_MAX = 1000;
 /** Unchanged lines that are shown before and after a change. */
 const CONTEXT_LINES = 3;

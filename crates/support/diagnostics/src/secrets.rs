@@ -18,7 +18,7 @@ pub fn masked(name: &str, value: &str) -> String {
         _ if has_secret_key(value) => MASK.into(),
         // A TLS secret can be any text, so only the name of an existing file is known not to be one.
         _ if name.contains("tls-secret") && !value.is_empty() && !Path::new(value).exists() => MASK.into(),
-        // Somebody may write `NAME:PASSWORD` here, as for etcdctl. That is logged before it is refused.
+        // A user may write `NAME:PASSWORD` here, as for etcdctl. The value is logged before it is refused.
         _ if name.ends_with("initial-users") && value.split(',').any(has_password_in_name) => MASK.into(),
         _ if !name.ends_with("token") && is_encoded(value) => MASK.into(),
         Some((user, _)) => format!("{user}:{MASK}"),

@@ -35,7 +35,7 @@ pub(crate) async fn erase(client: &Client, report: impl Fn(String)) -> Result<i6
     Ok(revision)
 }
 
-/// Puts the keys back that the archive has just before `revision`.
+/// Restores the keys from the archive, as they were just before `revision`.
 pub(crate) async fn restore(client: &Client, revision: i64, report: impl Fn(String)) -> Result<(), Error> {
     let keys = read_when_archived(client, revision - 1).await?;
     // Don't restore keys that had a lease: the clients that owned them may be gone.

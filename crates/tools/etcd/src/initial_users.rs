@@ -1,4 +1,4 @@
-//! Reads the passwords of `--initial-users`, and checks all that could interrupt their creation.
+//! Reads the passwords of `--initial-users`, and rejects settings with which creating the users would fail.
 
 use std::collections::BTreeMap;
 

@@ -202,7 +202,8 @@ async fn serve(
     pending().await
 }
 
-/// Warns once if the proxy's own TLS flags keep it from the members. Its clients see only timeouts then.
+/// Warns once if the proxy's TLS flags prevent it from connecting to the members, because its clients then
+/// see only timeouts.
 async fn warn_about_tls_settings(client: Client) {
     /// The members may start after the proxy.
     const PAUSE: Duration = Duration::from_secs(1);

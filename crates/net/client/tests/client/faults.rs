@@ -61,7 +61,7 @@ async fn forward(mut near: TcpStream, mut far: TcpStream, mut traffic: watch::Re
     }
 }
 
-/// A process of `etcd gateway`, which leads its first connection to the first endpoint.
+/// A process of `etcd gateway`, which forwards its first connection to the first endpoint.
 pub(crate) struct Gateway {
     endpoint: String,
     process: Child,
@@ -93,7 +93,7 @@ impl Drop for Gateway {
 pub(crate) struct Cluster {
     pub members: [Server; 3],
     pub links: Vec<Link>,
-    /// It leads to the links.
+    /// A gateway whose endpoints are the links.
     pub gateway: Gateway,
     /// A client that does not use the links.
     pub direct: Client,

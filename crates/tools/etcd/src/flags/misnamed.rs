@@ -5,7 +5,7 @@ use settings::PASSWORD_VARIABLE_PREFIX;
 
 use super::{FLAGS, Flags, Note, OTHER_VARIABLES};
 
-/// The variable that was probably meant by `name`, if `name` is none but has a counterpart.
+/// If `name` is a known variable with the wrong prefix, returns the correct name.
 pub(super) fn counterpart(name: &str) -> Option<String> {
     if let Some(rest) = name.strip_prefix("ETCD_") {
         let meant = format!("KEELSON_{rest}");
@@ -18,7 +18,8 @@ pub(super) fn counterpart(name: &str) -> Option<String> {
     (sets_flag || OTHER_VARIABLES.contains(&meant.as_str())).then_some(meant)
 }
 
-/// Returns a warning for each such variable, and for each password of a user that is not listed.
+/// Returns a warning for each variable with the wrong prefix, and for each password of a user that is not in
+/// `--initial-users`.
 pub(super) fn notes(flags: &Flags, env: &[(String, String)]) -> Vec<Note> {
     let names = Vec::from_iter(env.iter().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name));
     let passwords =

@@ -89,8 +89,8 @@ async fn initial_users_are_created_by_all_bootstrap_members_together() {
     }
 }
 
-/// A signal can't be aimed between two entries. So this test leaves what a member would that is killed after
-/// each: the log up to that entry, no synced store, and the marker. The next test covers the marker.
+/// A signal can't be timed to fall between two entries. So this test builds the state after a crash at each
+/// entry: the log up to that entry, no synced store, and the marker. The next test covers the marker.
 #[tokio::test]
 async fn initial_users_are_complete_after_a_crash_at_each_entry() {
     let mut server = server();
@@ -116,7 +116,7 @@ async fn initial_users_are_complete_after_a_crash_at_each_entry() {
 #[tokio::test]
 async fn member_that_is_killed_before_the_initial_users_needs_their_passwords() {
     let mut server = server();
-    // Hashing takes longer than this test needs to see a line.
+    // Slow hashing gives the test time to see the log line and kill the member.
     server.add_flag("--bcrypt-cost=11".to_owned());
     server.spawn().unwrap();
     let is_closed = async || {
