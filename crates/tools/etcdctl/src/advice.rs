@@ -155,7 +155,7 @@ pub fn connection_failure(why: &Unreachable) -> Failure {
     Failure::error(text).advice(advice)
 }
 
-/// Returns the advice for a server's message, after the cause if the message leaves that open.
+/// Returns the advice for a server's message, preceded by the cause if the message does not state it.
 fn with_cause(message: &str) -> Option<String> {
     let cause = match ErrorKind::from_text(message) {
         Some(ErrorKind::Corrupt) => {

@@ -90,8 +90,8 @@ fn choose(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
     Ok(report(format, json!({ "history": name.to_string() }), text))
 }
 
-/// Says from when the retention of `history` counts if an earlier choice has started it, which a new choice
-/// does not postpone.
+/// Describes when the retention period of `history` began, if an earlier choice has started it. A new choice
+/// does not restart that period.
 fn earlier_start(kept: &[KeptHistory], history: HistoryName, now_secs: i64) -> Option<String> {
     let secs = kept.iter().find(|it| it.history == history)?.confirmed_secs?;
     (secs < now_secs).then(|| format!("after {}", human_time::format(secs)))

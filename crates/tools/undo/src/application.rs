@@ -14,8 +14,8 @@ pub enum Unlisted {
     Delete,
 }
 
-/// Plans the writes that make the cluster's keys equal to those of `file`, which people know as `name`.
-/// Writes nothing. Risky steps are left out as in an undo.
+/// Plans the writes that make the cluster's keys equal to those of `file`. `name` identifies the file in the
+/// plan. Writes nothing. Risky steps are left out as in an undo.
 pub async fn propose_file(
     client: &Client,
     file: KeyFile,
@@ -44,7 +44,7 @@ pub async fn propose_file(
     }
 
     let (mut plan, _) = builder.finish().await?;
-    // The export of a mistyped prefix is a complete file too.
+    // Exporting a mistyped prefix gives a valid file without keys, which must not prune anything.
     if is_empty && plan.summary.delete > 0 {
         return Err(Error::FileWithoutKeys);
     }

@@ -16,7 +16,7 @@ pub(crate) const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 const SPACE: [char; 4] = [' ', '\t', '\n', '\r'];
 const PUNCTUATION: [char; 6] = ['{', '}', '[', ']', ',', ':'];
 
-/// Fails with the place of the first mistake if `text` is not JSON.
+/// Fails with the position of the first syntax error if `text` is not JSON.
 pub fn check(text: &str) -> Result<(), serde_json::Error> {
     serde_json::from_str::<&RawValue>(text).map(drop)
 }
@@ -57,8 +57,8 @@ pub fn indented(text: &str) -> Option<String> {
     Some(out + "\n")
 }
 
-/// Returns the tokens of `edited` with the white space of `stored`. Both must be JSON. What the two have in
-/// common keeps its bytes, and new parts get the spacing that `stored` has after a comma or a colon.
+/// Returns the tokens of `edited` with the white space of `stored`. Both must be JSON. Unchanged parts keep
+/// their bytes, and new parts get the spacing that `stored` has after a comma or a colon.
 pub fn with_spacing_of(stored: &str, edited: &str) -> String {
     let [old, new] = [stored, edited].map(|text| Vec::from_iter(tokens(text)));
     let [old_texts, new_texts] = [&old, &new].map(|it| Vec::from_iter(it.iter().map(|token| token.text)));

@@ -18,7 +18,7 @@ use crate::output::{count, quoted, size};
 
 const STANDARD_INPUT: &str = "-";
 
-/// The ways to carry out a plan that `--yes` alone does not.
+/// Advice on how to carry out a plan that is refused with `--yes`.
 const IF_MEANT: &str = "If it is meant, omit --yes. In a script, add --dry-run --plan-file=FILE, and then \
                         run apply --continue=FILE --yes.";
 
@@ -134,8 +134,8 @@ fn refused(name: &str, Problem { line, text, advice }: Problem) -> Failure {
     Failure::new(ExitReason::Input, format!("cannot apply {name}: {line}{text}")).advice(advice)
 }
 
-/// A forgotten slash garbles each name, and extends `--prune` from `/staging/` to `/staging-eu/`. A warning
-/// is enough only if somebody can still decline the plan.
+/// A missing slash garbles every key, and extends `--prune` from `/staging/` to `/staging-eu/`. A warning is
+/// enough only if the user can still decline the plan.
 fn check_slashes(old: &[u8], new: &[u8], is_unasked: bool) -> Result<(), Failure> {
     if old.is_empty() || new.is_empty() || old.ends_with(b"/") == new.ends_with(b"/") {
         return Ok(());

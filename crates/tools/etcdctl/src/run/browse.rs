@@ -89,7 +89,7 @@ async fn readable_states(
     Ok(states)
 }
 
-/// Copies what is printed of `pair`. The original shares the memory of its whole page.
+/// Copies the printed fields of `pair`, because the original keeps its whole page in memory.
 fn detached(pair: KeyValue, with_value: bool) -> KeyValue {
     let value = if with_value { Bytes::copy_from_slice(&pair.value) } else { Bytes::new() };
     KeyValue { key: Bytes::copy_from_slice(&pair.key), value, ..pair }

@@ -218,7 +218,7 @@ async fn call_each<T>(
 /// The endpoints that a command works on.
 struct Selected {
     endpoints: Vec<String>,
-    /// Whether a member that the list calls started is left out, because it has no client URL there.
+    /// Whether a started member is left out, because the member list has no client URL for it.
     lacks_a_member: bool,
 }
 

@@ -136,12 +136,12 @@ impl<'a> View<'a> {
         self.indented.as_deref().unwrap_or(self.stored)
     }
 
-    /// Returns the value that the `saved` file stands for, and a reason to doubt that it is meant.
+    /// Converts the `saved` file to the value to write. Also returns a warning if that looks like a mistake.
     fn value(&self, mut saved: Vec<u8>) -> (Vec<u8>, Option<String>) {
         if self.is_raw {
             return (saved, None);
         }
-        // Most editors end the last line.
+        // Most editors append a final newline.
         if !self.stored.ends_with('\n') && saved.ends_with(b"\n") {
             let is_crlf = saved.ends_with(b"\r\n") && !self.stored.ends_with('\r');
             saved.truncate(saved.len() - if is_crlf { 2 } else { 1 });
@@ -183,7 +183,7 @@ impl Draft {
         Ok(Draft { directory, path })
     }
 
-    /// Keeps a file that has work in it, and adds its path to `failure`.
+    /// Keeps the draft if the user has changed it, and then adds its path to `failure`.
     fn keep_if_changed(self, view: &View, failure: Failure) -> Failure {
         if !self.path.exists() || fs::read(&self.path).is_ok_and(|saved| saved == view.text().as_bytes()) {
             return failure;

@@ -1,4 +1,4 @@
-//! Reads the metrics and the report of one certain member.
+//! Reads the metrics and the report of one specific member.
 //!
 //! An endpoint may be a gateway or a load balancer, where each connection reaches any member. Both responses
 //! name their member, so a request is repeated until the right one responds.

@@ -135,7 +135,7 @@ pub enum Responses {
     Pages,
 }
 
-/// Returns what `--at`, `--rev` and `--from` select.
+/// Returns the source and the moment that `--at`, `--rev` and `--from` select.
 pub async fn source_and_moment(
     context: &Context,
     past: &Past,

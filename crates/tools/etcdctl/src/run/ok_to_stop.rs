@@ -36,7 +36,7 @@ pub async fn run(context: &Context, words: &[OsString], wait: Duration) -> Resul
     let verdict = wait_for_yes(context, &name, wait).await?;
     let printed = print(render(context, &name, &verdict)?);
 
-    // The refusal comes first, because `print` turns a closed pipe into status 0.
+    // A refusal takes precedence over a failure to print, because `print` turns a closed pipe into status 0.
     if verdict.is_ok() { printed } else { Err(Failure::silent(STATUS_REFUSED)) }
 }
 
@@ -63,7 +63,7 @@ async fn wait_for_yes(context: &Context, name: &str, wait: Duration) -> Result<S
     }
 }
 
-/// Whether the command line is wrong. Any other failure may come from a member that is restarting.
+/// Whether the arguments or the credentials are wrong. Any other failure may come from a restarting member.
 fn is_permanent(failure: &Failure) -> bool {
     let refusals =
         [ErrorKind::AuthFailed, ErrorKind::UserEmpty, ErrorKind::PermissionDenied, ErrorKind::AuthNotEnabled];

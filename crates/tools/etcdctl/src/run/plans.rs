@@ -1,4 +1,4 @@
-//! What `undo` and `apply` do with a plan: they show it, ask for confirmation, save it, and execute it.
+//! Shared code of `undo` and `apply`: shows a plan, asks for confirmation, saves the plan, and executes it.
 
 mod report;
 
@@ -15,19 +15,19 @@ use crate::failure::{ExitReason, Failure};
 use crate::output::count;
 use report::Report;
 
-/// How a command wants its plan to be handled.
+/// A command's options for showing and executing its plan.
 pub struct Job<'a> {
     pub context: &'a Context,
     /// `undo` or `apply`.
     pub command: &'static str,
     pub flags: &'a PlanFlags,
     pub is_dry_run: bool,
-    /// Whether the command has succeeded if nobody reads the rest of its output.
+    /// Whether the command still succeeds if standard output is closed early, as by `head`.
     pub may_stop_early: bool,
     pub shows_changed_lines: bool,
     /// Whether standard input has other data, so that the answer must come from the terminal.
     pub is_input_used: bool,
-    /// For a new undo, its keys, and the means to suggest related undos.
+    /// Set only for a new undo: the builder of its follow-up commands, and its selected keys.
     pub undo: Option<(&'a Commands<'a>, &'a Selection)>,
 }
 

@@ -11,8 +11,9 @@ use super::http::{self, GetError};
 use super::members::{self, Responding};
 use crate::failure::Failure;
 
-/// Returns the response of `member` at the endpoint at which to probe it. Its own client URL comes first,
-/// because a given endpoint may be a proxy or a load balancer, which passes each request to any member.
+/// Chooses the endpoint at which to probe `member`, and returns its status there. Its own client URL is
+/// preferred, because a given endpoint may be a proxy or a load balancer, which passes each request to any
+/// member.
 pub async fn direct(client: &Client, member: &Member, found: &Responding) -> Responding {
     if member.client_ur_ls.contains(&found.endpoint) {
         return found.clone();
@@ -30,14 +31,14 @@ pub async fn probe(context: &Context, client: &Client, member: &Member, found: &
         links => links,
     };
 
-    // The read comes last, so that it also fails for a member that has stopped in the meantime, and only for
-    // that reason seems to lack the route. A learner serves no such read.
+    // The linearizable read comes last, so that it fails for a member that has stopped in the meantime. Such
+    // a member could otherwise pass for one that lacks the route for links. A learner serves no such read.
     let can_read = !found.status.is_learner && found.status.leader != 0;
     let current_list = if can_read { current_list(client, endpoint, found.id()).await } else { None };
     Probes { current_list, links }
 }
 
-/// Whether a member whose report is not available is etcd or an older release, which has none.
+/// Whether the link report is unavailable because the member runs etcd or an older release.
 async fn is_older(context: &Context, member: &Member, found: &Responding) -> bool {
     if found.reports_links {
         return false;

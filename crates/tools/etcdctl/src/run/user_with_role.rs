@@ -2,8 +2,8 @@
 //!
 //! etcd has no transaction for users and roles, so this takes several calls: the role, its permissions, the
 //! user, and the grant, in this order. A repeated command continues from any state that this order leaves
-//! behind. It refuses every other state before it changes anything, because the role or the user is then
-//! somebody else's.
+//! behind. It refuses every other state before it changes anything, because the role or the user was then
+//! created for another purpose.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -31,7 +31,7 @@ pub fn permissions(read: &[OsString], readwrite: &[OsString]) -> Result<Vec<Perm
         return Err(Failure::arguments("a prefix is empty, which would permit all keys")
             .advice("Name the beginning of the user's keys, as in --readwrite=/service/."));
     }
-    // A flag without a value takes the next flag for it. That may hold a password, so it is not printed.
+    // A flag without a value consumes the next flag. That may hold a password, so it is not printed.
     if kinds.keys().any(|prefix| prefix.starts_with(b"--")) {
         return Err(Failure::arguments(
             "a prefix begins with --, so --read or --readwrite seems to lack its value",

@@ -394,7 +394,8 @@ fn warn_of_other_histories(source: &ArchiveSource, selection: &Selection, restor
     }
 }
 
-/// Says when a cluster that chooses itself deletes each of `histories`. It inherits the choices in `kept`.
+/// Says when a cluster restored with `--choose` deletes each of `histories`. The earlier choices in `kept`
+/// still apply.
 fn deletions(histories: impl Iterator<Item = HistoryName>, kept: &[KeptHistory], now_secs: i64) -> String {
     let line = |history| {
         let start = earlier_start(kept, history, now_secs).unwrap_or_else(|| "after its start".to_owned());

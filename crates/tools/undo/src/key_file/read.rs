@@ -1,4 +1,5 @@
-//! Reads and checks a key file. It takes YAML's events and not its values, so that no text becomes a number.
+//! Reads and checks a key file. It uses the YAML parser's events instead of typed values, so that no text is
+//! converted to a number.
 //!
 //! Messages name lines and keys, but never values, which may be secrets.
 
@@ -14,7 +15,7 @@ use super::VERSION;
 pub const BYTES_MAX: u64 = 256_000_000;
 pub const KEYS_MAX: usize = 2_000_000;
 
-/// What `!!` stands for.
+/// The tag namespace that `!!` abbreviates.
 const YAML_TAGS: &str = "tag:yaml.org,2002:";
 
 const LAYOUT: &str = "A file has the fields version: 1, prefix, keys and end: true. The keys are indented \
@@ -52,7 +53,7 @@ impl Problem {
 #[derive(Debug)]
 pub struct KeyFile {
     prefix: Vec<u8>,
-    /// The length of the prefix that the keys of `entries` have. A renaming does not change them.
+    /// The length of the file's original prefix. The keys in `entries` keep that prefix after a renaming.
     written_prefix_bytes: usize,
     /// Sorted by key.
     entries: Vec<Entry>,
@@ -123,7 +124,7 @@ impl KeyFile {
     }
 }
 
-/// What is found where a name, a key or a value is expected.
+/// The YAML node at a position where a field name, a key or a value is expected.
 enum Node {
     Scalar(Vec<u8>),
     /// Nothing is written there, as after `name:`.
@@ -136,8 +137,8 @@ enum Node {
 struct Reader<'a> {
     text: &'a str,
     parser: Parser<'a, StrInput<'a>>,
-    /// The plain and quoted texts of several lines, as written, with their first line. They are checked last,
-    /// because the prefix may follow the keys.
+    /// The source text of each plain or quoted multi-line scalar, with the number of its first line. They are
+    /// checked last, because the prefix may follow the keys.
     folded: Vec<(usize, &'a str)>,
 }
 

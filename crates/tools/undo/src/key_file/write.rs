@@ -13,7 +13,7 @@ pub const END: &str = "end: true\n";
 /// YAML needs `?` before a key of more than 1024 characters.
 const SIMPLE_KEY_BYTES_MAX: usize = 1000;
 
-/// The words that other programs would not read as text.
+/// Words that other YAML parsers read as a boolean or null unless they are quoted.
 const WORDS: [&str; 9] = ["true", "false", "yes", "no", "on", "off", "y", "n", "null"];
 
 pub fn start(prefix: &[u8]) -> String {
@@ -30,8 +30,8 @@ pub fn entry(key: &[u8], value: &[u8]) -> String {
     }
 }
 
-/// Writes text of several lines as a literal block, if that shows all of it. White space at the end of a line
-/// does not show, and many editors remove it.
+/// Writes multi-line text as a literal block, unless a block would hide some of its characters. Trailing
+/// white space counts as hidden, and many editors remove it.
 fn block(text: &str) -> Option<String> {
     let (indicator, lines) = text.strip_suffix('\n').map_or(("|-", text), |lines| ("|", lines));
     let fits = text.contains('\n')

@@ -1,4 +1,4 @@
-//! Recognizes writes that only show that the holder of a lease is alive, because they repeat the key's value.
+//! Recognizes heartbeat writes, which put a leased key again with an unchanged value.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};

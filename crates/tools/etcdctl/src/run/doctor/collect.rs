@@ -65,8 +65,8 @@ pub async fn collect(context: &Context) -> Result<Collected, Failure> {
     collect_with(context, &mut survey).await
 }
 
-/// Names the endpoints that do not respond, because `failure` tells only of the first of several. A member
-/// that has restarted without a quorum is such an endpoint.
+/// Adds the endpoints that do not respond to `failure`, which describes only the first of several endpoints.
+/// A member that has restarted without a quorum does not respond.
 async fn with_silent_endpoints(context: &Context, failure: Failure) -> Failure {
     let Some(endpoints) = context.endpoints().await.ok().filter(|endpoints| endpoints.len() > 1) else {
         return failure;
@@ -328,7 +328,8 @@ async fn http_facts(context: &Context, responding: &Responding, authorization: O
     let version = http::get(context, endpoint, "/version", None).await.ok().filter(is_success);
     let clock = version.and_then(|response| clock(&response, sent, unix_time().as_secs_f64()));
 
-    // One request at a time, because parallel ones could keep taking each other's turn at a gateway.
+    // Send one request at a time. Behind a round-robin gateway, parallel requests could keep reaching the
+    // wrong members.
     let mut member = MemberHttp::new(context, endpoint, responding.id());
     let metrics = member.get("/metrics", None).await.ok().filter(is_success);
     let insight = member.get(http::INSIGHT, authorization).await.ok();

@@ -1,4 +1,4 @@
-//! Finds out what leases hold, and who renews them.
+//! Collects the keys of leases, and the clients that renew them.
 //!
 //! The time left and the keys come from etcd's API, with the user's permissions. Each Keelson member reports
 //! the renewals that it has served, to those who may see its callers in `top`. Members that have no
@@ -35,7 +35,7 @@ pub struct HeldLease {
 struct Voter {
     id: u64,
     name: String,
-    /// Where it has responded. The next connection to this endpoint may reach another member.
+    /// The endpoint at which it has responded. The next connection to it may reach another member.
     endpoint: Option<String>,
 }
 
@@ -80,7 +80,7 @@ impl<'a> Holders<'a> {
             return Ok(leases);
         }
 
-        // This comes second, because the calls above have replaced an outdated token.
+        // The reports are requested after the calls above, because those refresh an expired token.
         let reports = self.reports(ids).await;
         for lease in &mut leases {
             lease.renewal = last_renewal(lease.id, &reports);
@@ -108,8 +108,9 @@ impl<'a> Holders<'a> {
             }
         }
 
-        // Keelson's endpoints come first. Behind a gateway, a repetition may get past a member that runs
-        // etcd, or reach one that has withheld its clients from its peer.
+        // Try the endpoints of Keelson members first. Behind a gateway, a repeated request may reach another
+        // member: one that runs Keelson instead of etcd, or the one that would not reveal its clients to a
+        // peer.
         relays.sort_unstable();
         for (_, endpoint) in relays.iter().cycle().take(self.members.len()) {
             let missing = self.members.iter().filter(|member| gathered.may_learn_more(member.id));

@@ -17,7 +17,7 @@ use crate::run::undo::command_line::{Commands, with_plan};
 /// for one of them. `--dry-run` lists all.
 const LISTED_WRITES_MAX: u64 = 200;
 const LISTED_LINES_MAX: usize = 40;
-/// How much of a created value is shown. That is enough to see whether it was read as it was meant.
+/// The limits for showing a created value. Its start is enough to check that it was parsed as intended.
 const CREATED_LINES_MAX: usize = 10;
 const CREATED_LINE_CHARACTERS_MAX: usize = 120;
 
@@ -27,7 +27,7 @@ pub struct Report<'a> {
     document: Option<Document>,
     out: Buffered,
     shows_changed_lines: bool,
-    /// For a new undo, its keys, and the means to suggest related undos.
+    /// Set only for a new undo: the builder of its follow-up commands, and its selected keys.
     undo: Option<(&'a Commands<'a>, &'a Selection)>,
 }
 
@@ -165,7 +165,7 @@ impl<'a> Report<'a> {
     }
 }
 
-/// Shortens the difference between no value and a created one.
+/// Truncates the diff of a created value, and drops its hunk header.
 fn beginning(difference: &str) -> String {
     let mut lines = difference.lines().skip_while(|line| line.starts_with("@@"));
     let mut text = String::new();
