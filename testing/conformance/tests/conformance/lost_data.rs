@@ -440,9 +440,12 @@ pub(crate) async fn check_older_copy(tools: &Tools, binaries: [&Path; 3]) -> Tri
     members.0[LAST].stop().await?;
     copy(&members.0[LAST].data_dir(), saved.path())?;
     members.0[LAST].launch().await?;
+    // A leader needs several messages for these entries.
+    let large = "x".repeat(100_000);
     for _ in 0..20 {
-        members.etcdctl(tools, LAST, &["put", "new", "kept"]).await?;
+        members.etcdctl(tools, LAST, &["put", "new", &large]).await?;
     }
+    members.etcdctl(tools, LAST, &["put", "new", "kept"]).await?;
     members.0[LAST].kill();
     members.0[LAST].remove_data()?;
     copy(saved.path(), &members.0[LAST].data_dir())?;

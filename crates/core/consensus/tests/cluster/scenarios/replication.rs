@@ -132,6 +132,37 @@ fn member_with_an_older_copy_of_its_disk_catches_up_without_a_write() {
 }
 
 fn catch_up_from_older_copy(is_noticed: bool) {
+    let (mut cluster, leader, member) = cluster_with_older_copy();
+    if is_noticed {
+        cluster.raft(leader).report_unreachable(MemberId(member));
+    }
+    let last = cluster.raft(leader).status().last;
+    cluster.run_until("the member has all entries", |cluster| cluster.node(member).machine.applied == last);
+}
+
+/// The leader writes its first appends to the stream of the member's former process.
+#[test]
+fn member_with_an_older_copy_of_its_disk_catches_up_after_lost_appends() {
+    let (mut cluster, leader, member) = cluster_with_older_copy();
+    let is_append = |message: &Message| message.r#type() == MessageType::MsgApp;
+    let mut lost = 0;
+    for _ in 0..8 {
+        cluster.tick(leader);
+        cluster.take(leader);
+        cluster.take(member);
+        lost += cluster.network.extract_if(.., |message| is_append(message)).count();
+        cluster.deliver_in_order();
+    }
+    assert!(lost > 0, "the leader has sent no append");
+    cluster.take(leader);
+    cluster.network.retain(|message| !is_append(message));
+
+    let last = cluster.raft(leader).status().last;
+    cluster.run_until("the member has all entries", |cluster| cluster.node(member).machine.applied == last);
+}
+
+/// Returns a cluster, its leader, and a member that has lost entries which it has acknowledged.
+fn cluster_with_older_copy() -> (Cluster, u64, u64) {
     let mut cluster = Cluster::new(3, 0, 1);
     let leader = cluster.elect();
     let member = leader % 3 + 1;
@@ -141,13 +172,9 @@ fn catch_up_from_older_copy(is_noticed: bool) {
         cluster.propose(leader);
         cluster.settle();
     }
-    let last = cluster.raft(leader).status().last;
     cluster.roll_back(member, older);
-    if is_noticed {
-        cluster.raft(leader).report_unreachable(MemberId(member));
-    }
-    assert!(cluster.raft(member).status().last < last);
-    cluster.run_until("the member has all entries", |cluster| cluster.node(member).machine.applied == last);
+    assert!(cluster.raft(member).status().last < cluster.raft(leader).status().last);
+    (cluster, leader, member)
 }
 
 /// etcd 3.6 and later react to a rejection by sending the same message again at once.
@@ -174,7 +201,9 @@ fn member_with_lost_entries_responds_only_to_heartbeats_of_the_same_leader() {
     let beyond = Err(StepError::BeyondLog { index: status.last + 5, last: status.last });
     let raft = cluster.raft(member);
     assert_eq!(raft.step(heartbeat), beyond);
-    let response = raft.take_effects().send.pop().expect("a response");
+    let mut responses = raft.take_effects().send;
+    assert!(responses.iter().all(|response| response.reject || response.index == status.last + 5));
+    let response = responses.pop().expect("a response");
     assert!(response.reject && (response.index, response.reject_hint) == (status.last + 5, status.last));
     assert_eq!(raft.step(append.clone()), beyond);
     assert!(!raft.has_effects());
