@@ -14,6 +14,7 @@ use settings::Config;
 
 use threads::Channels;
 
+pub(crate) use data::SMALL_LOG_SEGMENT_BYTES;
 pub use data::{data_dir_of, state_options_of};
 pub use error::StartError;
 pub use lineage::unconfirmed_member;

@@ -368,6 +368,11 @@ impl Config {
         self.wal_dir.clone().unwrap_or_else(|| self.member_dir().join("wal"))
     }
 
+    /// Embedded members and those that do not sync have small log segments, because tests start many of them.
+    pub fn has_small_log_segments(&self) -> bool {
+        self.is_embedded || !self.fsync
+    }
+
     /// The election timeout in ticks.
     pub fn election_ticks(&self) -> u32 {
         let ticks = self.election_timeout.as_millis() / self.heartbeat_interval.as_millis().max(1);

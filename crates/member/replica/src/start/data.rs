@@ -24,9 +24,9 @@ use wal::{SnapDir, Wal};
 use super::error::StartError;
 use crate::shared_status::SharedStatus;
 
-/// The size of a log segment for members that tests start: embedded ones, and those that do not sync. With
-/// the usual size, each start would reserve 128 MB, and spend most of its time reading half of that.
-const TEST_LOG_SEGMENT_BYTES: u64 = 2 << 20;
+/// The size of a log segment for members that tests start. With the usual size, each start would reserve 128
+/// MB, and spend most of its time reading half of that.
+pub(crate) const SMALL_LOG_SEGMENT_BYTES: u64 = 2 << 20;
 
 /// The state that the [`Replica`](crate::Replica) and its raft node get.
 pub(crate) struct SharedData {
@@ -72,8 +72,8 @@ pub(crate) fn open(
         store: store::Options { quota_bytes: config.quota_backend_bytes, ..store::Options::default() },
         ..data_dir::Options::default()
     };
-    if config.is_embedded || !config.fsync {
-        storage_options.log_segment_bytes = TEST_LOG_SEGMENT_BYTES;
+    if config.has_small_log_segments() {
+        storage_options.log_segment_bytes = SMALL_LOG_SEGMENT_BYTES;
     }
 
     let Storage { disk, id, cluster_id, wal, snaps, store, received, recovered, restored } =

@@ -81,3 +81,23 @@ async fn grpc_proxy_without_the_ca_warns_of_the_missing_flag() {
     };
     eventually("the proxy warns", has_warned).await.unwrap();
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn log_without_syncs_keeps_few_files_open() {
+    const OPEN_SEGMENTS_MAX: usize = 8;
+    let server = start(&["--unsafe-no-fsync"]).await;
+    let value = "x".repeat(1 << 20);
+    for _ in 0..32 {
+        put(server.ports.client, "k", &value).await.unwrap();
+    }
+
+    let descriptors = format!("/proc/{}/fd", server.pid().unwrap());
+    let has_few = async || {
+        let files = std::fs::read_dir(&descriptors).unwrap().flatten();
+        let paths = files.filter_map(|file| std::fs::read_link(file.path()).ok());
+        let segments = Vec::from_iter(paths.filter(|path| path.extension().is_some_and(|it| it == "wal")));
+        (1..=OPEN_SEGMENTS_MAX).contains(&segments.len()).then_some(()).ok_or(format!("{segments:?}"))
+    };
+    eventually("few segments are open", has_few).await.unwrap();
+}

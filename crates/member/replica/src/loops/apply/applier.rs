@@ -23,6 +23,7 @@ use crate::loops::work::{Committed, MaintenanceTask};
 use crate::pending::{Done, RequestId};
 use crate::queue::Queue;
 use crate::replica::Replica;
+use crate::start::SMALL_LOG_SEGMENT_BYTES;
 
 /// The maximum number of entries in a batch. Their results are returned together, so a batch should be short.
 const BATCH_ENTRIES_MAX: usize = 1024;
@@ -32,6 +33,8 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 /// A raft snapshot is due after this many bytes of applied entries, however few they are, because a restart
 /// reads all entries since the last snapshot into memory.
 const SNAPSHOT_BYTES: u64 = 256 << 20;
+/// The same for a log with small segments, because each segment stays open until a snapshot covers it.
+const SMALL_LOG_SNAPSHOT_BYTES: u64 = 4 * SMALL_LOG_SEGMENT_BYTES;
 
 /// Raft learns the size of the store whenever it has changed by this much.
 const STORE_BYTES_STEP: u64 = 1 << 20;
@@ -293,7 +296,9 @@ impl Applier {
     /// the last one. Large entries make it due earlier: see [`SNAPSHOT_BYTES`].
     fn is_snapshot_due(&self, applied: Index) -> bool {
         let config = &self.replica.config;
-        let bytes_max = SNAPSHOT_BYTES.min(config.memory_limit.replay_bytes());
+        let log_bytes_max =
+            if config.has_small_log_segments() { SMALL_LOG_SNAPSHOT_BYTES } else { SNAPSHOT_BYTES };
+        let bytes_max = log_bytes_max.min(config.memory_limit.replay_bytes());
         applied > self.snapshot_index + config.snapshot_count || self.bytes_since_snapshot as u64 > bytes_max
     }
 
