@@ -143,8 +143,14 @@ impl maintenance_server::Maintenance for Maintenance {
 
         // Only a finished compaction has marked all the values that are to be erased, and a lagging member
         // may not have applied it yet. A member that cannot catch up still frees its space.
-        if self.replica.status.raft().leader.is_some() {
-            let _ = tokio::time::timeout(CATCH_UP_WAIT_MAX, self.replica.reads().barrier()).await;
+        let catch_up = tokio::time::timeout(CATCH_UP_WAIT_MAX, self.replica.reads().barrier());
+        let has_caught_up =
+            self.replica.status.raft().leader.is_some() && matches!(catch_up.await, Ok(Ok(_)));
+        if !has_caught_up {
+            tracing::warn!(
+                cure = "to erase the latest compaction's values, repeat it when the member has caught up",
+                "defragmenting a member that may lag"
+            );
         }
         self.replica.compactions.wait(self.replica.mvcc.compacted()).await;
 

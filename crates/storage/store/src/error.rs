@@ -122,6 +122,12 @@ pub enum RewriteError {
     /// A segment is damaged. Later steps skip it and rewrite the other segments.
     #[error(transparent)]
     Damaged(#[from] ReadError),
+    /// No file may be rewritten while the store is being extended.
+    #[error(
+        "the member is installing changes from the leader, so compacted values remain; repeat the \
+         defragmentation when it has caught up"
+    )]
+    Extending,
 }
 
 /// Why the store's content was not replaced. After any error but [`SyncError::Disk`] the store is unchanged

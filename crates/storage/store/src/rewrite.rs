@@ -199,7 +199,10 @@ impl Writer {
         pause: &dyn Fn(),
     ) -> Result<Rewriting, RewriteError> {
         if self.keeps_segments {
-            return Ok(Rewriting::Idle);
+            return match policy {
+                RewritePolicy::Thorough { .. } => Err(RewriteError::Extending),
+                RewritePolicy::HalfDead => Ok(Rewriting::Idle),
+            };
         }
 
         // Abandon the job if the disk has filled up since it began. A job with fewer segments may still fit.

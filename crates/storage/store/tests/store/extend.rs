@@ -155,3 +155,13 @@ fn extension_names_a_missing_change_and_changes_nothing() {
     fixture.check();
     fixture.rewrite_until_idle();
 }
+
+#[test]
+fn defragmentation_reports_no_success_during_an_extension() {
+    let (_, fixture) = member(90, 1);
+    let extension = fixture.store.extend().unwrap();
+    assert!(matches!(fixture.store.rewrite_all(|_, _| {}), Err(store::RewriteError::Extending)));
+    drop(extension);
+    fixture.store.rewrite_all(|_, _| {}).unwrap();
+    fixture.check();
+}
