@@ -93,7 +93,7 @@ pub(crate) async fn respond(
         }
         (_, method) if !matches!(*method, Method::GET | Method::HEAD) => method_not_allowed(),
         (ConsoleRoute::State, _) => state::respond(console, request, grant.hidden).await,
-        (ConsoleRoute::Leases, _) => leases::respond(&console.replica, request).await,
+        (ConsoleRoute::Leases, _) => leases::respond(&console.replica, request, &grant.identity).await,
         (ConsoleRoute::Keys(route), _) => {
             keys::respond(&console.access, route, request, grant.identity).await
         }

@@ -23,7 +23,7 @@ export const leaseTime = (secs) => (secs < 7200 ? texts.seconds(Math.max(secs, 0
 function row({ id, ttl_secs: ttl, remaining_secs: left, keys, key_count: count, renewal }) {
   const keyLink = (key) => focusable(key, element("a", { href: link("keys", { key: toBytes(key) }) }, code(nameText(toBytes(key)))));
   const names = keys.map((key) => element("div", {}, keyLink(key)));
-  if (count > keys.length) names.push(muted(texts.andMore(count - keys.length)));
+  if (count > keys.length) names.push(muted(keys.length ? texts.andMore(count - keys.length) : texts.keyCount(count)));
   const renewer = renewal?.renewer ? renewerText(renewal.renewer) : muted(texts.unknownRenewer);
   return element(
     "tr", {}, element("td", { className: "id" }, code(id)),

@@ -57,6 +57,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("history_undoes_the_deletion_of_a_namespace", history::namespace),
         Trial::new("history_has_times_and_reads_the_archive", history::from_the_archive),
         Trial::new("shows_who_holds_a_lease_and_its_expiry", leases::holder_and_expiry),
+        Trial::new("names_no_leased_key_without_users", leases::without_users),
         Trial::new("mass_expiry_of_leases_is_summed_up", leases::mass_expiry),
         Trial::new("long_list_of_leases_works_with_etcd", leases::listed_by_etcd).with_etcd(),
         Trial::new("shows_load_and_history_of_small_json", small_json::load_and_history),

@@ -1,5 +1,6 @@
 //! Serves a page of leases, with the renewal data of all members.
 
+use auth::Principal;
 use connections::response::HttpResponse;
 use console_page::{LEASES_MAX, LeasePage, LeaseRow, Query};
 use doctor::leases::{LeaseReport, last_renewal};
@@ -11,7 +12,9 @@ use types::LeaseId;
 use crate::insight;
 use crate::response::json;
 
-pub(crate) async fn respond(replica: &Replica, request: &Parts) -> HttpResponse {
+/// Keys are named only to a `caller` who has logged in. Without users, the metrics port would otherwise list
+/// the leased keys to every monitoring system.
+pub(crate) async fn respond(replica: &Replica, request: &Parts, caller: &Principal) -> HttpResponse {
     let after = LeasePage::start(&Query::of(&request.uri)).map(LeaseId);
     let mut leases: Vec<Lease> = replica.leases().view().after(after).take(LEASES_MAX + 1).collect();
     let next = (leases.len() > LEASES_MAX).then(|| leases[LEASES_MAX - 1].id.0);
@@ -20,15 +23,16 @@ pub(crate) async fn respond(replica: &Replica, request: &Parts) -> HttpResponse 
     let ids = Vec::from_iter(leases.iter().map(|lease| lease.id.0));
     let (reports, silent_members) = all_reports(replica, &ids).await;
 
-    let rows = leases.iter().map(|lease| row(replica, lease, &reports)).collect();
+    let names_max = if caller.user.is_empty() { 0 } else { LeaseRow::NAMED_KEYS_MAX };
+    let rows = leases.iter().map(|lease| row(replica, lease, &reports, names_max)).collect();
     let count = replica.leases().view().len();
     json(&LeasePage::new(rows, count, next, silent_members))
 }
 
-fn row(replica: &Replica, lease: &Lease, reports: &[LeaseReport]) -> LeaseRow {
+fn row(replica: &Replica, lease: &Lease, reports: &[LeaseReport], names_max: usize) -> LeaseRow {
     // Lock for one lease at a time, because the lock blocks the apply loop.
     let lessor = replica.leases().view();
-    let keys = lessor.keys(lease.id).map(|key| &key[..]);
+    let keys = lessor.keys(lease.id).take(names_max).map(|key| &key[..]);
     let mut row = LeaseRow::new(lease.id.0, lease.ttl_secs, lessor.keys(lease.id).count(), keys);
     drop(lessor);
 

@@ -8,6 +8,7 @@ use conformance::browser::Browser;
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::command::etcdctl;
+use conformance::observe::get;
 use conformance::trial::TrialResult;
 use serde_json::{Value, json};
 use testkit::server::Server;
@@ -144,6 +145,19 @@ pub(crate) async fn holder_and_expiry(tools: &Tools) -> TrialResult {
     }
     let log_out = "document.getElementById('login').click(); return document.body.textContent";
     assert!(!browser.run(log_out).await?.to_string().contains("/service/"));
+    Ok(())
+}
+
+pub(crate) async fn without_users(tools: &Tools) -> TrialResult {
+    let browser = Browser::start().await?;
+    let server = Server::start(&tools.ours, &[]).await?;
+    Patroni { address: server.address(), headers: String::new() }.lead(7, 600, "pg").await?;
+
+    browser.open(&url(console(&server))).await?;
+    click(&browser, ".views a", "Leases").await?;
+    browser.wait_for("document.querySelector('#leases').innerText.includes('2 keys')").await?;
+    let page: Value = serde_json::from_str(&get(&server, "/console/leases").await?)?;
+    assert_eq!(page["leases"][0]["keys"], json!([]), "{page}");
     Ok(())
 }
 
