@@ -3,15 +3,17 @@
 mod faults;
 mod members;
 
+use std::net::TcpListener;
+
 use conformance::command::etcdctl;
 use conformance::load::Load;
 use conformance::trial::{Trial, TrialResult, text};
 use serde_json::json;
 use testkit::ports::Ports;
-use testkit::server::Server;
+use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 
-use members::{Members, REFUSED, SECRETS, WAIT, run};
+use members::{Members, REFUSED, SECRETS, WAIT, run, run_at};
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
@@ -24,6 +26,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("wrong_url_behind_open_streams_is_refused", hidden_url),
         Trial::new("member_with_a_separate_http_port_reports_its_links", separate_http_port),
         Trial::new("report_out_of_reach_is_not_taken_for_an_older_release", report_out_of_reach),
+        Trial::new("probes_stay_on_tls_beside_a_plain_client_url", probes_with_tls),
         Trial::new("deleted_files_are_refused_at_once", deleted_files),
         Trial::new("etcd_member_is_judged_by_what_it_tells", with_etcd).with_etcd(),
         Trial::new("writes_go_on_after_each_yes", faults::run_seeds),
@@ -184,6 +187,27 @@ async fn report_out_of_reach(tools: &Tools) -> TrialResult {
     server.add_flag(format!("--advertise-client-urls={socket}"));
     members.start().await?;
     members.wait_for_refusal(0, &["m1 has not reported its links"]).await
+}
+
+/// The probes carry the user's token.
+async fn probes_with_tls(tools: &Tools) -> TrialResult {
+    let plain = TcpListener::bind("127.0.0.1:0")?;
+    plain.set_nonblocking(true)?;
+    let endpoint = format!("https://127.0.0.1:{}", Ports::next());
+    let ports = Ports::free();
+    let flags = [
+        format!("--listen-client-urls=http://{},{endpoint}", ports.at(ports.client)),
+        format!("--advertise-client-urls=http://{}", plain.local_addr()?),
+        "--auto-tls".to_owned(),
+    ];
+    let mut server = Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))?;
+    server.launch().await?;
+
+    let words = ["member", "ok-to-stop", server.name(), "--insecure-skip-tls-verify"];
+    let output = run_at(tools, &endpoint, &words).await?;
+    assert_eq!(output.status, Some(REFUSED), "{output:?}");
+    assert!(plain.accept().is_err(), "etcdctl has connected without TLS");
+    Ok(())
 }
 
 async fn deleted_files(tools: &Tools) -> TrialResult {

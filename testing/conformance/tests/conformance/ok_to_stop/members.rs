@@ -42,7 +42,7 @@ pub(super) async fn run(tools: &Tools, endpoint: SocketAddr, arguments: &[&str])
     run_at(tools, &endpoint.to_string(), arguments).await
 }
 
-async fn run_at(tools: &Tools, endpoints: &str, arguments: &[&str]) -> Result<Output, String> {
+pub(super) async fn run_at(tools: &Tools, endpoints: &str, arguments: &[&str]) -> Result<Output, String> {
     let mut command = Command::new(tools.with_our_tools().etcdctl);
     command.arg(format!("--endpoints={endpoints}")).args(arguments);
     let output = tokio::task::spawn_blocking(move || command.output()).await;
