@@ -220,7 +220,10 @@ pub(crate) fn status_obstacle(member: &MemberFacts) -> Option<Obstacle> {
     let obstacle = |id, predicate: &str| Some(Obstacle::of_member(id, member, predicate));
     let Some(status) = &member.status else {
         return match &member.failure {
-            _ if member.name.is_empty() => obstacle("never-started", "was added, but has never started"),
+            // The list alone does not prove it: a migration by an older release may have lost the name.
+            _ if member.name.is_empty() => {
+                obstacle("never-started", "is listed as unstarted, and does not respond")
+            }
             Some(why) => obstacle("no-response", &format!("does not respond: {why}")),
             None => obstacle("no-response", "does not respond"),
         };

@@ -20,7 +20,8 @@ impl From<Error> for Failure {
             Error::Deadline(None) => Failure::error("context deadline exceeded").advice(
                 "The endpoint is connected but did not respond in time: the cluster may lack a quorum, as \
                  after `member add` until the new member runs, or be overloaded. `etcdctl doctor` finds the \
-                 cause; --command-timeout sets a longer time.",
+                 cause; --command-timeout sets a longer time. If the endpoint is a proxy, its log says \
+                 whether it reaches the members.",
             ),
             // The client retries calls while there is no leader, so this error means that the timeout
             // expired.

@@ -6,7 +6,7 @@ use std::process::Command;
 use conformance::command::{doctor, run};
 use conformance::members::{LAST, Members, has_keys};
 use conformance::observe::{wait_for_exit_without_quorum, wait_for_health, wait_until_refusing};
-use conformance::trial::{Trial, TrialResult};
+use conformance::trial::{Trial, TrialResult, assert_contains};
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
@@ -256,6 +256,10 @@ async fn restore_one_member_alone(tools: &Tools) -> TrialResult {
         is_critical.then_some(()).ok_or(report)
     })
     .await?;
+    let both = format!("--endpoints={},{}", members.0[0].endpoint(), members.0[LAST].endpoint());
+    let doctor = Command::new(&tools.etcdctl).args([&both, "--user=root:wrong", "doctor"]).output()?;
+    assert_contains(&String::from_utf8_lossy(&doctor.stderr), "the other endpoints were not examined");
+
     // When a later and longer lease has expired at the others, the restored lease is due as well.
     let later = lease_id(&members.etcdctl(tools, 0, &[ROOT, "lease", "grant", "11"]).await?)?;
     eventually("the later lease expires", async || {

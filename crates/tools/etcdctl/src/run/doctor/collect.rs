@@ -55,7 +55,13 @@ pub async fn collect(context: &Context) -> Result<Collected, Failure> {
         Err(failure) => {
             let (collected, failure) =
                 tokio::join!(out_of_service(context), with_silent_endpoints(context, failure));
-            return collected.ok_or(failure);
+            let Some(collected) = collected else {
+                return Err(failure);
+            };
+            if collected.facts.members.len() < context.endpoints().await?.len() {
+                eprintln!("Warning: the other endpoints were not examined: {}", failure.text);
+            }
+            return Ok(collected);
         }
     };
     if !doctor::relies_on_connections(&collected.facts) {
