@@ -44,6 +44,13 @@ struct Table {
 /// The maximum number of rows per table in printed reports, where no terminal height limits them.
 const ROWS_MAX: usize = 20;
 
+/// The state of a member without a leader, which is the longest state. In printed reports it is one word,
+/// because scripts split their lines at spaces.
+const NO_LEADER: &str = "no leader";
+const NO_LEADER_PRINTED: &str = "leadless";
+/// The width of the full table of members, without the state.
+const ALL_COLUMNS_WIDTH: usize = 97;
+
 impl Panel {
     const ALL: [Panel; 4] = [Panel::Requests, Panel::Prefixes, Panel::Callers, Panel::Slow];
 
@@ -70,7 +77,7 @@ impl Panel {
 /// Renders the whole report for printing, as opposed to the full-screen view.
 pub fn text(report: &TopReport, width: usize) -> Vec<Line> {
     let mut lines = vec![summary(report)];
-    lines.extend(members(report, width));
+    lines.extend(members(report, width, NO_LEADER_PRINTED));
     for panel in Panel::ALL {
         let table = panel.table(report, ROWS_MAX);
         if !table.rows.is_empty() {
@@ -85,7 +92,7 @@ pub fn text(report: &TopReport, width: usize) -> Vec<Line> {
 /// Renders the full screen for a terminal of `width` by `height`. The last line shows the key bindings.
 pub fn screen(report: &TopReport, view: &View, width: usize, height: usize) -> Vec<Line> {
     let mut lines = vec![summary(report)];
-    lines.extend(members(report, width));
+    lines.extend(members(report, width, NO_LEADER));
     // Limit the member list to half of the screen, so that a large cluster leaves room for the other tables.
     lines.truncate((height / 2).max(3));
     let room = height.saturating_sub(lines.len() + 1);
@@ -152,11 +159,11 @@ fn summary(report: &TopReport) -> Line {
 }
 
 /// Renders the table of members. For a member that does not respond, the reason replaces the figures.
-fn members(report: &TopReport, width: usize) -> Vec<Line> {
+fn members(report: &TopReport, width: usize, no_leader: &'static str) -> Vec<Line> {
     // Narrow terminals show fewer columns, so that names remain readable.
     let mut columns = vec![
         ("MEMBER", 0),
-        ("STATE", 9),
+        ("STATE", no_leader.len()),
         ("SERVER", 7),
         ("VERSION", 7),
         ("LAG", 6),
@@ -165,13 +172,13 @@ fn members(report: &TopReport, width: usize) -> Vec<Line> {
         ("DATABASE", 8),
         ("QUOTA", 5),
     ];
-    if width >= 106 {
+    if width >= ALL_COLUMNS_WIDTH + no_leader.len() {
         columns.extend([("CLIENTS", 7), ("WATCHES", 7), ("LEASES", 6), ("KEELSON", 7)]);
     }
     let first = first_width(&columns, width);
     let mut lines = vec![header(&columns, first)];
     for member in &report.members {
-        let (state, style) = state(member);
+        let (state, style) = state(member, no_leader);
         let line = Line::plain(&format!("{} ", pad(&member.member.name, first)))
             .with(&pad(state, columns[1].1), style);
         let figures = match &member.failure {
@@ -213,11 +220,11 @@ fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or("-".to_owned(), |value| value.to_string())
 }
 
-fn state(report: &MemberReport) -> (&'static str, Style) {
+fn state(report: &MemberReport, no_leader: &'static str) -> (&'static str, Style) {
     let has_leader = !matches!(report.member.leader.trim_start_matches('0'), "");
     match report {
         MemberReport { failure: Some(_), .. } => ("down", Style::Red),
-        _ if !has_leader => ("no leader", Style::Red),
+        _ if !has_leader => (no_leader, Style::Red),
         MemberReport { is_leader: true, .. } => ("leader", Style::BoldGreen),
         _ if report.member.is_learner => ("learner", Style::Yellow),
         _ => ("follower", Style::Green),

@@ -87,6 +87,16 @@ fn top_fits_on_a_small_terminal() {
 }
 
 #[test]
+fn printed_report_keeps_its_columns_for_scripts() {
+    let mut report = report();
+    report.members[1].member.leader = "0".into();
+    let printed = shown(&text(&report, 105), 105);
+    assert!(printed[1].ends_with("KEELSON"), "{printed:#?}");
+    assert_eq!(Vec::from_iter(printed[3].split_whitespace().take(3)), ["etcd2", "leadless", "Keelson"]);
+    assert!(shown(&screen(&report, &View::default(), 80, 24), 80)[3].contains(" no leader "));
+}
+
+#[test]
 fn top_draws_something_on_every_size() {
     for (width, height) in [(1, 1), (10, 3), (20, 5), (79, 11), (300, 100)] {
         for panel in [None, Some(Panel::Slow)] {
