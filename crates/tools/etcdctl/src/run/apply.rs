@@ -63,12 +63,15 @@ async fn propose(job: &Job<'_>, apply: &Apply) -> Result<(Client, UndoPlan), Fai
     let mut file = KeyFile::parse(&text).map_err(|problem| refused(&name, problem))?;
     drop(text);
     if let Some(prefix) = apply.to_prefix.as_ref().map(bytes) {
+        if is_unasked && prefix.is_empty() && !file.prefix().is_empty() {
+            return Err(Failure::arguments("--to-prefix is empty, as after an unset variable")
+                .advice(format!("The keys would lose their prefix.\n  {IF_MEANT}")));
+        }
         check_slashes(file.prefix(), &prefix, is_unasked)?;
         file = file.renamed(prefix).map_err(|problem| refused(&name, problem))?;
     }
     if apply.prune && is_unasked && file.prefix().is_empty() {
-        let prefix = if apply.to_prefix.is_some() { "--to-prefix" } else { "the file's prefix" };
-        return Err(Failure::arguments(format!("{prefix} is empty, as after an unset variable"))
+        return Err(Failure::arguments("the file's prefix is empty, as after an unset variable")
             .advice(format!("--prune would delete all other keys of the cluster.\n  {IF_MEANT}")));
     }
     if apply.prune && is_unasked && file.lacks_final_slash() {

@@ -156,6 +156,7 @@ fn apply_writes_nothing_for_an_incomplete_or_wrong_file() {
         (&whole, "--yes --to-prefix=", 128, "unset variable"),
         (&whole.replace("prefix: a/", "prefix: ''"), "--yes", 128, "unset variable"),
         (&whole, "--yes --to-prefix=a", 128, "ends with a slash"),
+        (&file_with("  a: new\n  a/1: one\n").replace("prefix: a/", "prefix: a"), "--yes", 128, "a slash"),
         (&file_with("  a/1: one\n    a/2:two\n"), "--yes", 3, "line 5: this looks like a key"),
         (&file_with("  a/1: 'one\n  a/2: two'\n"), "--yes", 3, "line 5: "),
         (&whole, "--yes --user=root", 128, "--password-file"),
@@ -175,9 +176,12 @@ fn apply_writes_nothing_for_an_incomplete_or_wrong_file() {
 fn doubtful_prefix_is_applied_by_way_of_a_saved_plan() {
     let cluster = Cluster::start(&[]);
     cluster.put("a/1", "one");
-    for (prefix, flag, expected) in
-        [("", "--prune", "a/1\n"), ("a", "--prune", "a/1\nc\n"), ("a/", "--to-prefix=b", "a/1\nb1\nc\n")]
-    {
+    for (prefix, flag, expected) in [
+        ("", "--prune", "a/1\n"),
+        ("a", "--prune", "a/1\nc\n"),
+        ("a/", "--to-prefix=b", "a/1\nb1\nc\n"),
+        ("a/", "--to-prefix=", "1\na/1\nb1\nc\n"),
+    ] {
         let file = cluster.file(&cluster.stdout(&["export", prefix]));
         cluster.put("c", "other");
         let refusal = cluster.failure(128, &["apply", &file, flag, "--yes"]);
