@@ -109,6 +109,7 @@ use crate::login::Login;
 use crate::namespace::Namespace;
 use crate::pings::PingInterval;
 use crate::queue_keys::KeysByLease;
+use crate::unread::Backlog;
 
 /// A client of one cluster. Cheap to clone; all clones share their connections.
 #[derive(Clone)]
@@ -128,6 +129,8 @@ struct Core {
     watch_hubs: Workers<watch::Command>,
     lease_keepers: Workers<lease::Command>,
     watchers: AtomicU64,
+    /// All watch streams share this, because a proxy has a stream for each token.
+    unread_events: Backlog,
     queue_keys: KeysByLease,
     runtime: Handle,
 }
@@ -156,6 +159,7 @@ impl Client {
                 watch_hubs: Workers::default(),
                 lease_keepers: Workers::default(),
                 watchers: AtomicU64::new(0),
+                unread_events: Backlog::default(),
                 queue_keys: KeysByLease::default(),
                 runtime: Handle::current(),
             }),
@@ -208,6 +212,7 @@ impl Client {
             watch_hubs: Workers::default(),
             lease_keepers: Workers::default(),
             watchers: AtomicU64::new(0),
+            unread_events: self.core.unread_events.clone(),
             queue_keys: self.core.queue_keys.clone(),
             runtime: self.core.runtime.clone(),
         };

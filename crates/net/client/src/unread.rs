@@ -1,7 +1,7 @@
 //! The queue of the responses that a watcher has not read.
 //!
 //! A watcher whose queue is full has to fetch the rest later, when it may be compacted. So a queue grows for
-//! as long as memory permits: all queues of a stream share [`SHARED_BYTES_MAX`]. Each also has room for
+//! as long as memory permits: all queues of a client share [`SHARED_BYTES_MAX`]. Each also has room for
 //! [`OWN_RESPONSES`] of any size, so that a watcher that is never read does not slow down the others.
 
 use std::sync::Arc;
@@ -24,8 +24,8 @@ const SLOTS: usize = OWN_RESPONSES + SHARED_BYTES_MAX / size_of::<Item>() + 1;
 
 type Item = Result<(WatchResponse, Charge), Error>;
 
-/// The bytes in all queues of a stream.
-#[derive(Debug, Default)]
+/// The bytes in all queues of a client. Clones share the count.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Backlog(Arc<AtomicUsize>);
 
 /// The size of one queued response. It is subtracted from the backlog when this value is dropped.
@@ -133,6 +133,7 @@ mod tests {
     use proto::mvccpb::KeyValue;
 
     use super::*;
+    use crate::{Client, Config};
 
     fn response(value_bytes: usize) -> WatchResponse {
         let kv = KeyValue { value: vec![0; value_bytes].into(), ..KeyValue::default() };
@@ -159,6 +160,16 @@ mod tests {
 
         drop(first_reader);
         assert_eq!(fill(&second, &backlog, 256 << 10), 256);
+    }
+
+    #[tokio::test]
+    async fn clones_of_a_client_share_the_limit() {
+        let client = Client::connect(Config::new(["unix:///nonexistent"])).await.unwrap();
+        let other = client.at("unix:///other").unwrap().requiring_leader();
+        let (first, _first_reader) = queue();
+        let (second, _second_reader) = queue();
+        fill(&first, &client.core.unread_events, 1 << 20);
+        assert_eq!(fill(&second, &other.core.unread_events, 1), OWN_RESPONSES);
     }
 
     #[test]

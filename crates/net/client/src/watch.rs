@@ -34,7 +34,7 @@ use types::ErrorKind;
 
 use crate::call::{Reopen, jittered, next_message, stream_ended};
 use crate::namespace::{AddPrefix, RemovePrefix};
-use crate::unread::{self, Backlog};
+use crate::unread;
 use crate::{Client, Error, next_or_close};
 
 /// The capacity of the command queue of the task that manages the watch stream. Callers wait while the queue
@@ -243,7 +243,6 @@ struct Hub {
     client: Client,
     commands: mpsc::Receiver<Command>,
     watchers: HashMap<u64, WatcherState>,
-    backlog: Backlog,
     /// The watchers that exist on the current stream, by watch ID.
     by_watch_id: HashMap<i64, u64>,
     /// Watchers that have to be created on the current stream.
@@ -274,7 +273,6 @@ impl Hub {
             client,
             commands,
             watchers: HashMap::new(),
-            backlog: Backlog::default(),
             by_watch_id: HashMap::new(),
             to_create: VecDeque::new(),
             creating: None,
@@ -440,7 +438,7 @@ impl Hub {
             let _ = ready.send(Ok(response.clone()));
         }
         if entry.must_tell {
-            if entry.events.offer(response, &self.backlog) {
+            if entry.events.offer(response, &self.client.core.unread_events) {
                 entry.must_tell = false;
             } else {
                 self.suspend(id);
@@ -484,7 +482,7 @@ impl Hub {
             *next = (*next).max(revision(response) + 1);
             if mem::take(&mut entry.wants_progress) {
                 // A watcher whose queue is full has enough to read without the notification.
-                let _ = entry.events.offer(response.clone(), &self.backlog);
+                let _ = entry.events.offer(response.clone(), &self.client.core.unread_events);
             }
         }
     }
@@ -504,7 +502,7 @@ impl Hub {
         if let Some(namespace) = &self.client.core.namespace {
             response.remove_prefix(namespace);
         }
-        if entry.events.offer(response, &self.backlog) {
+        if entry.events.offer(response, &self.client.core.unread_events) {
             let next = &mut entry.request.start_revision;
             *next = (*next).max(seen + 1);
         } else {
