@@ -132,11 +132,14 @@ impl Session {
 
     /// Revokes the session's lease, which immediately releases its locks and leaderships, even if their
     /// guards still exist. If this fails or is canceled, they are released when the lease expires.
-    pub async fn close(self) -> Result<(), Error> {
-        // Guards must not keep the lease alive after this call, however it ends.
-        let _renewals = Renewals(self.renewals.0.clone());
-        let revoke = LeaseRevokeRequest { id: self.lease };
-        self.client.lease_revoke(revoke).await.map(drop)
+    pub fn close(self) -> impl Future<Output = Result<(), Error>> + Send {
+        // Guards must not keep the lease alive, even if the future is dropped before its first poll.
+        let renewals = Renewals(self.renewals.0.clone());
+        async move {
+            let _renewals = renewals;
+            let revoke = LeaseRevokeRequest { id: self.lease };
+            self.client.lease_revoke(revoke).await.map(drop)
+        }
     }
 
     /// Returns a handle with which a guard keeps the lease alive.

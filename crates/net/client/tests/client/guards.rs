@@ -52,6 +52,11 @@ async fn session_lasts_from_its_start_until_it_is_closed(program: &Path) {
     assert_eq!(lock.session_ended().await, Error::Closed);
     assert_eq!(office.session_ended().await, Error::Closed);
 
+    let canceled = Session::new(&client, LONG_TTL_SECS).await.unwrap();
+    let lock = canceled.lock("lock").await.unwrap();
+    drop(canceled.close());
+    assert_eq!(lock.session_ended().await, Error::Closed);
+
     let too_late = Session::of_lease(&client, lease).await.unwrap();
     assert!(!too_late.lasts());
     assert_eq!(too_late.ended().await, Error::LeaseGone { lease });
