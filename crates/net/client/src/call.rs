@@ -31,7 +31,7 @@ use tonic::client::Grpc;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, IntoStreamingRequest, Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
-use tracing::warn;
+use tracing::{debug, warn};
 use types::ErrorKind;
 
 use crate::channel::{Channel, HAS_LEADER, PrefersLeader, Route, is_no_leader};
@@ -134,13 +134,7 @@ impl Client {
             return self.call_with_retries(&call, None, &route).await;
         };
         match timeout_at(deadline, self.call_with_retries(&call, Some(deadline), &route)).await {
-            // The server has the same deadline, and may be the first to report it.
-            Ok(Err(error))
-                if error.may_have_taken_effect() && Instant::now() + DEADLINE_SLACK >= deadline =>
-            {
-                Err(Error::Deadline(None))
-            }
-            Ok(result) => result,
+            Ok(result) => result.map_err(|error| deadline_first(error, Instant::now(), deadline)),
             Err(_) if route.is_sent() => Err(Error::Deadline(None)),
             Err(_) => Err(Error::Deadline(self.core.channel.why_unconnected())),
         }
@@ -208,7 +202,12 @@ impl Client {
     ) -> Result<(), Error> {
         let next = self.next(&failure, retry, attempt);
         let error = Error::from(failure);
-        warn!(method = path, attempt, %error, "call failed");
+        // Without a leader, every attempt fails at once, so a proxy would log a hundred lines per call.
+        if attempt > 1 && error.kind() == Some(ErrorKind::NoLeader) {
+            debug!(method = path, attempt, %error, "call failed");
+        } else {
+            warn!(method = path, attempt, %error, "call failed");
+        }
         // Don't retry shortly before the deadline. If the deadline interrupted the retry, the caller would
         // get a bare timeout instead of this error, which names the cause.
         let needed = self.core.config.retry_wait.saturating_mul(2);
@@ -351,6 +350,13 @@ impl Client {
     }
 }
 
+/// Reports a call's own timeout as [`Error::Deadline`]. The server has the same deadline, and may be the
+/// first to report it.
+fn deadline_first(error: Error, now: Instant, deadline: Instant) -> Error {
+    let is_due = now + DEADLINE_SLACK >= deadline;
+    if is_due && error.may_have_taken_effect() { Error::Deadline(None) } else { error }
+}
+
 pub(crate) fn decode<A: Message + Default>(response: Bytes) -> Result<A, Error> {
     A::decode(response).map_err(|error| Status::internal(error.to_string()).into())
 }
@@ -379,4 +385,21 @@ pub(crate) fn stream_ended() -> Error {
 /// Varies a duration randomly by up to a tenth.
 pub(crate) fn jittered(wait: Duration) -> Duration {
     wait.mul_f64(0.9 + 0.2 * fastrand::f64())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeout_is_a_deadline_even_if_the_server_reports_it_first() {
+        let timed_out = Error::from(Status::deadline_exceeded("context deadline exceeded"));
+        let refused = Error::from(Status::permission_denied(ErrorKind::PermissionDenied.text()));
+        let now = Instant::now();
+        let [soon, later] = [1, 1000].map(|millis| now + Duration::from_millis(millis));
+
+        assert_eq!(deadline_first(timed_out.clone(), now, soon), Error::Deadline(None));
+        assert_eq!(deadline_first(timed_out.clone(), now, later), timed_out);
+        assert_eq!(deadline_first(refused.clone(), now, soon), refused);
+    }
 }

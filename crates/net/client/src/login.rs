@@ -20,7 +20,6 @@ use types::ErrorKind;
 use crate::call::{Call, Retry, decode};
 use crate::channel::Route;
 use crate::config::User;
-use crate::error::Failure;
 use crate::hedge::hedged;
 use crate::{Client, Error};
 
@@ -30,7 +29,7 @@ const SPARE_LOGINS: usize = 2;
 
 const PATH: &str = "/etcdserverpb.Auth/Authenticate";
 
-type Attempt<'a> = BoxFuture<'a, Result<Response<Bytes>, Failure>>;
+type Attempt<'a> = BoxFuture<'a, Result<Response<Bytes>, Error>>;
 
 impl Client {
     /// Authenticates again to get a new token, unless another task has renewed the token since
@@ -41,36 +40,51 @@ impl Client {
         let spares = if token_generation == 0 { 0 } else { SPARE_LOGINS };
         let sign_in = async |request: AuthenticateRequest| {
             let call = Call::new(PATH, &request, Retry::Always);
-            let mut attempt = 0;
-            loop {
-                let error = match self.hedged_login(&call, spares).await {
-                    Ok(response) => return decode(response.into_inner()),
-                    Err(failure) => Error::from(failure),
-                };
-                attempt += 1;
-                if !error.is_transient() || attempt >= self.core.config.max_attempts {
-                    return Err(error);
-                }
-                self.wait(attempt).await;
-            }
+            let response = self.repeat_login(|| self.hedged_login(&call, spares)).await?;
+            decode(response.into_inner())
         };
         self.core.login.renew(token_generation, sign_in).await
     }
 
+    /// Makes attempts until one succeeds, or fails for a reason that does not pass.
+    fn repeat_login<'a>(&'a self, next_attempt: impl Fn() -> Attempt<'a> + Send + 'a) -> Attempt<'a> {
+        Box::pin(async move {
+            let mut attempts = 0;
+            loop {
+                let result = next_attempt().await;
+                attempts += 1;
+                if !result.as_ref().is_err_and(Error::is_transient)
+                    || attempts >= self.core.config.max_attempts
+                {
+                    return result;
+                }
+                self.wait(attempts).await;
+            }
+        })
+    }
+
     fn hedged_login<'a>(&'a self, call: &'a Call, spares: usize) -> Attempt<'a> {
-        // Each attempt takes the connection of the one before it out of use.
+        let send = move |route: Route| -> Attempt<'a> {
+            Box::pin(async move {
+                let result = self.attempt(call, None, &route).await;
+                route.clear();
+                Ok(result?)
+            })
+        };
+
         let mut previous = Route::default();
-        let mut next_attempt = || -> Attempt<'a> {
+        let first = send(previous.clone());
+        let next_spare = |_| -> Attempt<'a> {
             let route = Route::default();
             let silent = std::mem::replace(&mut previous, route.clone());
             Box::pin(async move {
+                // Each spare takes the connection of the attempt before it out of use.
                 silent.retire();
-                self.attempt(call, None, &route).await
+                // If the silent member was the leader, the others refuse logins until their election ends.
+                self.repeat_login(move || send(route.clone())).await
             })
         };
-        let first = next_attempt();
-        let spares = (0..spares).map(|_| next_attempt()).collect();
-        Box::pin(hedged(first, spares))
+        Box::pin(hedged(first, (0..spares).map(next_spare).collect()))
     }
 }
 

@@ -40,8 +40,6 @@ enum Behavior {
     Cuts(&'static [u8]),
     /// Never responds.
     Hangs,
-    /// Reports the call's timeout, just before it ends.
-    TimesOut,
 }
 
 const UNAVAILABLE: Behavior = Behavior::Fails(Code::Unavailable, "etcdserver: request timed out");
@@ -77,13 +75,6 @@ impl Member {
                     async move {
                         match behavior {
                             Behavior::Hangs => std::future::pending().await,
-                            Behavior::TimesOut => {
-                                let timeout = request.headers()["grpc-timeout"].as_bytes();
-                                let timeout = grpc_encoding::parse_timeout(timeout).unwrap();
-                                // The timers of tokio are too coarse to come before the client's.
-                                std::thread::sleep(timeout.saturating_sub(Duration::from_millis(2)));
-                                respond(DEADLINE_EXCEEDED)
-                            }
                             behavior => respond(behavior),
                         }
                     }
@@ -103,7 +94,7 @@ impl Member {
 fn respond(behavior: Behavior) -> io::Result<Response<BoxBody<Bytes, Infallible>>> {
     let number = |code: Code| HeaderValue::from(code as i32);
     let mut response = match behavior {
-        Behavior::Hangs | Behavior::TimesOut => unreachable!("these wait before they respond"),
+        Behavior::Hangs => unreachable!("it never responds"),
         Behavior::Disconnects => return Err(io::ErrorKind::ConnectionReset.into()),
         Behavior::Page(status) => {
             let page = Response::builder().status(status).header("content-type", "text/html");
@@ -228,12 +219,16 @@ async fn retries_do_not_repeat_a_write_after_deadline_exceeded() {
 }
 
 #[tokio::test]
-async fn timeout_is_a_deadline_even_if_the_server_reports_it_first() {
-    let member = Member::with(&[Behavior::TimesOut; 100]).await;
-    let client = client(&[&member]).await.with_timeout(Duration::from_millis(20));
-    for _ in 0..40 {
-        assert_eq!(client.put(put("a", "1")).await, Err(Error::Deadline(None)));
-    }
+async fn spare_login_is_repeated_during_an_election() {
+    let expired = Behavior::Fails(Code::Unauthenticated, "etcdserver: invalid auth token");
+    let member =
+        Member::with(&[Behavior::Succeeds, expired, Behavior::Hangs, UNAVAILABLE, UNAVAILABLE]).await;
+    let client = Client::connect(Config {
+        user: Some(User::Password { name: "shop".into(), password: "secret".into() }),
+        call_timeout: Some(Duration::from_secs(120)),
+        ..Config::new([&member.endpoint])
+    });
+    client.await.unwrap().put(put("a", "1")).await.unwrap();
 }
 
 #[tokio::test]
