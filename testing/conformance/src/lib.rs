@@ -32,6 +32,7 @@
 //! KEELSON_ETCD=$PWD/target/reference/etcd cargo conformance    compares etcd with itself
 //! ```
 
+pub mod advice;
 pub mod browser;
 pub mod callers;
 pub mod cluster;

@@ -1,27 +1,32 @@
 //! Provokes advice on real processes, and does what it says. Afterwards all acknowledged writes must exist,
 //! and gRPC and JSON clients must be served.
 //!
-//! Other risky advice is followed in the groups `lost_data`, `replacement`, `lineages`, `out_of_service` and
-//! `mistakes`. The tests of the manual follow the runbooks.
+//! Other risky advice is followed in the groups `lost_data`, `replacement`, `lineages`, `out_of_service`,
+//! `data_dir`, `etcdutl` and `archive`, whose trials call [`check_served`] too. The tests of the manual
+//! follow the runbooks.
+
+mod files;
 
 use std::fs;
-use std::path::PathBuf;
 
+use conformance::advice::{check_served, command, move_away, refusal, replace_last, retry, serves};
 use conformance::command::{convert_to_etcd, doctor, run_on_thread};
 use conformance::files::{copy, files_ending, flip_bit};
 use conformance::members::{LAST, Members, wipe};
 use conformance::observe::wait_for_health;
 use conformance::trial::{Trial, TrialResult};
 use serde_json::Value;
+use testkit::eventually;
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
-use testkit::{eventually, http};
 use types::advice::{LOGS_CONTRADICT, MEMBERS_DIFFER, NO_QUORUM, REPLACE_MEMBER, SETTINGS_DIFFER};
 
 /// The key that each trial writes before its incident, and its value.
 const KEY: &str = "account";
 const VALUE: &str = "one-hundred";
+/// The output of `etcdctl get` for them.
+const KEYS: &str = "account\none-hundred\n";
 const CHANGE_AT_ONCE: &str = "--strict-reconfig-check=false";
 
 pub(crate) fn trials() -> Vec<Trial> {
@@ -34,7 +39,20 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("doctor_advises_nothing_risky_for_members_that_are_only_down", stop_members),
         Trial::new("removed_member_is_added_again", add_a_removed_member),
         Trial::new("copy_of_a_running_member_becomes_a_new_member", start_a_copy),
+        Trial::new("copy_of_a_member_that_has_moved_gets_its_url", move_a_member),
+        Trial::new("clone_without_data_becomes_a_new_member", async |tools| {
+            start_a_clone(tools, false).await
+        }),
+        Trial::new("clone_without_data_takes_the_place_of_its_original", async |tools| {
+            start_a_clone(tools, true).await
+        }),
+        Trial::new("member_is_replaced_by_hand_if_no_member_shows_its_metrics", hide_the_metrics),
         Trial::new("new_cluster_at_the_address_of_a_member_leaves_the_old_one", reuse_an_address),
+        Trial::new("log_that_is_older_than_its_store_is_put_back_or_replaced", files::mix_in_an_older_log),
+        Trial::new("copy_without_its_store_is_completed", files::copy_only_the_log),
+        Trial::new("damaged_record_of_a_replacement_is_removed", files::damage_the_record_of_a_replacement),
+        Trial::new("backup_of_a_directory_with_two_logs_has_all_writes", files::back_up_beside_a_stale_log),
+        Trial::new("directory_with_an_unusable_log_is_restored_without_it", files::back_up_without_a_log),
     ]
 }
 
@@ -66,7 +84,7 @@ async fn start_and_replace(tools: &Tools) -> TrialResult {
         let words = ["etcdutl", "runbooks.md", "empty cluster", "no quorum"];
         assert!(!words.iter().any(|word| line.contains(word)), "{line}");
     }
-    check_served(tools, &members).await
+    check_served(tools, &members.0, KEYS).await
 }
 
 async fn correct_a_token(tools: &Tools) -> TrialResult {
@@ -82,7 +100,7 @@ async fn correct_a_token(tools: &Tools) -> TrialResult {
     members.0[1].add_flag("--initial-cluster-token=a".to_owned());
     members.0[1].launch().await?;
     put_key(tools, &members).await?;
-    check_served(tools, &members).await
+    check_served(tools, &members.0, KEYS).await
 }
 
 async fn outvote_the_right_member(tools: &Tools) -> TrialResult {
@@ -127,7 +145,11 @@ async fn outvote_the_right_member(tools: &Tools) -> TrialResult {
     }
     eventually("the alarm stays cleared", async || {
         members.etcdctl(tools, 0, &["alarm", "disarm"]).await?;
-        served(tools, &members).await
+        members.etcdctl(tools, 1, &["put", "k", "v"]).await?;
+        for server in &members.0 {
+            serves(tools, server, &format!("{KEYS}k\nv\n")).await?;
+        }
+        Ok(())
     })
     .await?;
     Ok(())
@@ -175,9 +197,9 @@ async fn start_two_from_old_copies(tools: &Tools) -> TrialResult {
     let from = format!("--from={}", members.0[LAST].data_dir().display());
     let keys = run_on_thread(&tools.etcdctl, &["get", "--prefix", "", &from]).await?;
     assert!(keys.contains("only-last\nyes"), "{keys}");
-    replace_last(tools, &mut members).await?;
-    assert_eq!(retry(tools, &members, LAST, "get only-others").await?, "only-others\nyes\n");
-    check_served(tools, &members).await
+    replace_last(tools, &mut members, "member replace m3").await?;
+    retry(tools, &members, 0, "put only-last yes").await?;
+    check_served(tools, &members.0, &format!("{KEYS}only-last\nyes\nonly-others\nyes\n")).await
 }
 
 async fn damage_a_log(tools: &Tools) -> TrialResult {
@@ -200,8 +222,8 @@ async fn damage_a_log(tools: &Tools) -> TrialResult {
     .await?;
     remove(tools, &members, command(&error, "member remove")?).await?;
 
-    replace_last(tools, &mut members).await?;
-    check_served(tools, &members).await
+    replace_last(tools, &mut members, "member replace m3").await?;
+    check_served(tools, &members.0, KEYS).await
 }
 
 async fn stop_members(tools: &Tools) -> TrialResult {
@@ -213,7 +235,7 @@ async fn stop_members(tools: &Tools) -> TrialResult {
     members.0[1].kill();
     assert_eq!(cure_of(tools, &members.0[0], "no-leader").await?, NO_QUORUM);
     members.0[1..].iter_mut().try_for_each(Server::spawn)?;
-    check_served(tools, &members).await
+    check_served(tools, &members.0, KEYS).await
 }
 
 async fn add_a_removed_member(tools: &Tools) -> TrialResult {
@@ -246,7 +268,7 @@ async fn add_a_removed_member(tools: &Tools) -> TrialResult {
     move_away(&mut members.0[LAST])?;
     members.join_existing_as(LAST);
     members.0[LAST].launch().await?;
-    check_served(tools, &members).await
+    check_served(tools, &members.0, KEYS).await
 }
 
 async fn start_a_copy(tools: &Tools) -> TrialResult {
@@ -267,7 +289,87 @@ async fn start_a_copy(tools: &Tools) -> TrialResult {
     move_away(&mut members.0[LAST])?;
     members.join_existing_as(LAST);
     members.0[LAST].launch().await?;
-    check_served(tools, &members).await
+    check_served(tools, &members.0, KEYS).await
+}
+
+async fn move_a_member(tools: &Tools) -> TrialResult {
+    let tools = &tools.with_our_tools();
+    let mut members = start(tools).await?;
+    let ports = Ports::free();
+    let mut moved = Server::new(&tools.ours, &[], ports, MemberConfig::discovered("m3", ports))?;
+    members.0[LAST].stop().await?;
+    copy(&members.0[LAST].data_dir(), &moved.data_dir())?;
+    members.0[LAST].launch().await?;
+    // The copy lacks this write, which its original acknowledges.
+    retry(tools, &members, LAST, "put later yes").await?;
+
+    let error = refusal(&mut moved).await?;
+    assert!(error.contains("If the member has moved here, stop the other process"), "{error}");
+    members.0[LAST].stop().await?;
+    retry(tools, &members, 0, command(&error, "member update")?).await?;
+    moved.launch().await?;
+    members.0[LAST] = moved;
+    check_served(tools, &members.0, &format!("{KEYS}later\nyes\n")).await
+}
+
+/// A second process has the flags of the last member, and no data.
+async fn start_a_clone(tools: &Tools, takes_its_place: bool) -> TrialResult {
+    let tools = &tools.with_our_tools();
+    let mut members = start(tools).await?;
+    let (original, own) = (members.0[LAST].ports, Ports::free());
+    let initial_cluster = members.initial_cluster();
+    let member = MemberConfig { initial_cluster, ..MemberConfig::discovered("m3", own) };
+    let flags = [format!("--initial-advertise-peer-urls={}", original.peer_url())];
+    let mut clone = Server::new(&tools.ours, &flags, own, member)?;
+    let error = refusal(&mut clone).await?;
+    assert!(error.contains("give it a --name and peer URLs of its own and add it"), "{error}");
+    assert!(error.contains("If it is to take the place of that member, stop the member first"), "{error}");
+
+    if takes_its_place {
+        members.0.remove(LAST).stop().await?;
+        clone.ports = original;
+        clone.add_flag("--auto-replace-delay=1ms".to_owned());
+    } else {
+        retry(tools, &members, 0, &format!("member add m4 --peer-urls={}", own.peer_url())).await?;
+        let initial_cluster = format!("{},m4={}", members.initial_cluster(), own.peer_url());
+        clone.set_member(MemberConfig {
+            initial_cluster,
+            joins: true,
+            ..MemberConfig::discovered("m4", own)
+        });
+        clone.add_flag(format!("--initial-advertise-peer-urls={}", own.peer_url()));
+    }
+    clone.launch().await?;
+    members.0.push(clone);
+    check_served(tools, &members.0, KEYS).await
+}
+
+async fn hide_the_metrics(tools: &Tools) -> TrialResult {
+    let tools = &tools.with_our_tools();
+    let mut members = start(tools).await?;
+    members.0.iter_mut().for_each(Server::kill);
+    // With this flag, the client URLs serve only gRPC.
+    for server in &mut members.0[..LAST] {
+        server.add_flag(format!("--listen-client-http-urls=http://127.0.0.1:{}", Ports::next()));
+        server.spawn()?;
+    }
+    let error = eventually("the command cannot tell whether the member runs", async || {
+        match members.etcdctl(tools, 0, &["member", "replace", "m3"]).await {
+            Err(error) if error.contains("no other member serves /metrics") => Ok(error),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await?;
+
+    remove(tools, &members, command(&error, "member remove")?).await?;
+    replace_last(tools, &mut members, command(&error, "member add")?).await?;
+    check_served(tools, &members.0[LAST..], KEYS).await?;
+    eventually("all members vote", async || {
+        let list = members.etcdctl(tools, 0, &["member", "list"]).await?;
+        (list.matches(", false").count() == members.0.len()).then_some(()).ok_or(list)
+    })
+    .await?;
+    Ok(())
 }
 
 async fn reuse_an_address(tools: &Tools) -> TrialResult {
@@ -295,43 +397,20 @@ async fn reuse_an_address(tools: &Tools) -> TrialResult {
     let new = Members(vec![new]);
     assert_eq!(retry(tools, &new, 0, &format!("get {KEY}")).await?, "");
     put_key(tools, &new).await?;
-    check_served(tools, &new).await?;
-    check_served(tools, &members).await
+    check_served(tools, &new.0, KEYS).await?;
+    check_served(tools, &members.0, KEYS).await
 }
 
 /// Starts three members, all of which have [`KEY`].
 async fn start(tools: &Tools) -> TrialResult<Members> {
     let members = Members::start_with_flags(tools.member_binaries(3), &[CHANGE_AT_ONCE.to_owned()]).await?;
     put_key(tools, &members).await?;
-    check_served(tools, &members).await?;
+    check_served(tools, &members.0, KEYS).await?;
     Ok(members)
 }
 
 async fn put_key(tools: &Tools, members: &Members) -> Result<String, String> {
     retry(tools, members, 0, &format!("put {KEY} {VALUE}")).await
-}
-
-async fn check_served(tools: &Tools, members: &Members) -> TrialResult {
-    Ok(eventually("all members serve", async || served(tools, members).await).await?)
-}
-
-/// Succeeds if each member takes a write from a JSON client, and gives [`VALUE`] to a gRPC client.
-async fn served(tools: &Tools, members: &Members) -> Result<(), String> {
-    for (number, server) in members.0.iter().enumerate() {
-        let put = http::request(server.address(), "POST", "/v3/kv/put", r#"{"key":"anNvbg=="}"#).await;
-        let status = put.map_err(|error| error.to_string())?.status;
-        let value = members.etcdctl(tools, number, &["get", KEY, "--print-value-only"]).await?;
-        if status != "200 OK" || value.trim_end() != VALUE {
-            return Err(format!("{} responds with {status} and {value:?}", server.name()));
-        }
-    }
-    Ok(())
-}
-
-/// Runs an `etcdctl` command at a member until it succeeds. Each space separates two arguments.
-async fn retry(tools: &Tools, members: &Members, number: usize, command: &str) -> Result<String, String> {
-    let words = Vec::from_iter(command.split(' '));
-    eventually(command, async || members.etcdctl(tools, number, &words).await).await
 }
 
 /// Runs a `member remove` command. An attempt that has timed out may have taken effect.
@@ -342,45 +421,6 @@ async fn remove(tools: &Tools, members: &Members, command: &str) -> Result<(), S
         _ => Ok(()),
     })
     .await
-}
-
-/// Runs `member replace` for the stopped last member, and does what it prints.
-async fn replace_last(tools: &Tools, members: &mut Members) -> TrialResult {
-    members.join_existing_as(LAST);
-    let mut last = members.0.remove(LAST);
-    let restart = async {
-        eventually("the member is added again", async || {
-            let list = members.etcdctl(tools, 0, &["member", "list"]).await?;
-            list.contains("unstarted").then_some(()).ok_or(list)
-        })
-        .await?;
-        move_away(&mut last)?;
-        last.launch().await
-    };
-    tokio::try_join!(retry(tools, members, 0, "member replace m3"), restart)?;
-    members.0.push(last);
-    Ok(())
-}
-
-/// Stops a member, and moves its data directory away.
-fn move_away(server: &mut Server) -> Result<(), String> {
-    server.kill();
-    let mut names = (0..).map(|number| server.directory().join(format!("away{number}")));
-    let away: PathBuf = names.find(|path| !path.exists()).unwrap_or_default();
-    fs::rename(server.data_dir(), away).map_err(|error| error.to_string())
-}
-
-/// Starts a member that must refuse to run, and returns its error.
-async fn refusal(server: &mut Server) -> TrialResult<String> {
-    server.spawn()?;
-    assert!(!server.wait_for_exit().await?.success(), "{}", server.log_end());
-    Ok(server.log_lines().pop().unwrap_or_default())
-}
-
-/// Returns the arguments of the first `etcdctl` command in `text` that begins with `start`.
-fn command<'a>(text: &'a str, start: &str) -> Result<&'a str, String> {
-    let mut commands = text.split('`').filter_map(|part| part.strip_prefix("etcdctl "));
-    commands.find(|command| command.starts_with(start)).ok_or(format!("no {start} in {text}"))
 }
 
 /// Waits for a line with `text` in a member's log.

@@ -9,6 +9,7 @@ mod stand_in;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use conformance::advice::check_served;
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::command::{doctor, etcdctl, member_flags, run};
@@ -235,7 +236,8 @@ async fn lose_everything(tools: &Tools) -> TrialResult {
     let status = ctl("--user=root:secret archive status").await?;
     assert!(status.contains("002-"), "{status}");
     place.etcdutl("verify", &[]).await?;
-    Ok(())
+    ctl("--user=root:secret auth disable").await?;
+    check_served(tools, [&server], "key\nprecious\n").await
 }
 
 async fn archive_in_data_dir(tools: &Tools) -> TrialResult {

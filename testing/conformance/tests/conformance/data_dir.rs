@@ -6,6 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use conformance::advice::check_served;
 use conformance::command::{convert_to_etcd, etcdctl, run};
 use conformance::files::{content, copy};
 use conformance::members::{LAST, Members};
@@ -193,7 +194,8 @@ async fn directory_copied_over_a_used_one_is_not_mixed_with_it(tools: &Tools) ->
     }
     rename(&data_dir.join("member/kv"), &server.directory().join("kv"))?;
     server.launch().await?;
-    expect_keys(tools, &server, &[("copied", 10)]).await
+    let keys: String = (0..10).map(|number| key("copied", number) + "\nvalue\n").collect();
+    check_served(tools, [&server], &keys).await
 }
 
 async fn etcd_started_in_between_destroys_no_copy(tools: &Tools) -> TrialResult {

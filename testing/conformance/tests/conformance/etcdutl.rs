@@ -5,6 +5,7 @@ use std::os::unix::fs::{MetadataExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use conformance::advice::check_served;
 use conformance::command::{convert_to_etcd, etcdctl, run};
 use conformance::files::{content, copy};
 use conformance::trial::{Trial, TrialError, TrialResult};
@@ -114,9 +115,7 @@ async fn restored_member_refuses_the_old_log_in_its_wal_dir(tools: &Tools) -> Tr
 
     replace(&member.join("wal"), &wal)?;
     server.launch().await?;
-    let keys = etcdctl(tools, server.address(), &["get", "", "--prefix", "--keys-only"]).await?;
-    assert_eq!(keys.trim(), "before", "{keys}");
-    Ok(())
+    check_served(tools, [&server], "before\n1\n").await
 }
 
 /// Changes a bit where the file has these bytes.

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use conformance::advice::check_served;
 use conformance::command::{doctor, run};
 use conformance::members::{LAST, Members, has_keys};
 use conformance::observe::{wait_for_exit_without_quorum, wait_for_health, wait_until_refusing};
@@ -144,8 +145,13 @@ async fn wipe_after_member_update(tools: &Tools, can_call_back: bool) -> TrialRe
     })
     .await?;
     members.0[1].kill();
-    eventually("it serves", async || members.etcdctl(tools, 0, &["put", "new", "1"]).await).await?;
-    Ok(())
+    check_served(tools, &members.0[..1], "").await?;
+
+    // The advice says that stopping the leftover member loses nothing.
+    members.0[0].kill();
+    members.0[1].add_flag("--force-new-cluster".to_owned());
+    members.0[1].launch().await?;
+    check_served(tools, &members.0[1..], "before\nkept\n").await
 }
 
 /// The first member is down while the others lose their data and bootstrap the cluster again.
@@ -486,9 +492,7 @@ async fn wipe_after_restore(tools: &Tools) -> TrialResult {
         members.etcdctl(&tools.with_our_tools(), 0, &["member", "replace", "m3"]).await
     })
     .await?;
-    members.0[LAST].ready().await?;
-    has_keys(tools, &members, LAST, "saved\nkept\n").await?;
-    Ok(())
+    check_served(tools, &members.0, "saved\nkept\n").await
 }
 
 /// Two restores of one backup have the same keys. Only their identities show that they are different

@@ -7,6 +7,7 @@
 use std::fs;
 use std::path::Path;
 
+use conformance::advice::{check_served, command, replace_last};
 use conformance::command::{etcdctl, run};
 use conformance::files::{content, copy};
 use conformance::members::{LAST, Members, binaries};
@@ -157,10 +158,14 @@ pub(crate) async fn check_refusal_and_replacement(
     members.etcdctl(tools, 1, &["put", "after", "kept"]).await?;
     let alarms = members.etcdctl(tools, 0, &["alarm", "list"]).await?;
     assert!(alarms.is_empty(), "there are alarms: {alarms}");
-    members.replace_last(tools).await?;
-    let kept = members.etcdctl(tools, LAST, &["get", "", "--prefix"]).await?;
-    assert_eq!(kept, "after\nkept\nbefore\nkept\n");
-    Ok(())
+
+    // The error has one command for our `etcdctl`, and the separate steps for etcd's.
+    if binaries[0] == tools.ours {
+        replace_last(&tools.with_our_tools(), &mut members, command(&log, "member replace")?).await?;
+    } else {
+        members.replace_last(tools).await?;
+    }
+    check_served(tools, &members.0, "after\nkept\nbefore\nkept\n").await
 }
 
 /// The last member bootstraps the cluster again, and is killed with a vote in its log. If the others have no

@@ -2,10 +2,11 @@
 
 use std::cell::RefCell;
 
+use conformance::advice::check_served;
 use conformance::command::{run, run_on_thread};
 use conformance::files::copy;
 use conformance::grpc_client::channel;
-use conformance::members::{LAST, Members, has_keys};
+use conformance::members::{LAST, Members, has_keys, wipe};
 use conformance::observe::{wait_for_exit_without_quorum, wait_for_health, wait_until_refusing};
 use conformance::trial::{Trial, TrialResult};
 use futures_util::{StreamExt, stream};
@@ -43,11 +44,6 @@ pub(crate) fn trials() -> Vec<Trial> {
     ]
 }
 
-fn wipe(server: &mut Server) -> Result<(), String> {
-    server.kill();
-    server.remove_data()
-}
-
 async fn return_after_force(tools: &Tools) -> TrialResult {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.0.iter_mut().for_each(Server::kill);
@@ -66,6 +62,7 @@ async fn return_after_force(tools: &Tools) -> TrialResult {
 async fn halt_first_member(tools: &Tools) -> TrialResult {
     let mut members = Members::grow(tools, &tools.ours, &[CHANGE_AT_ONCE.to_owned()]).await?;
     let id = members.id_of(tools, 0).await?;
+    members.etcdctl(tools, 0, &["put", "theirs", "1"]).await?;
     members.0.iter_mut().for_each(Server::kill);
     members.0[0].remove_data()?;
     members.0[0].launch().await?;
@@ -88,13 +85,13 @@ async fn halt_first_member(tools: &Tools) -> TrialResult {
 
     let remove = async || members.etcdctl(tools, 1, &["member", "remove", &id]).await;
     eventually("the other cluster removes it", remove).await?;
-    eventually("it serves again", async || has_keys(tools, &members, 0, "own\n1\n").await).await?;
-    Ok(())
+    check_both_clusters(tools, &members).await
 }
 
 async fn keep_at_a_unix_socket(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
     let mut members = Members::grow(tools, &tools.ours, &[CHANGE_AT_ONCE.to_owned()]).await?;
+    members.etcdctl(tools, 0, &["put", "theirs", "1"]).await?;
     members.0.iter_mut().for_each(Server::kill);
     let first = &mut members.0[0];
     let socket = format!("unix://{}", first.directory().join("socket").display());
@@ -111,7 +108,13 @@ async fn keep_at_a_unix_socket(tools: &Tools) -> TrialResult {
         has_keys(tools, &members, 0, "own\n1\n").await
     })
     .await?;
-    Ok(())
+    check_both_clusters(tools, &members).await
+}
+
+/// Checks that the first member serves its own data, and that the others serve theirs.
+async fn check_both_clusters(tools: &Tools, members: &Members) -> TrialResult {
+    check_served(tools, &members.0[..1], "own\n1\n").await?;
+    check_served(tools, &members.0[1..], "theirs\n1\n").await
 }
 
 async fn wipe_two_of_five(tools: &Tools) -> TrialResult {
@@ -246,8 +249,7 @@ async fn wipe_member_that_lists_only_itself(tools: &Tools) -> TrialResult {
     wait_for_health(second, &[&removal, "`etcdctl member replace NAME`"]).await?;
     let replace = async || members.etcdctl(tools, 0, &["member", "replace", "m2"]).await;
     eventually("the member is replaced", replace).await?;
-    eventually("it has the data", async || has_keys(tools, &members, 1, "before\nkept\n").await).await?;
-    Ok(())
+    check_served(tools, &members.0, "before\nkept\n").await
 }
 
 async fn exchange_addresses(tools: &Tools) -> TrialResult {

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use conformance::advice::check_served;
 use conformance::command::{doctor, etcdctl};
 use conformance::grpc_client::{channel, with_timeout};
 use conformance::members::{LAST, Members, binaries, wipe};
@@ -99,13 +100,22 @@ async fn lose_two_members(tools: &Tools, mut binaries: [&Path; 3]) -> TrialResul
     .await?;
     members.etcdctl(&ours, 0, &["member", "replace", &lost_id]).await?;
     members.0[1].ready().await?;
-    assert_contains(&members.etcdctl(tools, 1, &["get", "before"]).await?, "kept");
+    check_served(tools, &members.0, "before\nkept\n").await?;
 
     // With the flag there is no limit.
     wipe(&mut members.0[1])?;
     members.0[1].add_flag(REPLACE_AT_ONCE.to_owned());
     members.0[1].launch().await?;
-    Ok(())
+
+    // An explicit interval keeps the limit, and the advice lifts it.
+    wipe(&mut members.0[1])?;
+    members.0[1].add_flag("--auto-replace-interval=1h".to_owned());
+    members.0[1].spawn()?;
+    wait_for_health(&members.0[1], &["or start this member with --auto-replace-interval=0s"]).await?;
+    members.0[1].kill();
+    members.0[1].add_flag("--auto-replace-interval=0s".to_owned());
+    members.0[1].launch().await?;
+    check_served(tools, &members.0, "before\nkept\n").await
 }
 
 /// The last member loses its data while it is the learner of its own replacement. The first process gets no
@@ -267,7 +277,5 @@ async fn replace_as_the_error_says(tools: &Tools) -> TrialResult {
         members.0[LAST].launch().await
     };
     tokio::try_join!(etcdctl(tools, address, &words), start)?;
-    let read = async || contains(&members.etcdctl(tools, LAST, &["get", "before"]).await?, &["kept"]);
-    eventually("the member has the data", read).await?;
-    Ok(())
+    check_served(tools, &members.0, "before\nkept\n").await
 }

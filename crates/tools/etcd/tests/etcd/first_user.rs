@@ -107,6 +107,8 @@ async fn interrupted_bootstrap_member_does_not_start_without_the_password() {
     let mut second = Server::new(program(), &[], absent, member).unwrap();
     second.launch().await.unwrap();
     eventually("a write", async || put(server.ports.client, "k", "v").await).await.unwrap();
+    let read = http::request(second.address(), "POST", "/v3/kv/range", r#"{"key":"aw=="}"#).await.unwrap();
+    assert!(String::from_utf8_lossy(&read.body).contains(r#""value":"dg==""#), "{}", read.status);
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use conformance::advice::check_served;
 use conformance::command::{etcdctl, member_flags};
 use conformance::trial::{TrialResult, assert_fails_with};
 use testkit::ports::Ports;
@@ -125,7 +126,14 @@ pub(crate) async fn after_a_rehearsal(tools: &Tools) -> TrialResult {
         ensure(from_backup.has_logged("was not restored from it"), &from_backup.log_end())
     })
     .await?;
-    Ok(())
+    drop(from_backup);
+
+    // The warning's command restores the real cluster instead of the rehearsal.
+    let advice = printed.lines().find(|line| line.contains("move this result away and run"));
+    let (_, flags) = advice.and_then(|line| line.split_once(&place.path("key"))).ok_or(printed.as_str())?;
+    fs::rename(place.path("second.db"), place.path("rehearsal.db"))?;
+    place.etcdutl("restore", &Vec::from_iter(flags.split_whitespace())).await?;
+    check_served(tools, [&start_from("second.db").await?], "key\nprecious\n").await
 }
 
 pub(crate) async fn after_a_kill(tools: &Tools) -> TrialResult {
