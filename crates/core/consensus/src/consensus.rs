@@ -91,6 +91,10 @@ pub struct Consensus {
     acknowledged: Index,
     /// The term of the last leader that still counted this member's acknowledgements of the lost entries.
     acknowledged_in: Term,
+    /// The end of this log when a lost acknowledgement was last repeated, and the ticks since then. See
+    /// [`Self::report_lost_entries`].
+    repeated_at: Option<Index>,
+    ticks_since_repeated: usize,
     /// A term that has had two leaders, and the error that revealed this. See [`Self::refuse_after_split`].
     split: Option<(u64, StepError)>,
     /// Followers that acknowledged entries that this leader lacks, each with the term and the error. See
@@ -161,6 +165,8 @@ impl Consensus {
             held: Vec::new(),
             acknowledged: 0,
             acknowledged_in: 0,
+            repeated_at: None,
+            ticks_since_repeated: 0,
             split: None,
             diverged: BTreeMap::new(),
             restoring: None,

@@ -128,14 +128,12 @@ impl Consensus {
 
     /// Reports the end of this log to the leader, by rejecting appends that the leader never sent. The leader
     /// considers all entries acknowledged, so it would otherwise notice the loss only at the next write.
-    ///
-    /// Each report makes the leader send one append, which may be lost or have only some of the entries. So a
-    /// report must work whatever the last one has left behind.
     fn report_lost_entries(&mut self, heartbeat: &Message, last: Index) {
+        let from = self.config.id.0;
         let response = |index| Message {
             r#type: MessageType::MsgAppResp as i32,
             to: heartbeat.from,
-            from: self.config.id.0,
+            from,
             term: heartbeat.term,
             index,
             ..Message::default()
@@ -143,13 +141,22 @@ impl Consensus {
         let log_term = self.node.raft.raft_log.term(last).unwrap_or_default();
         let rejection = |index| Message { reject: true, reject_hint: last, log_term, ..response(index) };
 
-        // A probing leader accepts only a rejection of the index before its next append. Repeating the lost
+        // A report makes the leader send one append, which may be lost or have only some of the entries. The
+        // leader then accepts only a rejection of the index before its next append. Repeating the lost
         // acknowledgement moves that index back up. It promises nothing new, and commits nothing: a
         // heartbeat's commit index is one that the leader has committed, and counts as acknowledged already.
-        let repeated = response(heartbeat.commit);
-        // A leader in the replicate state ignores the rejection of an acknowledged index. Rejecting the next
-        // index switches it to probing, and then it accepts the second rejection.
-        let report = [repeated, rejection(heartbeat.commit + 1), rejection(heartbeat.commit)];
-        self.pending_effects.send.extend(report);
+        //
+        // Without progress it is repeated seldom, because etcd 3.6 and later respond with useless appends.
+        let has_progressed = self.repeated_at != Some(last);
+        if has_progressed || self.ticks_since_repeated >= self.config.election_tick {
+            self.repeated_at = Some(last);
+            self.ticks_since_repeated = 0;
+            self.pending_effects.send.push(response(heartbeat.commit));
+        }
+
+        // Two rejections are needed, because a leader in the replicate state ignores the rejection of an
+        // acknowledged index. Rejecting the next index switches it to probing, and then it accepts the second
+        // rejection.
+        self.pending_effects.send.extend([heartbeat.commit + 1, heartbeat.commit].map(rejection));
     }
 }

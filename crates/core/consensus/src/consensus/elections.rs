@@ -24,6 +24,7 @@ impl Consensus {
     pub fn tick(&mut self) {
         self.write_commit();
         self.served.tick();
+        self.ticks_since_repeated = self.ticks_since_repeated.saturating_add(1);
         let raft = &self.node.raft;
         let election_due =
             raft.state != StateRole::Leader && raft.election_elapsed + 1 >= self.election_timeout;

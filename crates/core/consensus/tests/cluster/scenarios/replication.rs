@@ -200,13 +200,15 @@ fn member_with_lost_entries_responds_only_to_heartbeats_of_the_same_leader() {
     };
     let beyond = Err(StepError::BeyondLog { index: status.last + 5, last: status.last });
     let raft = cluster.raft(member);
-    assert_eq!(raft.step(heartbeat), beyond);
+    assert_eq!(raft.step(heartbeat.clone()), beyond);
     let mut responses = raft.take_effects().send;
     assert!(responses.iter().all(|response| response.reject || response.index == status.last + 5));
     let response = responses.pop().expect("a response");
     assert!(response.reject && (response.index, response.reject_hint) == (status.last + 5, status.last));
     assert_eq!(raft.step(append.clone()), beyond);
     assert!(!raft.has_effects());
+    assert_eq!(raft.step(heartbeat), beyond);
+    assert!(raft.take_effects().send.iter().all(|response| response.reject), "it acknowledges again at once");
 
     // The next leader has no acknowledgements, and has to find out where this log ends.
     let term = status.leadership.term + 1;
