@@ -8,7 +8,8 @@
 //! * `--force-new-cluster` before 3.5.25 may leave members that it has removed.
 //!
 //! From 3.6 on, etcd builds the list from the buckets. The learner flag must still come from the raft group:
-//! before 3.6.12, an update of a learner's peer URLs clears that flag in its row.
+//! before 3.6.12, an update of a learner's peer URLs clears that flag in its row. A row may also still lack
+//! the name and the client URLs that 3.5 has not stored.
 
 use bytes::Bytes;
 use mvcc::Table;
@@ -47,7 +48,14 @@ pub(crate) fn correct(
         let is_learner = group.learners.contains(&id.0);
         // This flag is a Keelson extension, which only the row stores.
         let promote_when_ready = is_learner && stored.as_ref().is_some_and(|it| it.promote_when_ready);
-        let member = Member { is_learner, promote_when_ready, ..listed.clone() };
+        let mut member = Member { is_learner, promote_when_ready, ..listed.clone() };
+        if let Some(published) = logged.get(id)
+            && member.client_urls.is_empty()
+            && !published.client_urls.is_empty()
+        {
+            member.name.clone_from(&published.name);
+            member.client_urls.clone_from(&published.client_urls);
+        }
         if stored.as_ref() != Some(&member) {
             rows.insert(key(id), member.to_row().into());
         }
@@ -120,6 +128,15 @@ mod tests {
         let mut updated = tables(Some("3.6.0"), &[started(1), started(2), started(3)], &[]);
         correct(&mut updated, &group(), &logged).unwrap();
         assert_eq!(updated, tables(Some("3.6.0"), &[started(1), started(2), learner(started(3))], &[]));
+    }
+
+    #[test]
+    fn members_of_3_6_get_the_publication_that_their_rows_lack() {
+        let logged = logged(vec![started(1), started(2), learner(added(3))], vec![]);
+        let mut upgraded = tables(Some("3.6.0"), &[added(1), started(2), learner(added(3))], &[]);
+        correct(&mut upgraded, &group(), &logged).unwrap();
+        let first = Member { peer_urls: added(1).peer_urls, ..started(1) };
+        assert_eq!(upgraded, tables(Some("3.6.0"), &[first, started(2), learner(added(3))], &[]));
     }
 
     #[test]
