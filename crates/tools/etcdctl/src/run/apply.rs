@@ -63,21 +63,15 @@ async fn propose(job: &Job<'_>, apply: &Apply) -> Result<(Client, UndoPlan), Fai
     let mut file = KeyFile::parse(&text).map_err(|problem| refused(&name, problem))?;
     drop(text);
     if let Some(prefix) = apply.to_prefix.as_ref().map(bytes) {
-        if is_unasked && prefix.is_empty() && !file.prefix().is_empty() {
-            return Err(Failure::arguments("--to-prefix is empty, as after an unset variable")
+        if is_unasked && lacks_name(&prefix) && !lacks_name(file.prefix()) {
+            return Err(Failure::arguments("--to-prefix has no name, as after an unset variable")
                 .advice(format!("The keys would lose their prefix.\n  {IF_MEANT}")));
         }
         check_slashes(file.prefix(), &prefix, is_unasked)?;
         file = file.renamed(prefix).map_err(|problem| refused(&name, problem))?;
     }
-    if apply.prune && is_unasked && file.prefix().is_empty() {
-        return Err(Failure::arguments("the file's prefix is empty, as after an unset variable")
-            .advice(format!("--prune would delete all other keys of the cluster.\n  {IF_MEANT}")));
-    }
-    if apply.prune && is_unasked && file.lacks_final_slash() {
-        let text = format!("the prefix {} does not end with a slash", quoted(file.prefix()));
-        return Err(Failure::arguments(text)
-            .advice(format!("--prune would also delete directories whose names begin so.\n  {IF_MEANT}")));
+    if apply.prune && is_unasked {
+        check_pruned_prefix(file.prefix())?;
     }
 
     let client = job.context.connect_for_pages().await?;
@@ -89,6 +83,24 @@ async fn propose(job: &Job<'_>, apply: &Apply) -> Result<(Client, UndoPlan), Fai
     };
     let plan = interruptible(undo::propose_file(&client, file, &name, unlisted, &options)).await?;
     Ok((client, plan))
+}
+
+/// Whether `prefix` is what `$NAME` or `$NAME/` give without that variable.
+fn lacks_name(prefix: &[u8]) -> bool {
+    matches!(prefix, b"" | b"/")
+}
+
+/// Fails if `prefix` probably covers more keys than the user means to prune.
+fn check_pruned_prefix(prefix: &[u8]) -> Result<(), Failure> {
+    let (problem, effect) = if lacks_name(prefix) {
+        ("has no name, as after an unset variable", "the keys of all other applications")
+    } else if !prefix.last().is_some_and(u8::is_ascii_punctuation) {
+        ("does not end with a slash or another separator", "directories whose names begin so")
+    } else {
+        return Ok(());
+    };
+    Err(Failure::arguments(format!("the prefix {} {problem}", quoted(prefix)))
+        .advice(format!("--prune would also delete {effect}.\n  {IF_MEANT}")))
 }
 
 /// Fails if a question could not be answered, because standard input has the file.

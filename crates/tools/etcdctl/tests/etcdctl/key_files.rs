@@ -155,6 +155,8 @@ fn apply_writes_nothing_for_an_incomplete_or_wrong_file() {
         (&without_keys, "--yes --to-prefix=a/", 1, "would only delete"),
         (&whole, "--yes --to-prefix=", 128, "unset variable"),
         (&whole.replace("prefix: a/", "prefix: ''"), "--yes", 128, "unset variable"),
+        (&whole, "--yes --to-prefix=/", 128, "unset variable"),
+        (&file_with("  a: new\n").replace("prefix: a/", "prefix: a"), "--yes", 128, "a slash"),
         (&whole, "--yes --to-prefix=a", 128, "ends with a slash"),
         (&file_with("  a: new\n  a/1: one\n").replace("prefix: a/", "prefix: a"), "--yes", 128, "a slash"),
         (&file_with("  a/1: one\n    a/2:two\n"), "--yes", 3, "line 5: this looks like a key"),

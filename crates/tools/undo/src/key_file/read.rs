@@ -104,15 +104,6 @@ impl KeyFile {
         &self.prefix
     }
 
-    /// Whether the prefix lacks the slash with which all keys continue, as `/app` for `/app/a`. It then also
-    /// covers neighbours such as `/app-eu/`.
-    pub fn lacks_final_slash(&self) -> bool {
-        // A key that equals the prefix does not continue, and shows nothing.
-        let mut next_bytes = self.entries.iter().filter_map(|entry| entry.key.get(self.written_prefix_bytes));
-        let is_slash = |byte: &u8| *byte == b'/';
-        !self.prefix.ends_with(b"/") && next_bytes.next().is_some_and(is_slash) && next_bytes.all(is_slash)
-    }
-
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
