@@ -127,6 +127,10 @@ impl Channel {
         self.0.subchannels.borrow().iter().map(|subchannel| subchannel.endpoint.to_string()).collect()
     }
 
+    pub(crate) fn has_only_tls(&self) -> bool {
+        self.0.subchannels.borrow().iter().all(|subchannel| subchannel.endpoint.is_secure)
+    }
+
     /// The number of endpoints.
     pub(crate) fn len(&self) -> usize {
         self.0.subchannels.borrow().len()

@@ -274,6 +274,12 @@ impl Client {
         self.core.channel.endpoints()
     }
 
+    /// Whether all endpoints use TLS.
+    #[doc(hidden)]
+    pub fn has_only_tls(&self) -> bool {
+        self.core.channel.has_only_tls()
+    }
+
     /// Replaces the endpoints. Connections to endpoints that remain in the list are kept.
     pub fn set_endpoints(&self, texts: &[impl AsRef<str>]) -> Result<(), Error> {
         let endpoints = endpoints(texts, self.core.config.tls.is_some())?;

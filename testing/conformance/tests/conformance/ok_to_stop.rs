@@ -3,15 +3,15 @@
 mod faults;
 mod members;
 
-use std::net::TcpListener;
-
 use conformance::command::etcdctl;
 use conformance::load::Load;
-use conformance::trial::{Trial, TrialResult, text};
+use conformance::trial::{Trial, TrialResult, assert_contains, text};
 use serde_json::json;
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::Server;
 use testkit::tools::Tools;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpListener;
 
 use members::{Members, REFUSED, SECRETS, WAIT, run, run_at};
 
@@ -26,7 +26,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("wrong_url_behind_open_streams_is_refused", hidden_url),
         Trial::new("member_with_a_separate_http_port_reports_its_links", separate_http_port),
         Trial::new("report_out_of_reach_is_not_taken_for_an_older_release", report_out_of_reach),
-        Trial::new("probes_stay_on_tls_beside_a_plain_client_url", probes_with_tls),
+        Trial::new("token_stays_on_tls_beside_plain_client_urls", token_with_tls),
         Trial::new("deleted_files_are_refused_at_once", deleted_files),
         Trial::new("etcd_member_is_judged_by_what_it_tells", with_etcd).with_etcd(),
         Trial::new("writes_go_on_after_each_yes", faults::run_seeds),
@@ -189,24 +189,35 @@ async fn report_out_of_reach(tools: &Tools) -> TrialResult {
     members.wait_for_refusal(0, &["m1 has not reported its links"]).await
 }
 
-/// The probes carry the user's token.
-async fn probes_with_tls(tools: &Tools) -> TrialResult {
-    let plain = TcpListener::bind("127.0.0.1:0")?;
-    plain.set_nonblocking(true)?;
-    let endpoint = format!("https://127.0.0.1:{}", Ports::next());
-    let ports = Ports::free();
-    let flags = [
-        format!("--listen-client-urls=http://{},{endpoint}", ports.at(ports.client)),
-        format!("--advertise-client-urls=http://{}", plain.local_addr()?),
-        "--auto-tls".to_owned(),
-    ];
-    let mut server = Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))?;
-    server.launch().await?;
+/// The members serve TLS beside plain text, and advertise only the latter.
+async fn token_with_tls(tools: &Tools) -> TrialResult {
+    let mut members = Members::new(tools, 3, "http", &["--bcrypt-cost=4"])?;
+    for server in &mut members.servers {
+        server.add_flag(format!("--listen-client-urls=http://{0},https://{0}", server.address()));
+    }
+    members.start().await?;
+    for command in
+        [&["user", "add", "root:secret"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]]
+    {
+        members.repeat(&[0], command).await?;
+    }
 
-    let words = ["member", "ok-to-stop", server.name(), "--insecure-skip-tls-verify"];
-    let output = run_at(tools, &endpoint, &words).await?;
-    assert_eq!(output.status, Some(REFUSED), "{output:?}");
-    assert!(plain.accept().is_err(), "etcdctl has connected without TLS");
+    let endpoint = format!("https://{}", members.servers[0].address());
+    let words = ["member", "ok-to-stop", "m0", "--user=root:secret", "--insecure-skip-tls-verify"];
+    let consent = run_at(tools, &endpoint, &[&words[..], &[WAIT]].concat()).await?;
+    assert_eq!(consent.status, Some(0), "{consent:?}");
+
+    // A listener takes the place of a member, and records the first byte that it gets.
+    members.stop(2).await?;
+    let listener = TcpListener::bind(members.servers[2].address()).await?;
+    let record = async {
+        let (mut stream, _) = listener.accept().await?;
+        stream.read_u8().await
+    };
+    let (refusal, first_byte) = tokio::join!(run_at(tools, &endpoint, &words), record);
+    const TLS_HANDSHAKE: u8 = 0x16;
+    assert_eq!(first_byte?, TLS_HANDSHAKE);
+    assert_contains(&refusal?.text, "give the member's TLS endpoint in --endpoints");
     Ok(())
 }
 

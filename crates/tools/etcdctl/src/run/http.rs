@@ -110,18 +110,11 @@ pub async fn command_line(context: &Context, endpoint: &str) -> Vec<String> {
     vars.map(|vars| vars.cmdline).unwrap_or_default()
 }
 
-/// Whether connections to `endpoint` have TLS. Without a scheme, the flags decide.
-pub fn uses_tls(context: &Context, endpoint: &str) -> bool {
-    match endpoint.split_once("://") {
-        Some(_) => Target::parse(endpoint).is_some_and(|target| target.is_secure),
-        None => context.tls().is_ok_and(|tls| tls.is_some()),
-    }
-}
-
 fn server_at(context: &Context, endpoint: &str) -> Result<http_probe::Server, String> {
     let tls = context.tls().map_err(|failure| failure.text)?;
     let target = Target::parse(endpoint).ok_or("it has no host and port")?;
-    let tls = uses_tls(context, endpoint).then(|| tls.unwrap_or_default());
+    let is_secure = target.is_secure || !endpoint.contains("://") && tls.is_some();
+    let tls = is_secure.then(|| tls.unwrap_or_default());
     let server_name = context.discovery_server_name();
     server(context, target, tls, server_name).map_err(|error| error.to_string())
 }

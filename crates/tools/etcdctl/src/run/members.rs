@@ -5,6 +5,7 @@ use std::fmt;
 use client::{Client, Unreachable};
 use futures_util::future::join_all;
 use proto::etcdserverpb::{Member, MemberListRequest, StatusResponse};
+use types::print::without_user;
 
 use crate::advice::cause_text;
 use crate::failure::Failure;
@@ -82,15 +83,28 @@ pub async fn find(client: &Client) -> Result<(Vec<FoundMember>, Vec<Responding>)
 }
 
 /// Calls `member` at its advertised client URLs.
+///
+/// If the user has given only endpoints with TLS, their token must not travel without it. A plain URL is then
+/// tried with TLS, which a member may offer on the same port.
 pub async fn find_one(client: &Client, cluster_id: u64, member: &Member) -> Result<Responding, NoResponse> {
     let mut why = NoResponse::Other("it has not started yet, or announces no client URL".to_owned());
-    for url in &member.client_ur_ls {
+    let needs_tls = client.has_only_tls() && client.current_token().is_some();
+    for listed in &member.client_ur_ls {
+        let plain_address = if needs_tls { listed.strip_prefix("http://") } else { None };
+        let url = &plain_address.map_or_else(|| listed.clone(), |address| format!("https://{address}"));
         match call(client, url).await {
             Ok(other) if other.cluster_id() != cluster_id => {
                 why = NoResponse::Other(format!("{url} leads to another cluster"))
             }
             Ok(response) if response.id() == member.id => return Ok(response),
             Ok(other) => why = NoResponse::Other(format!("{url} leads to another member ({:x})", other.id())),
+            Err(_) if plain_address.is_some() => {
+                why = NoResponse::Other(format!(
+                    "{} offers no TLS for your login, or is down; give the member's TLS endpoint in \
+                     --endpoints",
+                    without_user(listed)
+                ))
+            }
             Err(failure) => why = failure,
         }
     }

@@ -126,7 +126,7 @@ async fn member_facts(context: &Context, client: &Client, found: &FoundMember) -
     };
     facts.status = Some(status(responding.status.clone(), responding.notices.clone()));
 
-    let direct = probes::direct(context, client, member, responding).await;
+    let direct = probes::direct(client, member, responding).await;
     facts.probes = probes::probe(context, client, member, &direct).await;
     if matches!(facts.probes.links, Links::Unsupported) {
         let metrics = MemberHttp::new(context, &direct.endpoint, member.id).metrics().await.ok();

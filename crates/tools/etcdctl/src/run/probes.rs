@@ -14,17 +14,11 @@ use crate::failure::Failure;
 /// Chooses the endpoint at which to probe `member`, and returns its status there. Its own client URL is
 /// preferred, because a given endpoint may be a proxy or a load balancer, which passes each request to any
 /// member.
-///
-/// If the given endpoint has TLS, so must the client URL, because the probes carry the user's token.
-pub async fn direct(context: &Context, client: &Client, member: &Member, found: &Responding) -> Responding {
+pub async fn direct(client: &Client, member: &Member, found: &Responding) -> Responding {
     if member.client_ur_ls.contains(&found.endpoint) {
         return found.clone();
     }
-    let mut member = member.clone();
-    if http::uses_tls(context, &found.endpoint) {
-        member.client_ur_ls.retain(|url| http::uses_tls(context, url));
-    }
-    members::find_one(client, found.cluster_id(), &member).await.unwrap_or_else(|_| found.clone())
+    members::find_one(client, found.cluster_id(), member).await.unwrap_or_else(|_| found.clone())
 }
 
 /// Probes `member`, which has responded as `found`.

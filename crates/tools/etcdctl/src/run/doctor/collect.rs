@@ -200,7 +200,7 @@ async fn quorum_probes(context: &Context, survey: &Survey<'_>, found: &FoundMemb
     else {
         return Probes::default();
     };
-    let direct = probes::direct(context, client, &found.member, responding).await;
+    let direct = probes::direct(client, &found.member, responding).await;
     probes::probe(context, client, &found.member, &direct).await
 }
 
