@@ -58,12 +58,6 @@ if is_rendered; then
         eventually presents_new_certificate $pod 2379 client
         eventually presents_new_certificate $pod 2380 peer
     done
-else
-    step "add a second TLS secret"
-    openssl rand -hex 32 >>tls.secret
-    page "Change the TLS secret"
-    check_cluster 3
-    pods=$(pod_ids etcd-{0,1,2})
 fi
 
 step "scale"
@@ -93,6 +87,14 @@ is_rendered || refuses 'cascade=orphan' upgrade -f values.yaml
 page "Grow the volumes"
 equal "$(kubectl get statefulset,pvc -o 'jsonpath={..resources.requests.storage}')" "16Gi 16Gi 16Gi 16Gi"
 equal "$(pod_ids etcd-{0,1,2})" "$pods"
+
+# This comes after the growth, which would restart the pods again: a new StatefulSet lacks the mark of `rollout restart`.
+if ! is_rendered; then
+    step "add a second TLS secret"
+    openssl rand -hex 32 >>tls.secret
+    page "Change the TLS secret"
+    check_cluster 3
+fi
 
 step "replace a lost volume"
 old_id=$(member_id etcd-2)
