@@ -39,8 +39,9 @@ pub const MEMBERS_DIFFER: &str = "Discard no data yet: the majority can be wrong
 
 /// The log of a member contradicts that of its leader.
 pub const LOGS_CONTRADICT: &str = "Discard no data yet: either side may have writes that the other has \
-    lost. Stop the member that refuses clients, or their leader if most members do. Read its keys with \
-    `etcdctl get --prefix '' --from=DATA_DIR`, and follow docs/incidents/runbooks.md#logs-contradict";
+    lost. If the leader runs etcd 3.6 or later, first run `etcdctl move-leader` to a healthy member. If the \
+    error stays, stop the member that refuses clients, or their leader if most members do. Read its keys \
+    with `etcdctl get --prefix '' --from=DATA_DIR`, and follow docs/incidents/runbooks.md#logs-contradict";
 
 /// Members of two lineages have met. Released versions of `doctor` search notices for the first sentence.
 pub const TWO_HISTORIES: &str = "Choose one history. Discard no data before you have compared the sides, \

@@ -466,10 +466,12 @@ pub(crate) async fn check_older_copy(tools: &Tools, binaries: [&Path; 3]) -> Tri
     // From 3.6 on, a leader of etcd never lowers the index that a member has acknowledged. A new leader does
     // not know it.
     if binaries.contains(&&*tools.reference) && tools.reference_minor()? != "3.5" {
+        assert!(members.0[LAST].has_logged("run `etcdctl move-leader` to a healthy member"));
+        let healthy = format!("--endpoints={},{}", members.0[0].endpoint(), members.0[1].endpoint());
+        // One of the two leads already.
         for number in 0..LAST {
-            members.0[number].stop().await?;
+            run(&tools.etcdctl, &[&healthy, "move-leader", &members.id_of(tools, number).await?])?;
         }
-        members.0[..LAST].iter_mut().try_for_each(Server::spawn)?;
     }
     members.0[LAST].ready().await?;
     let kept = members.etcdctl(tools, LAST, &["get", "", "--prefix"]).await?;
