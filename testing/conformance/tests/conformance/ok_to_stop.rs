@@ -217,7 +217,11 @@ async fn token_with_tls(tools: &Tools) -> TrialResult {
     let (refusal, first_byte) = tokio::join!(run_at(tools, &endpoint, &words), record);
     const TLS_HANDSHAKE: u8 = 0x16;
     assert_eq!(first_byte?, TLS_HANDSHAKE);
-    assert_contains(&refusal?.text, "give the member's TLS endpoint in --endpoints");
+    const CURE: &str = "give the member's TLS endpoint in --endpoints";
+    assert_contains(&refusal?.text, CURE);
+    drop(listener);
+    let archive = run_at(tools, &endpoint, &[&["archive", "status"], &words[3..]].concat()).await?;
+    assert_contains(&archive.text, CURE);
     Ok(())
 }
 

@@ -73,7 +73,9 @@ async fn find_archiver(
                 let name = undo::harmless(&it.member.name);
                 match it.found {
                     Ok(responding) => endpoints.push((it.member.id, name, responding.endpoint)),
-                    Err(_) => notes.push(format!("member {:x} {name} does not respond", it.member.id)),
+                    Err(why) => {
+                        notes.push(format!("member {:x} {name} does not respond: {why}", it.member.id))
+                    }
                 }
             }
         }
@@ -112,8 +114,11 @@ async fn find_archiver(
     let Some((_, _, endpoint, mut status)) = main.cloned() else {
         return Err(match failures.pop() {
             Some((.., error)) => error.into(),
-            None => Failure::error("no member that responds has an archive")
-                .advice("Start members of Keelson with --archive-url."),
+            None => {
+                let notes: String = notes.iter().map(|note| format!("\n  But {note}.")).collect();
+                Failure::error("no member that responds has an archive")
+                    .advice(format!("Start members of Keelson with --archive-url.{notes}"))
+            }
         });
     };
     let named: Vec<_> = reports.iter().map(|(_, name, _, it)| (name.as_str(), it)).collect();
