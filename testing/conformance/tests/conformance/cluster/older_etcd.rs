@@ -2,12 +2,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use conformance::cluster::Cluster;
 use conformance::cluster::kept_data::KeptData;
 use conformance::cluster::network::Network;
 use conformance::command::{convert_to_etcd, etcdctl, run_on_thread};
 use conformance::trial::{Trial, TrialError, TrialResult};
+use disk::RealDisk;
 use futures_util::future::try_join_all;
 use grpc::etcdserverpb::auth_client::AuthClient;
 use grpc::etcdserverpb::cluster_client::ClusterClient;
@@ -19,6 +21,7 @@ use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 use testkit::{binaries, eventually, http};
+use wal::{SnapDir, Wal};
 
 /// etcd 3.5 keeps this many entries before its raft snapshot. A member that needs more gets the snapshot.
 const CATCH_UP_ENTRIES: usize = 5000;
@@ -267,6 +270,7 @@ async fn mend_outdated_list(tools: &Tools) -> TrialResult {
     overwrite(&mut database, "clientURLs", "unknownKey");
     overwrite(&mut database, &right_url, &former_url);
     fs::write(data_dir.join("member/snap/db"), database)?;
+    drop_client_urls_from_snapshot(&data_dir)?;
     cluster.launch(0).await?;
 
     let health = etcdctl(tools, cluster.address(0), &["endpoint", "health", "--cluster"]).await.unwrap_err();
@@ -286,6 +290,18 @@ async fn mend_outdated_list(tools: &Tools) -> TrialResult {
         put(&cluster, number, "key").await?;
     }
     wait_for_list(&cluster, &expected).await
+}
+
+/// Today's import would take the missing client URLs from the raft snapshot.
+fn drop_client_urls_from_snapshot(data_dir: &Path) -> TrialResult {
+    let recorded = Wal::snapshots(&RealDisk, &data_dir.join("member/wal"))?;
+    let files = SnapDir::open(Arc::new(RealDisk), &data_dir.join("member/snap"))?;
+    let mut snapshot = files.load_newest(&recorded)?.snapshot.ok_or("there is no snapshot")?;
+
+    let mut members = snapshot.data.unwrap_or_default().to_vec();
+    overwrite(&mut members, "clientURLs", "unknownKey");
+    snapshot.data = Some(members.into());
+    Ok(files.save(&snapshot)?)
 }
 
 /// Replaces a text by one of the same length, wherever it is.
