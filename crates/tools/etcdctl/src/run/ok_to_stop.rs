@@ -21,7 +21,7 @@ use super::survey::Survey;
 use super::{ids, probes};
 use crate::failure::{ExitReason, Failure};
 use crate::notes;
-use crate::output::{Value, map};
+use crate::output::{Value, map, size};
 
 /// The exit status of a refusal. As with `doctor`, lower statuses mean that the command itself failed.
 const STATUS_REFUSED: u8 = 10;
@@ -134,12 +134,7 @@ async fn check(context: &Context, survey: &mut Survey<'_>, name: &str) -> Result
     facts.members.sort_by_key(MemberFacts::label);
 
     let verdict = doctor::judge_stop(&facts, id);
-
-    // An older etcd lists the members for anyone, while newer members refuse even their status.
-    let hides_status =
-        facts.members.iter().any(|member| member.failure.as_deref().is_some_and(is_access_error));
-    let hides_links = facts.members.iter().any(|member| matches!(member.probes.links, Links::Denied));
-    if hides_links || hides_status && !verdict.is_ok() {
+    if needs_root(&facts, &verdict) {
         return Err(Failure::error(ErrorKind::PermissionDenied).advice(NEEDS_ROOT));
     }
 
@@ -153,7 +148,46 @@ async fn check(context: &Context, survey: &mut Survey<'_>, name: &str) -> Result
     for member in &mut facts.members {
         comparison.add_to(member);
     }
-    Ok(doctor::judge_stop(&facts, id))
+    let mut verdict = doctor::judge_stop(&facts, id);
+    verdict.unchecked.extend(uncompared_data(&facts, depth));
+    Ok(verdict)
+}
+
+/// Whether members have withheld facts that the verdict needs, because the caller is not root.
+fn needs_root(facts: &ClusterFacts, verdict: &StopVerdict) -> bool {
+    // An older etcd lists the members for anyone, while newer members refuse even their status.
+    let hides_status =
+        facts.members.iter().any(|member| member.failure.as_deref().is_some_and(is_access_error));
+    let hides_links = facts.members.iter().any(|member| matches!(member.probes.links, Links::Denied));
+    hides_links || hides_status && !verdict.is_ok()
+}
+
+/// Describes the responding members whose hashes were not compared. Without this text, the absence of a
+/// warning would suggest that their data is equal.
+fn uncompared_data(facts: &ClusterFacts, depth: Depth) -> Option<String> {
+    let responding = Vec::from_iter(facts.members.iter().filter(|member| member.status.is_some()));
+    if responding.len() < 2 {
+        return None;
+    }
+    if depth == Depth::Revisions {
+        return Some(format!(
+            "whether the members have the same data. This command compares no hashes if a database holds \
+             more than {}. Run `etcdctl doctor` to compare them",
+            size(HASHED_BYTES_MAX)
+        ));
+    }
+
+    // Hashes are comparable only at the same compact revision.
+    let compact_revision = |member: &MemberFacts| member.hash.map(|hash| hash.compact_revision);
+    let newest = responding.iter().copied().filter_map(compact_revision).max();
+    let uncompared = responding.into_iter().filter(|it| newest.is_none() || compact_revision(it) != newest);
+    let names = Vec::from_iter(uncompared.map(MemberFacts::label));
+    (!names.is_empty()).then(|| {
+        format!(
+            "whether the members have the same data. There is no comparable hash from {}",
+            names.join(", ")
+        )
+    })
 }
 
 fn listed_id(name: &str, listed: &[Member]) -> Result<u64, Failure> {
@@ -249,6 +283,8 @@ fn to_tree(name: &str, verdict: &StopVerdict) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use doctor::{KeyHash, StatusFacts};
+
     use super::*;
 
     fn refusal(ids: &[&'static str]) -> String {
@@ -269,6 +305,36 @@ mod tests {
         let alarm = Obstacle { id: "alarm-nospace", members: Vec::new(), text: String::new() };
         let note = waiting_note(&Ok(StopVerdict { obstacles: vec![alarm], ..Default::default() })).unwrap();
         assert!(note.contains(RESTART_FOR_QUOTA), "{note}");
+    }
+
+    #[test]
+    fn ok_to_stop_reports_data_that_it_has_not_compared() {
+        let uncompared = |compact_revisions: &[Option<i64>], depth| {
+            let members = (1..).zip(compact_revisions).map(|(id, revision)| MemberFacts {
+                id,
+                status: Some(StatusFacts::default()),
+                hash: revision.map(|compact_revision| KeyHash { hash: 7, compact_revision }),
+                ..MemberFacts::default()
+            });
+            uncompared_data(&ClusterFacts { members: members.collect(), ..ClusterFacts::default() }, depth)
+        };
+        assert_eq!(uncompared(&[None], Depth::Revisions), None);
+        assert!(uncompared(&[None, None], Depth::Revisions).unwrap().contains("more than 100 MB"));
+
+        let hashed = Depth::RevisionsAndHashes;
+        assert_eq!(uncompared(&[Some(5), Some(5)], hashed), None);
+        assert!(uncompared(&[None, None], hashed).unwrap().ends_with("from 1, 2"));
+        assert!(uncompared(&[Some(5), None, Some(4), Some(5)], hashed).unwrap().ends_with("from 2, 3"));
+    }
+
+    #[test]
+    fn ok_to_stop_asks_for_root_if_listed_members_refuse_their_status() {
+        for (error, expected) in [(ErrorKind::UserEmpty.text(), true), ("connection refused", false)] {
+            let member = |id| MemberFacts { id, failure: Some(error.to_owned()), ..MemberFacts::default() };
+            let facts = ClusterFacts { members: (1..=3).map(member).collect(), ..ClusterFacts::default() };
+            assert_eq!(needs_root(&facts, &doctor::judge_stop(&facts, 1)), expected, "{error}");
+            assert!(!needs_root(&facts, &StopVerdict::default()));
+        }
     }
 
     #[test]
