@@ -12,8 +12,8 @@ use types::ErrorKind;
 use crate::error::is_kind;
 use crate::{Error, Selection, Step, cluster};
 
-/// The state keys in a cluster's directory, each with a text that its value contains. That text saves the
-/// requests for most keys of other applications that have the same common name.
+/// The state keys in a cluster's directory, each with a text that its value contains. Checking the text
+/// first avoids requests for most keys of other applications that are also named `status` or `history`.
 const STATE_KEYS: [(&str, &str); 7] = [
     ("/initialize", ""),
     ("/sync", ""),

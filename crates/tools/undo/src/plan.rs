@@ -258,7 +258,8 @@ impl<'a> Builder<'a> {
                 objects.drops_claims = matches!(cluster::current(self.client, pod.into()).await, Ok(Some(_)));
             }
         }
-        // An undo may give Patroni its own deleted state back. A file may hold that of another cluster.
+        // An undo may restore Patroni's deleted state. A key file may not, because it can come from another
+        // Patroni cluster.
         let is_restored = step.found.is_none() && !self.header.statement.is_of_key_file();
         let is_patroni_state = !is_restored && patroni::is_live_state(self.client, &step).await?;
         step.reason = step

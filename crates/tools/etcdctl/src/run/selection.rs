@@ -100,9 +100,9 @@ pub async fn connect_to_member(
     }
 }
 
-/// Returns a URL of `member` if all of its URLs lead elsewhere. One is not enough, because a member may also
-/// advertise a load balancer. A URL that does not respond may be the member's own, so the command itself has
-/// to call it and report the failure.
+/// Returns a URL of `member` if all of its URLs lead elsewhere. A single such URL is no problem, because it
+/// may be a load balancer. A URL that does not respond may be the member's own, so the command itself has to
+/// call it and report the failure.
 async fn misdirected(
     context: &Context,
     client: &Client,

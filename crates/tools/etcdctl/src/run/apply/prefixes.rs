@@ -31,8 +31,8 @@ pub fn doubts(old: &[u8], new: &[u8], prunes: bool) -> Vec<Doubt> {
     doubts
 }
 
-/// Unlike [`doubts`], this one refuses an apply only with `--strict`, because scripts that were written for
-/// release 0.8.0 may use such a prefix.
+/// Detects `//` in the new prefix. Unlike [`doubts`], it is an error only with `--strict`, because scripts
+/// for release 0.8.0 may use such a prefix.
 pub fn about_empty_name(old: &[u8], new: &[u8]) -> Option<Doubt> {
     if !has_empty_name(new) || has_empty_name(old) {
         return None;
@@ -72,12 +72,12 @@ fn about_pruning(prefix: &[u8]) -> Option<Doubt> {
     Some(Doubt { problem: format!("the prefix {} {problem}", quoted(prefix)), effect })
 }
 
-/// Whether `prefix` is what `$NAME` or `$NAME/` give without that variable.
+/// Whether `prefix` could be `$NAME` or `$NAME/` with the variable unset.
 fn lacks_name(prefix: &[u8]) -> bool {
     matches!(prefix, b"" | b"/")
 }
 
-/// Whether `prefix` is what `/app/$NAME/` gives without that variable. The slashes of a URL do not count.
+/// Whether `prefix` could be `/app/$NAME/` with the variable unset. The slashes of a URL do not count.
 fn has_empty_name(prefix: &[u8]) -> bool {
     String::from_utf8_lossy(prefix).replace("://", ":").contains("//")
 }
