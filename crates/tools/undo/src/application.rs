@@ -9,8 +9,8 @@ use crate::baseline::Baseline;
 use crate::key_file::KeyFile;
 use crate::plan::{Builder, Header};
 use crate::{
-    Diff, Difference, Error, KeyState, Note, Options, Selection, Statement, Step, UndoPlan, cluster,
-    quote_for_terminal,
+    Diff, Difference, Error, KeyState, Note, Options, Selection, Statement, Step, UndoPlan,
+    UnmatchedPatterns, cluster, quote_for_terminal,
 };
 
 /// What happens to keys that have the file's prefix, but are not in the file.
@@ -46,10 +46,12 @@ pub async fn propose_file(
     let is_empty = file.is_empty();
     let wanted = file.into_pairs().map(|(key, value)| KeyValue { key, value, ..KeyValue::default() });
     let mut diff = Diff::of_list(wanted, &KeyState::in_cluster(client, &selection, present.revision));
+    let mut unmatched = UnmatchedPatterns::of(&exclusions);
     let mut kept = 0_u64;
     let mut ignored = 0_u64;
     while let Some(Difference { key, before: in_file, after: in_cluster }) = diff.next_key().await? {
         if exclusions.contains(&key) {
+            unmatched.remove_matching(&key);
             ignored += u64::from(in_file.is_some());
             continue;
         }
@@ -79,6 +81,7 @@ pub async fn propose_file(
         let text = "Keys of the file that are ignored because they match an exclusion: {}.";
         plan.notes.push(Note::new("excluded", text, &[&ignored.to_string()]));
     }
+    plan.notes.extend(unmatched.notes());
 
     let record = baseline.record();
     for step in plan.steps() {

@@ -5,8 +5,8 @@
 //! with `--prune` no key may have been added.
 //!
 //! The baseline is verified by reading the keys just before the transaction, and comparisons in the
-//! transaction cover the time since that read. A transaction has room for few comparisons, so many keys are
-//! compared as ranges. A range comparison detects writes and new keys, but not deletions.
+//! transaction cover the time since that read. Each key needs its own comparison, because a range comparison
+//! detects writes and new keys, but not deletions.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +19,13 @@ use types::ErrorKind;
 
 use crate::error::is_kind;
 use crate::exclusions::Patterns;
+use crate::execution::Limits;
 use crate::{Content, Error, Exclusions, KeyState, Reason, Selection, Step, Unlisted, cluster};
 
 /// With more keys than this, only the written keys are guarded.
 const KEYS_MAX: usize = 20_000;
-/// With more data than this, no ranges are compared, because etcd reads all their values while other writes
-/// wait.
+/// With more data than this, only a few keys are compared, because etcd reads all compared values while other
+/// writes wait.
 const COMPARED_BYTES_MAX: usize = 16 << 20;
 
 pub(crate) struct Baseline {
@@ -57,15 +58,25 @@ enum Expected {
     Written(i64),
     /// The key already had the file's value, and must still have it.
     Unchanged,
+    /// The key reached its wanted state after the plan was saved, and must still have this `mod_revision`.
+    Reached(i64),
     /// The plan skips the key, so it may change.
     Skipped,
 }
 
 pub(crate) enum Verdict {
-    /// The baseline holds. These comparisons replace those of the transaction.
-    Holds(Vec<Compare>),
+    /// The baseline holds.
+    Holds(Guards),
     /// These keys have changed since the plan.
     Conflicts(Vec<Step>),
+}
+
+/// Comparisons that detect changes after a verification. Either list replaces those of the transaction.
+pub(crate) struct Guards {
+    /// Detects every conflict. It is `None` if that would take too many comparisons, or read too much data.
+    pub complete: Option<Vec<Compare>>,
+    /// The most important comparisons, for a transaction that has no room for all.
+    pub partial: Vec<Compare>,
 }
 
 /// The prefix at one revision.
@@ -78,7 +89,7 @@ struct Scan {
     added: Vec<Bytes>,
     /// The ranges that contain the written and unchanged keys, and none of the keys that may change.
     ranges: Vec<Compare>,
-    /// Ranges without keys, between two keys that may change.
+    /// Ranges without keys, between two keys that may change. The list ends once it exceeds [`KEYS_MAX`].
     gaps: Vec<Compare>,
 }
 
@@ -118,6 +129,10 @@ impl Baseline {
         self.add(key, Expected::Skipped, 0);
     }
 
+    pub(crate) fn add_reached(&mut self, key: &[u8], mod_revision: i64) {
+        self.add(key, Expected::Reached(mod_revision), 0);
+    }
+
     pub(crate) fn add_unchanged(&mut self, kv: &KeyValue) {
         self.add(&kv.key, Expected::Unchanged, kv.value.len());
     }
@@ -140,10 +155,23 @@ impl Baseline {
         self.keys.len() > KEYS_MAX
     }
 
-    /// Compares the cluster with the baseline. The comparisons of the result guard all written keys if there
-    /// are at most `compares_max` of those.
+    /// Whether the plan relies on keys that it does not write, or on the absence of other keys.
+    pub(crate) fn needs_guards(&self) -> bool {
+        self.unlisted == Unlisted::Delete
+            || self.keys.values().any(|it| matches!(it, Expected::Unchanged | Expected::Reached(_)))
+    }
+
+    /// Whether a transaction can compare all keys without delaying other writes for too long.
+    pub(crate) fn can_compare_all(&self) -> bool {
+        self.value_bytes <= COMPARED_BYTES_MAX
+            || self.keys.len() <= Limits::DEFAULT.steps
+            || !self.needs_guards()
+    }
+
+    /// Compares the cluster with the baseline. `compares_max` limits [`Guards::partial`], and must be at
+    /// least the number of written keys.
     pub(crate) async fn verify(&self, client: &Client, compares_max: usize) -> Result<Verdict, Error> {
-        let scan = self.scan(client, compares_max).await?;
+        let scan = self.scan(client).await?;
         let mut changed = scan.added;
         let mut written = Vec::new();
         let mut unchanged = Vec::new();
@@ -152,6 +180,7 @@ impl Baseline {
             let (holds, compares) = match *expected {
                 Expected::Skipped => continue,
                 Expected::Written(guard) => (now == guard, &mut written),
+                Expected::Reached(guard) => (now == guard, &mut unchanged),
                 Expected::Unchanged => (self.has_same_content(client, key, now).await?, &mut unchanged),
             };
             compares.push(txn::mod_revision(key, txn::Equal, now));
@@ -165,17 +194,26 @@ impl Baseline {
             return Ok(Verdict::Conflicts(changed.into_iter().map(conflict).collect()));
         }
 
+        let prunes = self.unlisted == Unlisted::Delete;
+        let complete = (self.can_compare_all() && scan.gaps.len() <= KEYS_MAX).then(|| {
+            if !prunes {
+                return [&written[..], &unchanged[..]].concat();
+            }
+            // The ranges already cover the keys that do not exist yet.
+            let existing = written.iter().filter(|it| scan.mod_revisions.contains_key(&it.key));
+            existing.chain(&unchanged).chain(&scan.ranges).chain(&scan.gaps).cloned().collect()
+        });
+
         // The most important comparisons come first, because the list is cut. Ranges are used only if all of
         // them fit, and then they cover every key whose own comparison is cut off.
-        let needs_ranges =
-            self.unlisted == Unlisted::Delete || written.len() + unchanged.len() > compares_max;
+        let needs_ranges = prunes || written.len() + unchanged.len() > compares_max;
         let ranges_fit = scan.ranges.len() <= compares_max && self.value_bytes <= COMPARED_BYTES_MAX;
         let ranges = if needs_ranges && ranges_fit { scan.ranges } else { Vec::new() };
         let compares = [ranges, written, unchanged, scan.gaps].into_iter().flatten();
-        Ok(Verdict::Holds(compares.take(compares_max).collect()))
+        Ok(Verdict::Holds(Guards { complete, partial: compares.take(compares_max).collect() }))
     }
 
-    async fn scan(&self, client: &Client, gaps_max: usize) -> Result<Scan, Error> {
+    async fn scan(&self, client: &Client) -> Result<Scan, Error> {
         let revision = cluster::probe(client, &self.selection, 0).await?.revision;
         let mut scan = Scan { revision, ..Scan::default() };
         let mut range_start = self.selection.key.clone();
@@ -183,18 +221,24 @@ impl Baseline {
         while let Some(page) = pages.next().await? {
             for kv in page.kvs {
                 let known = self.keys.get_key_value(&kv.key);
-                if let Some((key, Expected::Written(_) | Expected::Unchanged)) = known {
+                if let Some((key, Expected::Written(_) | Expected::Unchanged | Expected::Reached(_))) = known
+                {
                     scan.mod_revisions.insert(key.clone(), kv.mod_revision);
                     continue;
                 }
                 if known.is_none() && self.would_prune(client, &kv).await? {
                     scan.added.push(kv.key.clone());
                 }
-                if range_start < kv.key {
-                    self.add_range(&mut scan, range_start, &kv.key);
-                    scan.gaps.truncate(gaps_max);
+
+                // An excluded directory is skipped as a whole, so that its new keys fail no comparison.
+                let (start, end) = match self.exclusions.directory_of(&kv.key) {
+                    Some(directory) => (directory, client::prefix_end(directory)),
+                    None => (&kv.key[..], [&kv.key[..], &[0]].concat().into()),
+                };
+                if range_start < start {
+                    self.add_range(&mut scan, range_start, start);
                 }
-                range_start = [&kv.key[..], &[0]].concat().into();
+                range_start = end;
             }
         }
         self.add_range(&mut scan, range_start, &self.selection.range_end);
@@ -210,7 +254,7 @@ impl Baseline {
         };
         if self.keys.range(start..).next().is_some_and(|(key, _)| range.contains(key)) {
             scan.ranges.push(compare);
-        } else if self.unlisted == Unlisted::Delete {
+        } else if self.unlisted == Unlisted::Delete && scan.gaps.len() <= KEYS_MAX {
             scan.gaps.push(compare);
         }
     }

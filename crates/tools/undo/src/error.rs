@@ -76,6 +76,10 @@ pub enum Error {
     FullBeforeDeletions(client::Error),
     #[error("the cluster does not accept all changes in one transaction")]
     NotAtomic,
+    #[error("the changes and the checks for concurrent changes do not fit into one transaction")]
+    TooManyGuards,
+    #[error("other clients keep writing under the prefix, so a concurrent change cannot be ruled out")]
+    BusyPrefix,
     #[error("{} is a key file from `etcdctl export`, not a backup", .0.display())]
     KeyFileAsSource(PathBuf),
     #[error("cannot read the plan {}: {error}", path.display())]

@@ -1,12 +1,14 @@
 //! The keys that `export` and `apply` leave alone.
 
+use std::collections::BTreeSet;
+
 use prost::Message;
 use types::KeyRange;
 
-use crate::Selection;
+use crate::{Note, Selection};
 
 /// The syntax of lists, shell globs, regular expressions and variables. Here it would be literal text, so the
-/// pattern would silently fail to protect its keys. `//` is what an unset variable leaves behind, and a
+/// pattern would silently fail to protect its keys. An unset variable can result in `//`, and a
 /// carriage return comes from a file with Windows line endings.
 const FOREIGN_SYNTAX: [&str; 14] =
     ["{", "[", "|", "$", ",", ";", " ", "\t", "\r", "\n", "**/", "/.*", "/.+", "//"];
@@ -15,8 +17,23 @@ const FOREIGN_SYNTAX: [&str; 14] =
 #[derive(Clone, Debug, Default)]
 pub struct Exclusions {
     pub(crate) patterns: Patterns,
-    in_cluster: Vec<Selection>,
-    in_file: Vec<Selection>,
+    in_cluster: Vec<Matcher>,
+    in_file: Vec<Matcher>,
+}
+
+/// One compiled pattern.
+#[derive(Clone, Debug)]
+struct Matcher {
+    pattern: Vec<u8>,
+    exact: Selection,
+    /// The keys below a directory that matches the pattern.
+    below: Selection,
+}
+
+/// Tracks the patterns that have matched no key so far, and so may be misspelled.
+pub struct UnmatchedPatterns<'a> {
+    exclusions: &'a Exclusions,
+    patterns: BTreeSet<&'a [u8]>,
 }
 
 /// The text of [`Exclusions`], as a plan file stores it.
@@ -42,8 +59,8 @@ impl Exclusions {
 
     pub(crate) fn compile(patterns: Patterns) -> Exclusions {
         Exclusions {
-            in_cluster: patterns.in_cluster.iter().flat_map(|it| selections(it)).collect(),
-            in_file: patterns.in_file.iter().flat_map(|it| selections(it)).collect(),
+            in_cluster: patterns.in_cluster.iter().map(|it| Matcher::new(it)).collect(),
+            in_file: patterns.in_file.iter().map(|it| Matcher::new(it)).collect(),
             patterns,
         }
     }
@@ -53,12 +70,13 @@ impl Exclusions {
     pub fn can_match(pattern: &[u8], prefix: &[u8]) -> bool {
         let Selection { key, range_end, .. } = Selection::prefix(prefix);
         let range = KeyRange::from_wire(key, range_end);
-        !pattern.is_empty() && selections(pattern).iter().any(|it| it.within(&range).is_some())
+        let Matcher { exact, below, .. } = Matcher::new(pattern);
+        !pattern.is_empty() && [exact, below].iter().any(|it| it.within(&range).is_some())
     }
 
     /// Returns the problem and the advice if `pattern` is unlikely to do what was meant under `prefixes`.
     pub fn mistake(pattern: &[u8], prefixes: &[&[u8]]) -> Option<(String, &'static str)> {
-        let [_, below] = selections(pattern);
+        let below = Matcher::new(pattern).below;
         if prefixes.iter().any(|prefix| below.contains(prefix)) {
             let advice = "Name a key or a directory below the prefix, and check for an unset variable.";
             return Some(("covers every key under the prefix".to_owned(), advice));
@@ -76,19 +94,60 @@ impl Exclusions {
 
     /// Whether this key of the cluster is excluded.
     pub fn contains(&self, key: &[u8]) -> bool {
-        if self.in_cluster.iter().any(|it| it.contains(key)) {
+        self.any(key, Matcher::contains)
+    }
+
+    /// Returns the outermost directory of `key` whose keys are all excluded, with its final slash.
+    pub(crate) fn directory_of<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
+        let slashes = (self.patterns.cluster_prefix.len()..key.len()).filter(|at| key[*at] == b'/');
+        let mut directories = slashes.map(|at| &key[..=at]);
+        directories.find(|directory| self.any(directory, |matcher, name| matcher.below.contains(name)))
+    }
+
+    /// Whether `test` holds for any pattern. For the file's patterns, `key` is renamed to the file's prefix.
+    fn any(&self, key: &[u8], test: impl Fn(&Matcher, &[u8]) -> bool) -> bool {
+        if self.in_cluster.iter().any(|it| test(it, key)) {
             return true;
         }
         let Patterns { file_prefix, cluster_prefix, .. } = &self.patterns;
         let Some(rest) = key.strip_prefix(&cluster_prefix[..]) else { return false };
-        self.in_file.iter().any(|it| it.contains(&[&file_prefix[..], rest].concat()))
+        self.in_file.iter().any(|it| test(it, &[&file_prefix[..], rest].concat()))
     }
 }
 
-/// The keys that match `pattern`, and the keys below a directory that matches it.
-fn selections(pattern: &[u8]) -> [Selection; 2] {
-    let suffix = if pattern.ends_with(b"/") || pattern.ends_with(b"/*") { "*" } else { "/*" };
-    [Selection::matching(pattern), Selection::matching(&[pattern, suffix.as_bytes()].concat())]
+impl Matcher {
+    fn new(pattern: &[u8]) -> Matcher {
+        let suffix = if pattern.ends_with(b"/") || pattern.ends_with(b"/*") { "*" } else { "/*" };
+        Matcher {
+            pattern: pattern.to_vec(),
+            exact: Selection::matching(pattern),
+            below: Selection::matching(&[pattern, suffix.as_bytes()].concat()),
+        }
+    }
+
+    fn contains(&self, key: &[u8]) -> bool {
+        self.exact.contains(key) || self.below.contains(key)
+    }
+}
+
+impl<'a> UnmatchedPatterns<'a> {
+    pub fn of(exclusions: &'a Exclusions) -> Self {
+        let matchers = exclusions.in_cluster.iter().chain(&exclusions.in_file);
+        UnmatchedPatterns { exclusions, patterns: matchers.map(|it| &it.pattern[..]).collect() }
+    }
+
+    /// Removes the patterns that match this key of the cluster.
+    pub fn remove_matching(&mut self, key: &[u8]) {
+        self.patterns.retain(|pattern| {
+            !self.exclusions.any(key, |matcher, name| matcher.pattern == *pattern && matcher.contains(name))
+        });
+    }
+
+    pub fn notes(&self) -> Vec<Note> {
+        let text = "The exclusion {} matches no key. Check its spelling.";
+        let names = self.patterns.iter().map(|pattern| String::from_utf8_lossy(pattern));
+        names.map(|name| Note::new("unmatched_exclusion", text, &[&name])).collect()
+    }
 }
 
 /// Drops the character after each backslash.

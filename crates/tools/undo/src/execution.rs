@@ -20,11 +20,13 @@ use proto::etcdserverpb::{
 use tonic::Code;
 use types::ErrorKind;
 
-use crate::baseline::Verdict;
+use crate::baseline::{Guards, Verdict};
 use crate::error::is_kind;
 use crate::plan_file::{REFUSED, SENT};
 use crate::schedule::Writes;
-use crate::{Allow, Content, Error, PlanFile, Reason, Schedule, Step, UndoPlan, cluster};
+use crate::{
+    Allow, Content, Error, PlanFile, Reason, Schedule, Step, UndoPlan, cluster, guarded_transaction,
+};
 
 /// The encoding adds at most this many bytes to a step in a transaction.
 const STEP_OVERHEAD_BYTES: usize = 80;
@@ -35,7 +37,7 @@ const STEP_OVERHEAD_BYTES: usize = 80;
 const ROUND_PAUSE: Duration = Duration::from_secs(2);
 
 /// How often a transaction is tried with the comparisons of the plan's baseline. They also fail for a new key
-/// that is no conflict, such as one with a lease. After that, only the written keys are compared.
+/// that is no conflict, such as one with a lease. After that, the next lower [`Coverage`] is used.
 const BASELINE_ATTEMPTS_MAX: u32 = 5;
 
 /// A prefix quota takes some seconds to notice deletions. After [`Schedule::DeleteFirst`] has made room,
@@ -46,7 +48,7 @@ const QUOTA_PAUSE: Duration = Duration::from_secs(1);
 /// The maximum size of a transaction. A limit is halved when the cluster refuses a transaction as too large.
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
-    steps: usize,
+    pub steps: usize,
     pub bytes: usize,
 }
 
@@ -62,6 +64,14 @@ impl Limits {
     }
 }
 
+/// How much of the plan's baseline a transaction compares.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Coverage {
+    Complete,
+    Partial,
+    WrittenKeys,
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UndoProgress {
     /// The number of keys that were put or deleted.
@@ -74,6 +84,8 @@ pub struct UndoProgress {
     pub is_in_doubt: bool,
     /// Whether the cluster has refused a transaction as too large, so that it was split.
     pub is_split: bool,
+    /// Whether comparisons were dropped, so that a concurrent change to an unwritten key can go unnoticed.
+    pub has_dropped_guards: bool,
     /// The revision of the cluster before the first write.
     pub revision_before: Option<i64>,
 }
@@ -89,6 +101,7 @@ pub struct Execution {
     round: u32,
     limits: Limits,
     progress: UndoProgress,
+    coverage: Coverage,
     baseline_attempts_left: u32,
     quota_retries_left: u32,
     /// Whether a conflict has ended the execution.
@@ -100,6 +113,7 @@ impl UndoPlan {
     /// Nothing is written before [`Execution::next`] is called.
     pub fn execute(&self, client: &Client, file: impl Into<Option<PlanFile>>) -> Execution {
         let is_all_or_nothing = self.stops_at_conflict() && self.is_atomic;
+        let needs_guards = is_all_or_nothing && self.baseline.as_ref().is_some_and(|it| it.needs_guards());
         Execution {
             client: client.clone(),
             plan: self.clone(),
@@ -109,7 +123,8 @@ impl UndoPlan {
             round: 0,
             limits: if is_all_or_nothing { Limits::NONE } else { Limits::DEFAULT },
             progress: UndoProgress::default(),
-            baseline_attempts_left: if is_all_or_nothing { BASELINE_ATTEMPTS_MAX } else { 0 },
+            coverage: if needs_guards { Coverage::Complete } else { Coverage::WrittenKeys },
+            baseline_attempts_left: BASELINE_ATTEMPTS_MAX,
             quota_retries_left: if self.schedule == Schedule::DeleteFirst { QUOTA_RETRIES_MAX } else { 0 },
             has_stopped: false,
         }
@@ -145,8 +160,8 @@ impl Execution {
         };
         let left_out = match verdict {
             Some(Verdict::Conflicts(steps)) => steps,
-            Some(Verdict::Holds(compares)) if self.baseline_attempts_left > 0 => {
-                self.write_on_baseline(&batch, bytes, compares).await?
+            Some(Verdict::Holds(guards)) if self.coverage != Coverage::WrittenKeys => {
+                self.write_on_baseline(&batch, bytes, guards).await?
             }
             _ => {
                 let result = self.send(&batch, None).await?;
@@ -166,17 +181,42 @@ impl Execution {
         &mut self,
         batch: &[Step],
         bytes: usize,
-        compares: Vec<Compare>,
+        guards: Guards,
     ) -> Result<Vec<Step>, Error> {
+        let compares = match (self.coverage, guards.complete) {
+            (Coverage::Complete, Some(complete)) => complete,
+            (Coverage::Complete, None) => {
+                self.reduce_coverage(Error::TooManyGuards)?;
+                guards.partial
+            }
+            _ => guards.partial,
+        };
         match self.send(batch, Some(compares)).await? {
             Ok(response) if !response.succeeded => self.baseline_attempts_left -= 1,
-            // The batch may still fit with only its own comparisons.
+            Err(error) if is_kind(&error, ErrorKind::FutureRev) => self.baseline_attempts_left -= 1,
             Err(error) if is_too_large(&error) || is_kind(&error, ErrorKind::TooManyOps) => {
-                self.baseline_attempts_left = 0
+                self.reduce_coverage(Error::TooManyGuards)?
             }
             result => return self.settle(batch, bytes, result).await,
         }
+        if self.baseline_attempts_left == 0 {
+            self.reduce_coverage(Error::BusyPrefix)?;
+        }
         Ok(Vec::new())
+    }
+
+    /// Continues with fewer comparisons, or fails with `cause` if the plan requires all of them.
+    fn reduce_coverage(&mut self, cause: Error) -> Result<(), Error> {
+        if self.plan.schedule == Schedule::RequireAtomic {
+            return Err(cause);
+        }
+        self.coverage = match self.coverage {
+            Coverage::Complete => Coverage::Partial,
+            Coverage::Partial | Coverage::WrittenKeys => Coverage::WrittenKeys,
+        };
+        self.baseline_attempts_left = BASELINE_ATTEMPTS_MAX;
+        self.progress.has_dropped_guards = true;
+        Ok(())
     }
 
     /// Sends the transaction for `batch`, with `compares` in place of its own comparisons if they are given,
@@ -189,7 +229,7 @@ impl Execution {
         let may_drop_guard = compares.is_none() && self.plan.header.allows(Allow::Unguarded);
         let mut request = transaction(batch);
         if let Some(compares) = compares {
-            request.compare = compares;
+            request = guarded_transaction(compares, request.success);
         }
 
         self.note(batch, SENT)?;
@@ -404,7 +444,8 @@ async fn is_unchanged(client: &Client, step: &Step) -> bool {
 
 /// Whether `error` proves that the transaction with `steps` wrote nothing.
 async fn has_no_effect(client: &Client, error: &client::Error, steps: &[Step]) -> bool {
-    let refusals = [ErrorKind::LeaseNotFound, ErrorKind::TooManyOps, ErrorKind::PermissionDenied];
+    let refusals =
+        [ErrorKind::LeaseNotFound, ErrorKind::TooManyOps, ErrorKind::PermissionDenied, ErrorKind::FutureRev];
     is_too_large(error)
         || exceeds_prefix_quota(error)
         || refusals.into_iter().any(|kind| is_kind(error, kind))

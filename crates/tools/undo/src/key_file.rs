@@ -13,5 +13,9 @@ pub use read::{BYTES_MAX, KEYS_MAX, KeyFile, Problem};
 /// The version of the format.
 const VERSION: &str = "1";
 
+/// The value of the field `end` in a file with exclusions. It makes `exclude` a required field, so that a
+/// file cannot lose its exclusions unnoticed.
+const END_WITH_EXCLUSIONS: &str = "with-exclusions";
+
 #[cfg(test)]
 mod tests;

@@ -123,9 +123,19 @@ impl PlanFile {
         let mut builder = Builder::new(client, header.clone())?;
         let mut steps = saved.with_present(client, |outcome| outcome.revision == 0);
         let mut deletions = None;
+        let mut baseline = saved.baseline(&header);
         while let Some((step, outcome, now)) = steps.try_next().await? {
             let conflict = step.conflict(&header.kubernetes_prefix);
             let mut rest = Step::new(step.key, step.wanted, now);
+            // The new plan has no step for a key that has received its wanted value in the meantime.
+            match &mut baseline {
+                Some(baseline) if step.reason.is_none() && rest.wanted == rest.found => {
+                    baseline.add_reached(&rest.key, rest.guard)
+                }
+                Some(baseline) => baseline.add_skipped(&rest.key),
+                None => {}
+            }
+
             let mut last_reason = None;
             if (rest.guard, &rest.found) == (step.guard, &step.found)
                 || has_only_new_status(&rest.key, &step.found, &rest.found)
@@ -159,7 +169,12 @@ impl PlanFile {
         plan.notes.extend(saved.changed_writes(client).await?);
         plan.warning = saved.file.warning();
         plan.continues = Some(saved.file.clone());
-        plan.baseline = saved.baseline(&plan)?.map(Arc::new);
+        if let Some(mut baseline) = baseline {
+            for step in plan.steps() {
+                baseline.add_step(&step?);
+            }
+            plan.baseline = Some(Arc::new(baseline));
+        }
         plan.is_refused = header.statement.is_of_key_file() && plan.summary.conflicts() > 0;
         Ok(plan)
     }
@@ -187,7 +202,7 @@ impl PlanFile {
             baseline: None,
             ..saved.header.clone()
         };
-        // If the plan has overwritten Patroni's state, putting that state back is the cure.
+        // A plan that was allowed to overwrite Patroni's state can be rolled back without another --allow.
         if saved.header.allows(Allow::PatroniState) {
             header.allowed.push(Allow::PatroniState.name().to_owned());
         }
@@ -374,24 +389,14 @@ impl Saved {
         Err(Error::OtherCluster(format!("the plan {path} is not for this cluster: {why}")))
     }
 
-    /// Returns the baseline for `continued`, which continues this plan. There is none if the plan may be
-    /// partly written, or if its revisions may belong to another cluster.
-    fn baseline(&self, continued: &UndoPlan) -> Result<Option<Baseline>, Error> {
-        let Some(record) = &self.header.baseline else { return Ok(None) };
-        let has_begun = self.outcomes.values().any(|outcome| outcome.attempts > 0);
-        if has_begun || continued.header.allows(Allow::OtherCluster) {
-            return Ok(None);
+    /// Returns the baseline, without steps, for the plan that continues this one. There is none if this plan
+    /// is partly written, or if its revisions may belong to another cluster.
+    fn baseline(&self, continued: &Header) -> Option<Baseline> {
+        let has_written = self.outcomes.values().any(|outcome| outcome.revision > 0);
+        if has_written || continued.allows(Allow::OtherCluster) {
+            return None;
         }
-
-        let mut baseline = Baseline::from_record(record, self.header.revision);
-        // `continued` has no step for a key that has received its wanted value in the meantime.
-        for step in self.steps.clone().into_steps() {
-            baseline.add_skipped(&step?.key);
-        }
-        for step in continued.steps() {
-            baseline.add_step(&step?);
-        }
-        Ok(Some(baseline))
+        Some(Baseline::from_record(self.header.baseline.as_ref()?, self.header.revision))
     }
 
     /// Returns a note if keys that the undo has written have other values now.

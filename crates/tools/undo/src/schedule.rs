@@ -21,7 +21,8 @@ pub enum Schedule {
     /// Use one transaction if the cluster accepts it. Otherwise use several, and delete last.
     #[default]
     PreferAtomic,
-    /// Fail without a write if the cluster refuses the transaction as too large.
+    /// Fail without a write if the cluster refuses the transaction as too large, or if the transaction
+    /// cannot detect every concurrent change.
     RequireAtomic,
     /// Delete first, in separate transactions, to make room under a prefix quota.
     DeleteFirst,
@@ -45,6 +46,15 @@ impl UndoPlan {
     /// Whether the execution ends at the first key that can't be written, instead of writing the others.
     pub fn stops_at_conflict(&self) -> bool {
         self.header.is_apply || self.schedule != Schedule::default()
+    }
+
+    /// Whether this plan applies a key file in one transaction, but is already known to be unable to detect
+    /// all concurrent changes to the keys that it does not write.
+    pub fn lacks_guards(&self) -> bool {
+        self.statement().is_of_key_file()
+            && self.is_atomic
+            && self.summary.writes() > 0
+            && self.baseline.as_ref().is_none_or(|it| !it.can_compare_all())
     }
 
     /// The steps that are not left out, in the order of their execution.
@@ -88,7 +98,7 @@ impl UndoPlan {
         }
 
         // The size limit applies only to requests that go through the raft log. An empty nested transaction
-        // sends this one there, although it needs no write permission and holds none of the values.
+        // makes this request go through the log, without a write permission or any of the values.
         let padding = vec![0_u8; transaction(&steps).encoded_len()];
         let as_large = TxnRequest {
             compare: vec![txn::value(&first.key, txn::Equal, padding)],

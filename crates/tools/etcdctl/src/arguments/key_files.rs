@@ -63,7 +63,7 @@ pub struct Apply {
     #[arg(long, value_name = "PATTERN")]
     pub exclude: Vec<OsString>,
     /// Fail before writing anything if a key would be skipped, valid JSON would become invalid, or the
-    /// changes do not fit into one transaction.
+    /// changes and their conflict checks do not fit into one transaction.
     #[arg(long)]
     pub strict: bool,
     /// Delete before writing, to make room under a prefix quota. This is not atomic: clients can briefly see

@@ -32,6 +32,7 @@ pub async fn run(context: &Context, apply: &Apply) -> Result<(), Failure> {
         is_input_used: apply.words == [STANDARD_INPUT],
         undo: None,
         saves_plan: !apply.no_plan_file,
+        repeated_flags: repeated_flags(apply),
         warnings: Vec::new(),
         refusal: None,
     };
@@ -63,6 +64,15 @@ pub async fn run(context: &Context, apply: &Apply) -> Result<(), Failure> {
     }
     job.carry_out(&client, &plan).await?;
     if apply.check { check(&plan) } else { Ok(()) }
+}
+
+fn repeated_flags(apply: &Apply) -> Vec<&'static str> {
+    let flags = [
+        ("--strict", apply.strict),
+        ("--keys-only", apply.keys_only),
+        ("--delete-first", apply.delete_first),
+    ];
+    flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).collect()
 }
 
 fn check_flags(apply: &Apply) -> Result<(), Failure> {

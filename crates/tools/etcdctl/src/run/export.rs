@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use undo::key_file::{BYTES_MAX, KEYS_MAX, write};
-use undo::{Exclusions, Selection};
+use undo::{Exclusions, Selection, UnmatchedPatterns};
 
 use super::context::{Context, bytes, one_argument};
 use super::document::Buffered;
@@ -39,14 +39,17 @@ pub async fn run(context: &Context, export: &Export) -> Result<(), Failure> {
 
     let mut out = Buffered::default();
     let start = write::start(&prefix, &patterns);
-    let mut file_bytes = (start.len() + write::END.len()) as u64;
+    let end = write::end(&patterns);
+    let mut file_bytes = (start.len() + end.len()) as u64;
     let (mut exported, mut leased) = (0, 0);
     let mut excluded = 0;
+    let mut unmatched = UnmatchedPatterns::of(&exclusions);
     let mut sibling = None;
     out.write(start)?;
     while let Some(page) = pages.next().await? {
         for pair in page.kvs {
             if exclusions.contains(&pair.key) {
+                unmatched.remove_matching(&pair.key);
                 excluded += 1;
                 continue;
             }
@@ -61,7 +64,7 @@ pub async fn run(context: &Context, export: &Export) -> Result<(), Failure> {
             out.write(entry)?;
         }
     }
-    out.write(write::END)?;
+    out.write(end)?;
     out.flush()?;
 
     if let Some(sibling) = sibling {
@@ -74,6 +77,9 @@ pub async fn run(context: &Context, export: &Export) -> Result<(), Failure> {
     if !patterns.is_empty() {
         eprintln!("Left out: {} matching --exclude.", count(excluded, "key"));
     }
+    for note in unmatched.notes() {
+        eprintln!("Note: {}", note.text);
+    }
     if leased > 0 {
         eprintln!("Left out: {} with a lease. `etcdctl ls --long` shows leases.", count(leased, "key"));
     } else if exported == 0 && excluded == 0 {
@@ -83,7 +89,7 @@ pub async fn run(context: &Context, export: &Export) -> Result<(), Failure> {
         let bytes = size(BYTES_MAX);
         eprintln!(
             "Warning: apply reads at most {bytes} and {KEYS_MAX} keys. Split the export into several \
-                   narrower prefixes."
+             narrower prefixes."
         );
     }
     Ok(())

@@ -335,6 +335,17 @@ impl From<Error> for Failure {
                               into several transactions.";
                 return Failure::new(ExitReason::Interrupted, error).advice(advice);
             }
+            Error::TooManyGuards => {
+                let advice = "Apply fewer changes at a time, or raise --max-txn-ops and \
+                              --max-request-bytes on every member. For other options, run `etcdctl docs \
+                              keys#limits-of-conflict-detection`.";
+                return Failure::new(ExitReason::Interrupted, error).advice(advice);
+            }
+            Error::BusyPrefix => {
+                let advice = "If an application keeps its state under the prefix, exclude that whole \
+                              directory with --exclude.";
+                return Failure::new(ExitReason::Interrupted, error).advice(advice);
+            }
             Error::KeyFileAsSource(_) => {
                 "To compare the file with the cluster, run `etcdctl apply FILE --dry-run`. Omit --dry-run \
                  to write its keys."

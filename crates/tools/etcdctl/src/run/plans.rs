@@ -15,6 +15,7 @@ use crate::failure::{ExitReason, Failure};
 use crate::output::count;
 use report::Report;
 
+pub const LACKS_GUARDS: &str = "a concurrent change to a key that this plan does not write can go unnoticed";
 const APPLY_AGAIN: &str = "For a new plan, apply the file again.";
 
 /// A command's options for showing and executing its plan.
@@ -33,6 +34,8 @@ pub struct Job<'a> {
     pub undo: Option<(&'a Commands<'a>, &'a Selection)>,
     /// Whether the plan is saved to a file before it is executed.
     pub saves_plan: bool,
+    /// The flags that the printed `--continue` command repeats, because the plan file does not store them.
+    pub repeated_flags: Vec<&'static str>,
     /// These are printed after the plan, so that they are still on the screen at the confirmation prompt.
     pub warnings: Vec<String>,
     /// If this is set, the plan is only shown, and the command ends with this error.
@@ -102,10 +105,16 @@ impl Job<'_> {
         let mut reasons = Vec::new();
         let done = interruptible(execute(&mut execution, plan, &mut report, &mut reasons)).await;
         let progress = execution.progress();
+        if progress.has_dropped_guards && progress.written > 0 && !plan.lacks_guards() {
+            eprintln!("Warning: {LACKS_GUARDS}. To verify the result, repeat the command with --check.");
+        }
         let reported = report.finish(plan, progress, file.as_ref());
 
         let continued = match &file {
-            Some(file) => with_plan(self.context, plan.command(), "continue", file),
+            Some(file) => {
+                let command = with_plan(self.context, plan.command(), "continue", file);
+                self.repeated_flags.iter().fold(command, |command, flag| command + " " + flag)
+            }
             None => "Run the same command again.".to_owned(),
         };
         if let Err(failure) = done {

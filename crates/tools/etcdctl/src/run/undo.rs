@@ -28,6 +28,7 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
         shows_changed_lines: undo.diff,
         is_input_used: false,
         saves_plan: true,
+        repeated_flags: Vec::new(),
         warnings: Vec::new(),
         refusal: None,
         undo: selection.as_ref().map(|selection| (&commands, selection)),

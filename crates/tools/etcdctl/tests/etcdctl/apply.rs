@@ -4,6 +4,9 @@
 use std::io::{Read, Write};
 use std::process::{Child, Output, Stdio};
 
+use client::txn;
+use types::ErrorKind;
+
 use crate::key_files::{file_with, stderr};
 use crate::moments::{Cluster, stdout};
 use crate::servers::{etcdctl, output};
@@ -18,8 +21,12 @@ impl Cluster {
     /// Starts an apply with `--prune`, and returns when it has made its plan and waits for the answer.
     fn start_apply(&self, lines: &str, flags: &[&str]) -> Child {
         let file = self.file(&file_with(lines));
-        let mut command = etcdctl(&self.endpoint, &["apply", &file, "--prune", "--keys-only"]);
-        command.args(flags).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        self.start_until_prompt(&[&["apply", &file, "--prune", "--keys-only"], flags].concat())
+    }
+
+    fn start_until_prompt(&self, words: &[&str]) -> Child {
+        let mut command = etcdctl(&self.endpoint, words);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         child
@@ -59,9 +66,11 @@ fn race_two_applies(cluster: &Cluster) {
         ([first, "  a/1: old\n"], 0),
         ([added[0].as_str(), added[1].as_str()], 0),
         ([first, second], 200),
+        ([first, "  a/1: old\n"], 200),
+        ([added[0].as_str(), added[1].as_str()], 200),
     ] {
-        let rest = numbered("z", unchanged, "same");
-        let files = pair.map(|lines| format!("{lines}{rest}"));
+        let rest = numbered("0", unchanged, "same");
+        let files = pair.map(|lines| format!("{rest}{lines}"));
         for _ in 0..3 {
             stdout(cluster.apply(&format!("{START}{rest}"), &["--prune"]));
             let results = confirm(files.each_ref().map(|lines| cluster.start_apply(lines, &[])));
@@ -69,6 +78,99 @@ fn race_two_applies(cluster: &Cluster) {
             assert_eq!(results[1 - winner].status.code(), Some(5), "{results:?}");
             assert_eq!(cluster.stdout(&["export", "a/"]), file_with(&files[winner]));
         }
+    }
+}
+
+#[test]
+fn any_of_many_guards_stops_a_transaction() {
+    fail_single_guards(&Cluster::start(&[]));
+}
+
+#[test]
+#[ignore = "needs the real etcd: cargo xtask compare"]
+fn any_of_many_guards_stops_a_transaction_on_etcd() {
+    fail_single_guards(&Cluster::of_etcd());
+}
+
+fn fail_single_guards(cluster: &Cluster) {
+    const GUARDS: usize = 20_000;
+    let send = |failing: Option<usize>| {
+        let guard =
+            |number| txn::mod_revision(format!("b/{number}"), txn::Equal, i64::from(failing == Some(number)));
+        let writes = (0..90).map(|number| txn::put(format!("a/{number}"), "x"));
+        let request = undo::guarded_transaction((0..GUARDS).map(guard).collect(), writes.collect());
+        let result = cluster.runtime.block_on(cluster.client.txn(request));
+        result.map(|response| response.succeeded).map_err(|error| error.kind())
+    };
+    assert_eq!(send(Some(89)), Ok(false));
+    for failing in [90, 12_345, GUARDS - 1] {
+        assert_eq!(send(Some(failing)), Err(Some(ErrorKind::FutureRev)));
+    }
+    assert!(cluster.below("a/").is_empty());
+    assert_eq!(send(None), Ok(true));
+    assert_eq!(cluster.below("a/").len(), 90);
+}
+
+#[test]
+fn strict_refuses_a_transaction_without_room_for_its_guards() {
+    let cluster = Cluster::start(&[]);
+    let strict = ["--prune", "--strict", "--keys-only"];
+    let lines = numbered("1", 128, "x");
+    stdout(cluster.apply(&lines, &strict));
+    let lines = lines + &numbered("2", 90, "x");
+    stdout(cluster.apply(&lines, &strict));
+
+    let lines = lines + &numbered("3", 128, "x");
+    let revision = cluster.revision();
+    let refused = cluster.apply(&lines, &strict);
+    assert!(refused.status.code() == Some(5) && stderr(&refused).contains("concurrent"), "{refused:?}");
+    assert!(stderr(&refused).ends_with(".plan --strict --keys-only\n"), "{refused:?}");
+    assert_eq!(cluster.revision(), revision);
+
+    let done = cluster.apply(&lines, &["--prune", "--write-out=json"]);
+    assert!(stderr(&done).contains("can go unnoticed"), "{done:?}");
+    assert!(stdout(done).contains(r#""may_miss_conflicts":true"#));
+    assert_eq!(cluster.revision(), revision + 1);
+}
+
+#[test]
+fn strict_refuses_a_saved_plan_without_a_baseline() {
+    let cluster = Cluster::start(&[]);
+    let plan = cluster.file("") + ".plan";
+    stdout(cluster.apply("  a/1: x\n", &["--dry-run", "--plan-file", &plan]));
+    let command = ["apply", "--continue", &plan, "--allow=other-cluster", "--strict", "--yes"];
+    assert!(cluster.failure(5, &command).contains("can go unnoticed"));
+    assert!(cluster.below("a/").is_empty());
+}
+
+#[test]
+fn keys_in_an_excluded_directory_need_no_guards() {
+    let cluster = Cluster::start(&["--max-txn-ops=4"]);
+    stdout(cluster.apply(&numbered("jobs", 10, "x"), &[]));
+    stdout(cluster.apply("  a/1: x\n", &["--prune", "--strict", "--exclude=a/jobs"]));
+    assert_eq!(cluster.below("a/").len(), 11);
+}
+
+#[test]
+fn continued_plan_guards_a_key_that_already_has_its_new_value() {
+    let cluster = Cluster::start(&[]);
+    let plan = cluster.file("") + ".plan";
+    stdout(cluster.apply("  a/1: new\n  a/2: new\n", &["--dry-run", "--plan-file", &plan]));
+    cluster.put("a/1", "new");
+    let waiting = cluster.start_until_prompt(&["apply", "--continue", &plan]);
+    let revision = cluster.put("a/1", "other");
+    let [refused] = confirm([waiting]);
+    assert_eq!((refused.status.code(), cluster.revision()), (Some(5), revision), "{refused:?}");
+}
+
+#[test]
+fn exclusion_that_matches_no_key_is_named() {
+    let cluster = Cluster::start(&[]);
+    cluster.put("a/jobs/1", "x");
+    let flags = ["--exclude=a/jobs", "--exclude=a/jbos"];
+    let exported = output(&cluster.endpoint, &["export", "a/", flags[0], flags[1]]);
+    for text in [stderr(&exported), stdout(cluster.apply("  a/1: x\n", &flags))] {
+        assert!(text.contains("a/jbos matches no key") && !text.contains("a/jobs matches"), "{text}");
     }
 }
 
@@ -243,7 +345,10 @@ fn excluded_keys_are_not_exported_compared_written_or_pruned() {
     }
     let exported = cluster.stdout(&["export", "a/", "--exclude=a/run/", "--exclude=*/status"]);
     let fields = "exclude:\n  - \"*/status\"\n  - a/run/\nkeys:";
-    assert_eq!(exported, file_with("  a/config: a/config\n").replace("keys:", fields));
+    assert_eq!(
+        exported,
+        file_with("  a/config: a/config\n").replace("keys:", fields).replace("true", "with-exclusions")
+    );
 
     let file = cluster.file(&exported);
     cluster.stdout(&["apply", &file, "--prune", "--check"]);

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use granit_parser::{Event, Parser, ScalarStyle, Span, StrInput};
 use types::print::{is_invisible, quoted};
 
-use super::VERSION;
 use super::swallowed_key::{MultiLineScalar, lines};
+use super::{END_WITH_EXCLUSIONS, VERSION};
 use crate::Exclusions;
 use crate::exclusions::Patterns;
 
@@ -158,6 +158,13 @@ enum Node {
     List,
 }
 
+/// The value of the field `end`.
+#[derive(PartialEq, Eq)]
+enum EndMarker {
+    Plain,
+    WithExclusions,
+}
+
 struct Reader<'a> {
     text: &'a str,
     parser: Parser<'a, StrInput<'a>>,
@@ -204,13 +211,10 @@ impl<'a> Reader<'a> {
                 b"prefix" => prefix.replace(self.value(b"prefix", line)?).is_some(),
                 b"keys" => entries.replace(self.entries()?).is_some(),
                 b"exclude" => excluded.replace(self.patterns()?).is_some(),
-                b"end" => {
-                    match self.end(line) {
-                        Err(problem) if version.is_some() => return Err(self.or_continued(line, problem)),
-                        result => result?,
-                    }
-                    end.replace(line).is_some()
-                }
+                b"end" => match self.end(line) {
+                    Err(problem) if version.is_some() => return Err(self.or_continued(line, problem)),
+                    result => end.replace(result?).is_some(),
+                },
                 _ => return Err(Problem::at(line, format!("{} is not a field", quoted(&name)), LAYOUT)),
             };
             if is_repeated {
@@ -226,6 +230,7 @@ impl<'a> Reader<'a> {
         let prefix = prefix.ok_or_else(|| missing("prefix"))?;
         self.refuse_swallowed_key(&prefix)?;
         let entries = entries.ok_or_else(|| missing("keys"))?;
+        check_exclusions_marker(excluded.is_some(), end == Some(EndMarker::WithExclusions))?;
         Ok(KeyFile {
             written_prefix: prefix.clone(),
             prefix,
@@ -307,9 +312,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the value of the field `end`.
-    fn end(&mut self, line: usize) -> Result<(), Problem> {
+    fn end(&mut self, line: usize) -> Result<EndMarker, Problem> {
         match self.node()? {
-            (Node::Scalar(value), _) if value.eq_ignore_ascii_case(b"true") => Ok(()),
+            (Node::Scalar(value), _) if value.eq_ignore_ascii_case(b"true") => Ok(EndMarker::Plain),
+            (Node::Scalar(value), _) if value == END_WITH_EXCLUSIONS.as_bytes() => {
+                Ok(EndMarker::WithExclusions)
+            }
             _ => Err(Problem { line: Some(line), ..cut_short() }),
         }
     }
@@ -398,6 +406,22 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// Fails unless the file has both the field `exclude` and the matching value of `end`, or neither.
+fn check_exclusions_marker(has_field: bool, has_marker: bool) -> Result<(), Problem> {
+    let (text, advice) = match (has_field, has_marker) {
+        (true, false) => (
+            "a file with the field exclude must close with end: with-exclusions",
+            "Replace `end: true` with `end: with-exclusions`.",
+        ),
+        (false, true) => (
+            "it has end: with-exclusions but no field exclude, so it may be cut short",
+            "If you have removed the exclusions on purpose, change that line to `end: true`.",
+        ),
+        _ => return Ok(()),
+    };
+    Err(Problem { line: None, text: text.into(), advice })
+}
+
 fn binary(text: &str, line: usize) -> Result<Vec<u8>, Problem> {
     let advice = "Encode the bytes with `base64`, or remove !!binary if they are text.";
     BASE64_STANDARD
@@ -417,7 +441,7 @@ fn continued(line: usize) -> Problem {
     Problem::at(
         line,
         "the file continues after its end",
-        "Move `end: true` to the last line. Use a separate file for each prefix.",
+        "Move the field `end` to the last line. Use a separate file for each prefix.",
     )
 }
 

@@ -10,7 +10,7 @@ type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn written(prefix: &[u8], pairs: &Pairs) -> String {
     let entries = pairs.iter().map(|(key, value)| write::entry(key, value));
-    write::start(prefix, &[]) + &String::from_iter(entries) + write::END
+    write::start(prefix, &[]) + &String::from_iter(entries) + &write::end(&[])
 }
 
 fn pairs_of(file: KeyFile) -> Pairs {
@@ -153,8 +153,10 @@ fn mistakes_in_a_key_file_are_refused_with_their_line() {
         (with_keys(&format!("  a: '{}\n  ab: 2'", "secret ".repeat(12))), Some(5), "continues the value"),
         (with_keys("  a: 'secret\n\n  ab: 2'"), Some(6), "continues the value"),
         (with_keys("exclude: ab"), Some(4), "not a list"),
-        (with_keys("exclude: ['ab,ac']"), None, "miss its keys"),
-        (with_keys("exclude: [b]"), None, "outside the prefix"),
+        (with_keys("exclude: ['ab,ac']").replace("true", "with-exclusions"), None, "miss its keys"),
+        (with_keys("exclude: [b]").replace("true", "with-exclusions"), None, "outside the prefix"),
+        (with_keys("exclude: [ab]"), None, "must close with end: with-exclusions"),
+        (whole.replace("true", "with-exclusions"), None, "no field exclude"),
         ("# Nothing.\n".to_owned(), None, "empty"),
     ] {
         let problem = KeyFile::parse(&text).unwrap_err();
@@ -172,7 +174,8 @@ fn renaming_replaces_the_prefix_and_leaves_no_empty_key() {
 
 #[test]
 fn fields_may_have_any_order_in_which_a_cut_is_detected() {
-    let fields = ["end: true\n", "version: 1\n", "exclude:\n- ax\n", "keys:\n  ab: 12\n", "prefix: a\n"];
+    let fields =
+        ["end: with-exclusions\n", "version: 1\n", "exclude:\n- ax\n", "keys:\n  ab: 12\n", "prefix: a\n"];
     let mut orders: Vec<Vec<&str>> = vec![Vec::new()];
     for field in fields {
         let with_field = |order: &Vec<&'static str>| {
@@ -182,11 +185,8 @@ fn fields_may_have_any_order_in_which_a_cut_is_detected() {
     }
     for order in orders {
         let text = order.concat();
-        if !fields[..2].contains(&order[4]) {
-            assert!(KeyFile::parse(&text).is_err(), "{text}");
-            continue;
-        }
-        assert_eq!(KeyFile::parse(&text).map(pairs_of), Ok(pairs(&[("ab", "12")])), "{text}");
+        let expected = fields[..2].contains(&order[4]).then(|| pairs(&[("ab", "12")]));
+        assert_eq!(KeyFile::parse(&text).map(pairs_of).ok(), expected, "{text}");
         for end in 0..text.trim_end().len() {
             assert!(KeyFile::parse(&text[..end]).is_err(), "{}", &text[..end]);
         }

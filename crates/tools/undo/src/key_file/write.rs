@@ -1,4 +1,4 @@
-//! Writes a key file piece by piece: [`start`], each [`entry`] in the order of the keys, and [`END`].
+//! Writes a key file piece by piece: [`start`], each [`entry`] in the order of the keys, and [`end`].
 //!
 //! People keep these files in git, so a change of the chosen styles shows up as a difference in all of them.
 
@@ -7,9 +7,7 @@ use base64::prelude::BASE64_STANDARD;
 use kube_object::{yaml_misreads_block, yaml_misreads_unquoted};
 use types::print::is_invisible;
 
-use super::VERSION;
-
-pub const END: &str = "end: true\n";
+use super::{END_WITH_EXCLUSIONS, VERSION};
 
 /// YAML needs `?` before a key of more than 1024 characters.
 const SIMPLE_KEY_BYTES_MAX: usize = 1000;
@@ -34,6 +32,11 @@ pub fn entry(key: &[u8], value: &[u8]) -> String {
     } else {
         format!("  {key}: {value}\n")
     }
+}
+
+/// `excluded` must be the same as for [`start`].
+pub fn end(excluded: &[Vec<u8>]) -> String {
+    format!("end: {}\n", if excluded.is_empty() { "true" } else { END_WITH_EXCLUSIONS })
 }
 
 /// Writes multi-line text as a literal block, unless a block would hide some of its characters. Trailing

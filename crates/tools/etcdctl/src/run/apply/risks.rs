@@ -4,6 +4,7 @@ use undo::{Step, UndoPlan, json};
 
 use crate::failure::{ExitReason, Failure};
 use crate::output::{count, quoted};
+use crate::run::plans::LACKS_GUARDS;
 
 /// At most this many keys with invalid JSON are named.
 const NAMED_KEYS_MAX: usize = 20;
@@ -31,6 +32,13 @@ pub fn of(plan: &UndoPlan) -> Result<Vec<Risk>, Failure> {
             text: "the plan is not atomic, so clients can see it partly applied".to_owned(),
             advice: "Apply fewer changes at a time, or raise --max-txn-ops and --max-request-bytes on \
                      every member.",
+        });
+    }
+    if plan.lacks_guards() {
+        risks.push(Risk {
+            text: LACKS_GUARDS.to_owned(),
+            advice: "Split a large file into several narrower prefixes. If you used --continue, apply the \
+                     file again instead. For details, run `etcdctl docs keys#limits-of-conflict-detection`.",
         });
     }
     Ok(risks)

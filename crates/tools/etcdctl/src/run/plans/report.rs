@@ -150,6 +150,9 @@ impl<'a> Report<'a> {
                 ("atomic", Value::Bool(plan.is_atomic && done.transactions <= 1 && !is_split_apply)),
                 uint("written", done.written),
             ]);
+            if plan.lacks_guards() || done.has_dropped_guards {
+                fields.push(("may_miss_conflicts", Value::Bool(true)));
+            }
             let before = done.revision_before.unwrap_or(plan.revision());
             let reverted = written.and(self.undo).map(|(commands, keys)| commands.reverted(keys, before));
             fields.extend(reverted.map(|command| text("undo_command", command)));
