@@ -117,6 +117,20 @@ impl Auth {
         }
     }
 
+    /// Rejects a change to the empty password if the user has a password. Applying that change would store an
+    /// empty hash, which no password matches.
+    async fn check_empty_password(&self, user: &str) -> Result<(), Status> {
+        // The user may just have been added through another member.
+        self.replica.reads().barrier().await.map_err(status)?;
+        match self.replica.status.auth().password_hash(user) {
+            None => Err(status(ErrorKind::UserNotFound)),
+            Some(hash) if hash.is_empty() => Ok(()),
+            Some(_) => Err(Status::invalid_argument(
+                "etcdserver: the new password is empty, which would lock the user out",
+            )),
+        }
+    }
+
     /// Names a client that logs in so often that the checks queue up. Its proposals may still be fast.
     fn log_slow_password_check(&self, head: &CallHead, user: &str, took: Duration) {
         if took >= self.replica.config.warning_unary_request_duration {
@@ -267,6 +281,7 @@ impl auth_server::Auth for Auth {
         user.hashed_password = if password.is_empty() && !user.hashed_password.is_empty() {
             self.check_hash(user.hashed_password)?
         } else if password.is_empty() && self.password_length_min == 0 {
+            self.check_empty_password(&user.name).await?;
             String::new()
         } else {
             self.hash(password).await?

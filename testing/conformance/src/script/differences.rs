@@ -49,6 +49,14 @@ pub const DIFFERENCES: &[Difference] = &[
         },
     },
     Difference {
+        name: "empty-password",
+        listed_as: "`UserChangePassword` rejects an empty password",
+        rewrite: |_| {
+            let text = "etcdserver: the new password is empty, which would lock the user out";
+            format!("user_change_password: InvalidArgument {text:?}")
+        },
+    },
+    Difference {
         name: "added-hash",
         listed_as: "`UserAdd` without a password stores `hashedPassword`",
         rewrite: |response| {
