@@ -34,8 +34,7 @@ use connections::{
 use futures_util::stream::{self, Stream, StreamExt};
 use grpc_encoding::EncodedCodec;
 use http::header::{
-    AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT,
-    WWW_AUTHENTICATE,
+    AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENTICATE,
 };
 use http::request::Parts;
 use http::{Request, Response, StatusCode};
@@ -52,7 +51,7 @@ use tonic::{Extensions, Status, Streaming};
 use types::ErrorKind;
 
 use failover::RefusedByLearner;
-pub use failover::close_for_failover;
+pub use failover::{close_for_failover, is_patroni};
 
 /// The ratio of the JSON size limit to the gRPC request size limit. Base64 needs four bytes for three, and
 /// the JSON of small fields in a transaction is a few times as large as the fields.
@@ -252,7 +251,7 @@ impl Caller {
     /// Patroni 3 reads the text of an error only from the field `error`, and needs the text to know when to
     /// log in. Other clients get exactly etcd's response, because they may reject unknown fields.
     fn needs_legacy_errors(&self) -> bool {
-        self.headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Patroni/"))
+        is_patroni(&self.headers)
     }
 
     fn extensions(&self) -> Extensions {

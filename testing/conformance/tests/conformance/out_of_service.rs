@@ -16,6 +16,7 @@ use proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 use testkit::{ensure, eventually, http};
+use tokio::net::TcpStream;
 
 const CHANGE_AT_ONCE: &str = "--strict-reconfig-check=false";
 
@@ -82,8 +83,15 @@ async fn halt_first_member(tools: &Tools) -> TrialResult {
     wait_for_health(&members.0[0], &["\"false\"", "TWO HISTORIES", &removal]).await?;
     wait_until_refusing(&members.0[0]).await?;
     while let Ok(Some(_)) = watch.message().await {}
-    let json_call = http::request(members.0[0].address(), "POST", "/v3/kv/range", r#"{"key":"YQ=="}"#).await;
-    assert!(json_call.is_err(), "Patroni leaves a member only if the connection fails: {json_call:?}");
+
+    let (address, path, body) = (members.0[0].address(), "/v3/kv/range", r#"{"key":"YQ=="}"#);
+    let refusal = http::request(address, "POST", path, body).await?;
+    assert_eq!(refusal.status, "503 Service Unavailable");
+    assert_eq!(refusal.body, b"this member is out of service; /health says why\n");
+
+    let stream = TcpStream::connect(address).await?;
+    let response = http::exchange(stream, address, "POST", path, "User-Agent: Patroni/3.2.2\r\n", body).await;
+    assert!(response.is_err(), "Patroni leaves a member only if the connection fails: {response:?}");
 
     let remove = async || members.etcdctl(tools, 1, &["member", "remove", &id]).await;
     eventually("the other cluster removes it", remove).await?;

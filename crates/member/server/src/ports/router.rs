@@ -20,7 +20,7 @@ use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use json_api::{Gateway, close_for_failover, is_gateway_path};
+use json_api::{Gateway, close_for_failover, is_gateway_path, is_patroni};
 use monitoring::{EarlyEndpoints, HttpEndpoints, ReceivedValue, Route};
 
 use super::clean_path;
@@ -159,7 +159,10 @@ impl Service for Router {
             && !OPERATOR_CALLS.contains(&path)
         {
             let (head, _) = request.into_parts();
-            if let Some(closing) = close_for_failover(&head, "this member is out of service") {
+            // Patroni tries another member only if the connection fails. Other clients get the reason.
+            if is_patroni(&head.headers)
+                && let Some(closing) = close_for_failover(&head, "this member is out of service")
+            {
                 return Box::pin(std::future::ready(closing));
             }
             let refusal = "this member is out of service; /health says why\n";
