@@ -218,7 +218,7 @@ impl<'a> Process<'a> {
             tokens,
             audit_log,
             tls,
-            client: peer::Client::with_connector(connector),
+            client: peer::Client::with_connector(connector.with_dns_fallback()),
             ready: Some(ready),
             stop,
         })

@@ -18,7 +18,9 @@ use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tls::PeerMismatch;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::UnixStream;
+use tokio::net::{TcpStream, UnixStream};
+
+use crate::last_addresses::LastAddresses;
 
 /// The time after which an idle connection is closed. It must be shorter than etcd's idle timeout of 5 s, and
 /// longer than the 4 s interval of probes and version requests, so that those reuse their connections.
@@ -107,10 +109,10 @@ impl Client {
         Self::of_hyper(client, connector)
     }
 
-    /// Returns an HTTP/1 client with the same settings and no open connections. Its first request shows
-    /// whether a connection can be opened now. Dropping it closes its connections.
+    /// Returns an HTTP/1 client with the same settings and no open connections or remembered addresses. Its
+    /// first request shows whether a restarted member could connect. Dropping it closes its connections.
     pub fn with_new_connections(&self) -> Self {
-        Self::with_connector(self.connector.clone())
+        Self::with_connector(Connector { last_addresses: None, ..self.connector.clone() })
     }
 
     /// Creates an HTTP/2 client for gRPC calls. If `keepalive_interval` is set, the client pings after that
@@ -240,6 +242,7 @@ pub struct Connector {
     tls: Option<tls::Client>,
     timeout: Duration,
     from: Option<IpAddr>,
+    last_addresses: Option<LastAddresses>,
 }
 
 impl tower_service::Service<Uri> for Connector {
@@ -266,12 +269,18 @@ impl Connector {
     /// `timeout` limits the time for connecting, including the TLS handshake. `tls` is required for `https`
     /// and `unixs` URLs.
     pub fn new(tls: Option<tls::Client>, timeout: Duration) -> Self {
-        Self { tls, timeout, from: None }
+        Self { tls, timeout, from: None, last_addresses: None }
     }
 
     /// Sets the local address for connections; `None` leaves the choice to the system.
     pub fn with_source_ip(mut self, address: Option<IpAddr>) -> Self {
         self.from = address;
+        self
+    }
+
+    /// Makes connections use the last known addresses of a host while the name servers fail.
+    pub fn with_dns_fallback(mut self) -> Self {
+        self.last_addresses = Some(LastAddresses::default());
         self
     }
 
@@ -283,7 +292,7 @@ impl Connector {
         let socket: Socket = match scheme {
             "http" | "https" => {
                 let port = authority.port_u16().unwrap_or(if scheme == "http" { 80 } else { 443 });
-                Box::new(dialer::connect_from(self.from, host, port).await?)
+                Box::new(self.connect_tcp(host, port).await?)
             }
             // As in etcd, the host and port of the URL are the path of the socket.
             "unix" | "unixs" => Box::new(UnixStream::connect(authority.as_str()).await?),
@@ -297,6 +306,19 @@ impl Connector {
             .as_ref()
             .ok_or_else(|| io::Error::new(ErrorKind::InvalidInput, TlsNotConfigured(url.clone())))?;
         Ok(Box::new(tls.connect(host, socket).await?))
+    }
+
+    async fn connect_tcp(&self, host: &str, port: u16) -> io::Result<TcpStream> {
+        let Some(last_addresses) = &self.last_addresses else {
+            return dialer::connect_from(self.from, host, port).await;
+        };
+
+        let authority = dialer::join_host_port(host, port);
+        let host = host.to_owned();
+        let lookup = async move { dialer::addresses(&host, port).await };
+        // Leave most of the timeout for the TCP and TLS handshakes.
+        let addresses = last_addresses.resolve(&authority, self.timeout / 4, lookup).await?;
+        dialer::connect_any(self.from, &addresses).await
     }
 }
 

@@ -45,6 +45,7 @@ mod changes;
 mod client;
 pub mod codec;
 mod handshake;
+mod last_addresses;
 mod outbox;
 mod peer;
 mod probe;
