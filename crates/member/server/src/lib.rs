@@ -19,6 +19,7 @@ mod memory;
 mod parts;
 mod ports;
 mod run;
+mod startup_marker;
 
 pub use call_middleware::traces;
 pub use cluster::bootstrap;
@@ -26,3 +27,4 @@ pub use cluster::waiting::{STARTUP_PATH, StartupPhase};
 pub use confine::{PROBE_COMMAND, probe_landlock};
 pub use embedded::Embedded;
 pub use run::{RunError, check, run};
+pub use startup_marker::is_starting_alone;

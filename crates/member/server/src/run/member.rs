@@ -36,6 +36,7 @@ use tokio::sync::SetOnce;
 use super::{FLUSH_TIMEOUT, Next, Process, Ready, RunError, has_data};
 use crate::parts::MemberParts;
 use crate::ports::{self, Listeners, PeerRoutes, Ports, Router};
+use crate::startup_marker;
 
 /// After this time without open data, the member refuses clients and reports to peers why it waits. Until
 /// then, connections wait as during a normal start.
@@ -339,6 +340,7 @@ async fn serve(
     // Getting ready may take forever without a quorum, so the member can end at any point of it.
     let end = tokio::select! {
         never = get_ready(shell, parts, &is_ready, &mut process.ready) => match never {},
+        never = startup_marker::maintain(&parts.replica, &shell.context.waiting) => match never {},
         never = serve_clients => never,
         () = stopped => End::Stopped,
         end = wait_for_end(running, parts, id_check) => end,

@@ -11,13 +11,14 @@
 
 use std::io;
 
-use server::{STARTUP_PATH, StartupPhase};
+use server::{STARTUP_PATH, StartupPhase, is_starting_alone};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{HealthError, get, health_url, preferred_url, server_at, wait_for};
 use crate::flags::Flags;
 
 const WAITING: &str = "the member is alive, and waits for its peers";
+const STARTING: &str = "the member is starting, and does not serve clients yet";
 
 pub(super) fn check(flags: &Flags) -> Result<String, HealthError> {
     let client_url = preferred_url(&[&flags.listen_client_http_urls, &flags.listen_client_urls]);
@@ -47,9 +48,7 @@ pub(super) fn check_port(url: &str) -> Result<String, HealthError> {
 
 fn check_by_phase(flags: &Flags, peer_url: &str) -> Result<String, HealthError> {
     match (startup_phase(peer_url), health_url(flags)) {
-        (Ok(StartupPhase::StartingAlone), _) => {
-            Err(HealthError::Unhealthy("the member is starting, and does not serve clients yet".to_owned()))
-        }
+        (Ok(StartupPhase::StartingAlone), _) => Err(HealthError::Unhealthy(STARTING.to_owned())),
         (Ok(StartupPhase::WaitingForPeers), _) => Ok(WAITING.to_owned()),
         (Ok(StartupPhase::Serving), Some(url)) => check_port(&url),
         (Ok(StartupPhase::Serving), None) => Ok("the member serves clients".to_owned()),
@@ -71,7 +70,7 @@ fn startup_phase(peer_url: &str) -> Result<StartupPhase, HealthError> {
 }
 
 /// The check has no certificate with which to ask for the phase. So if the peer port is alive and the client
-/// port stays silent until the timeout, the member counts as waiting.
+/// port stays silent until the timeout, the member counts as waiting, unless it is starting alone.
 fn check_with_peer_tls(
     flags: &Flags,
     peer_url: &str,
@@ -87,6 +86,9 @@ fn check_with_peer_tls(
     }
 
     match client_url.map(check_port) {
+        None | Some(Err(_)) if is_starting_alone(peer_url) => {
+            Err(HealthError::Unhealthy(STARTING.to_owned()))
+        }
         Some(Err(HealthError::NoResponse { .. })) => Ok(WAITING.to_owned()),
         Some(checked) => checked,
         None => Ok("the member is alive".to_owned()),

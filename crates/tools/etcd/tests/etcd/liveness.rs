@@ -51,9 +51,48 @@ async fn liveness_passes_while_a_new_member_waits_for_its_peers() {
     tokio::join!(wait("http", false), wait("http", true), wait("https", false), wait("https", true));
 }
 
+/// Returns a single member that is not started yet, and its peer URL.
+fn single_member(scheme: &str) -> (Server, String) {
+    let ports = Ports::free();
+    let url = format!("{scheme}://{}", ports.at(ports.peer));
+    let member = MemberConfig { initial_cluster: format!("a={url}"), ..MemberConfig::discovered("a", ports) };
+    let flags = [
+        format!("--listen-peer-urls={url}"),
+        format!("--initial-advertise-peer-urls={url}"),
+        format!("--peer-auto-tls={}", scheme == "https"),
+    ];
+    (Server::new(Path::new(ETCD), &flags, ports, member).unwrap(), url)
+}
+
+#[tokio::test]
+async fn liveness_fails_until_a_single_member_serves_clients() {
+    for scheme in ["http", "https"] {
+        // At this cost, hashing root's password delays the start for longer than the test runs.
+        let (mut server, url) = single_member(scheme);
+        server.set_variable("ETCD_ROOT_PASSWORD", "pw");
+        server.add_flag("--bcrypt-cost=31".to_owned());
+        server.spawn().unwrap();
+        let is_starting = async || {
+            let error = healthcheck(&server, &url, &["--liveness"]).await.unwrap_err();
+            error.contains("does not serve clients yet").then_some(()).ok_or(error)
+        };
+        eventually("the member is starting", is_starting).await.unwrap();
+
+        server.kill();
+        server.add_flag("--bcrypt-cost=4".to_owned());
+        server.launch().await.unwrap();
+        healthcheck(&server, &url, &["--liveness"]).await.unwrap();
+    }
+}
+
 #[tokio::test]
 async fn liveness_passes_while_the_first_member_of_a_grown_cluster_waits() {
-    let mut server = Server::start(Path::new(ETCD), &[]).await.unwrap();
+    tokio::join!(restart_without_the_added_member("http"), restart_without_the_added_member("https"));
+}
+
+async fn restart_without_the_added_member(scheme: &str) {
+    let (mut server, url) = single_member(scheme);
+    server.launch().await.unwrap();
     let client = Client::connect(Config::new([server.endpoint()])).await.unwrap();
     let peer_urls = vec![Ports::free().peer_url()];
     client
@@ -63,7 +102,7 @@ async fn liveness_passes_while_the_first_member_of_a_grown_cluster_waits() {
 
     server.stop().await.unwrap();
     server.spawn().unwrap();
-    assert_alive_until_frozen(&server, &server.peer_url()).await;
+    assert_alive_until_frozen(&server, &url).await;
 }
 
 #[tokio::test]
