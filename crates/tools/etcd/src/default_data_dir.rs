@@ -1,7 +1,7 @@
 //! Keeps a member from silently starting empty next to the user's data.
 //!
-//! The default data directory is `NAME.etcd` in the working directory. So a member loses sight of its data
-//! when its name changes, or when it replaces a container image that has another default.
+//! The default data directory is `NAME.etcd` in the working directory. So a member no longer finds its
+//! data when its name changes, or when it replaces a container image that has another default.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -48,9 +48,9 @@ pub fn check(settings: &Settings, config: &Config, has_data: bool) -> Result<(),
             "other-data-dir" = %other,
             cure = format!(
                 "the default data directory depends on --name. If the other directory belongs to this \
-                 member, restart the member with --data-dir={other}"
+                 member, set --data-dir={other}"
             ),
-            "starting with an empty data directory, although a directory next to it contains data"
+            "the data directory is empty, although a directory next to it contains data"
         );
     }
     Ok(())
@@ -128,7 +128,7 @@ fn warn_about_data_of_other_images(data_dir: &Path) {
             "data-dir" = %data_dir.display(),
             "other-data-dir" = %other,
             cure = format!("if that data belongs to this member, change the data directory to {other}"),
-            "starting with an empty data directory, although the directory of another image contains data"
+            "the data directory is empty, although the directory of another image contains data"
         );
     }
 }

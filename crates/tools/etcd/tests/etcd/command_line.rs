@@ -436,3 +436,14 @@ fn data_is_found_in_a_directory_whose_name_is_not_utf8() {
     assert!(finds_data(b"--name=\xff", b""));
     assert!(finds_data(b"--name=a", b"\xff.etcd"));
 }
+
+#[test]
+fn check_config_names_data_next_to_the_default_directory_without_claiming_a_start() {
+    let root = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(root.path().join("old.etcd/member/wal")).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_etcd"));
+    let output = command.arg("check-config").current_dir(&root).env_clear().output().unwrap();
+
+    let log = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && log.contains("old.etcd") && !log.contains("starting"), "{log}");
+}
