@@ -140,6 +140,8 @@ async fn serve_http1(socket: ClientSocket, service: ConnectionService, limits: &
     let (has_request, mut guard) = (Arc::clone(&service.has_request), service.guard.clone());
     let connection = limits
         .http1_builder(&*service.service)
+        // `with_date` sets this header instead.
+        .auto_date_header(false)
         .keep_alive(!guard.is_single_use)
         .serve_connection(TokioIo::new(socket), service);
     let mut connection = pin!(connection.with_upgrades());

@@ -108,3 +108,19 @@ async fn client_of_api_v2_is_logged_once() {
     let lines = logged(&server, "a client uses API v2, which is not supported").await;
     assert!(matches!(&lines[..], [line] if line["remote-addr"].is_string()), "{lines:?}");
 }
+
+/// `etcdctl doctor` reads a member's clock from this header. hyper's cached date, which stops after the clock
+/// is set back, is disabled, so the header exists only if the member sets it.
+#[tokio::test]
+async fn date_header_follows_the_clock() {
+    let [mut server] = members(&[]);
+    server.launch().await.unwrap();
+    let date = async || {
+        let response = http::request(server.address(), "GET", "/version", "").await.unwrap();
+        response.header("date").unwrap().to_owned()
+    };
+
+    let first = date().await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_ne!(date().await, first);
+}
