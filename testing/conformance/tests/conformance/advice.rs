@@ -2,13 +2,14 @@
 //! and gRPC and JSON clients must be served.
 //!
 //! Advice must be safe however the cluster was built. So a trial runs on each [`Shape`] that can get its
-//! advice, and the modules `files` and `recovery` also follow advice on a single member.
+//! advice, and the modules `files`, `first_member` and `recovery` also follow advice on a single member.
 //!
 //! Other risky advice is followed in the groups `lost_data`, `replacement`, `lineages`, `out_of_service`,
 //! `data_dir`, `etcdutl` and `archive`, whose trials call [`check_served`] too. The tests of the manual
 //! follow the runbooks.
 
 mod files;
+mod first_member;
 mod recovery;
 mod shape;
 
@@ -52,19 +53,27 @@ pub(crate) fn trials() -> Vec<Trial> {
         on_each_shape("removed_member_is_added_again", add_a_removed_member),
         on_each_shape("survivor_of_two_members_is_recovered", recovery::lose_one_of_two),
         on_each_shape("members_that_all_have_new_addresses_are_recovered", recovery::change_all_addresses),
+        on_each_shape("copy_of_a_running_member_becomes_a_new_member", start_a_copy),
+        on_each_shape("clone_without_data_becomes_a_new_member", async |tools, shape| {
+            start_a_clone(tools, shape, false).await
+        }),
+        on_each_shape("clone_without_data_takes_the_place_of_its_original", async |tools, shape| {
+            start_a_clone(tools, shape, true).await
+        }),
+        on_each_shape("new_cluster_at_the_address_of_a_member_leaves_the_old_one", reuse_an_address),
     ];
     let mut trials = vec![
         Trial::new("healthy_first_start_and_replacement_advise_no_recovery", start_and_replace),
         Trial::new("different_tokens_at_the_first_start_are_named", correct_a_token),
         Trial::new("removed_member_that_starts_too_early_is_told_how_to_join", start_a_removed_member),
-        Trial::new("copy_of_a_running_member_becomes_a_new_member", start_a_copy),
-        Trial::new("clone_without_data_becomes_a_new_member", async |tools| {
-            start_a_clone(tools, false).await
-        }),
-        Trial::new("clone_without_data_takes_the_place_of_its_original", async |tools| {
-            start_a_clone(tools, true).await
-        }),
-        Trial::new("new_cluster_at_the_address_of_a_member_leaves_the_old_one", reuse_an_address),
+        Trial::new(
+            "removed_first_member_that_starts_too_early_can_still_join",
+            first_member::start_after_removal,
+        ),
+        Trial::new("clone_of_a_first_member_becomes_a_new_member", first_member::clone_in_a_grown_cluster),
+        Trial::new("clone_of_a_single_member_becomes_a_new_member", first_member::clone_a_single_member),
+        Trial::new("copy_of_a_single_member_becomes_a_separate_cluster", first_member::copy_a_single_member),
+        Trial::new("new_cluster_at_the_address_of_a_first_member_is_reported", first_member::reuse_address),
         Trial::new("copy_without_its_store_is_completed", files::copy_only_the_log),
         Trial::new("backup_of_a_directory_with_two_logs_has_all_writes", files::back_up_beside_a_stale_log),
         Trial::new("directory_with_an_unusable_log_is_restored_without_it", files::back_up_without_a_log),
@@ -311,24 +320,26 @@ async fn start_a_removed_member(tools: &Tools) -> TrialResult {
     check_served(tools, &members.0, KEYS).await
 }
 
-async fn start_a_copy(tools: &Tools) -> TrialResult {
+async fn start_a_copy(tools: &Tools, shape: Shape) -> TrialResult {
+    const COPY: usize = LAST + 1;
     let tools = &tools.with_our_tools();
-    let mut members = Members::start_with_flags([tools.ours.as_path(); 2], &[CHANGE_AT_ONCE.into()]).await?;
-    put_key(tools, &members).await?;
+    let mut members = start(tools, shape).await?;
     let ports = Ports::free();
-    let initial_cluster = format!("{},m3={}", members.initial_cluster(), ports.peer_url());
-    let member = MemberConfig { initial_cluster, ..MemberConfig::discovered("m3", ports) };
+    let initial_cluster = match shape {
+        Shape::Static => format!("{},m4={}", members.initial_cluster(), ports.peer_url()),
+        Shape::Grown => format!("m4={}", ports.peer_url()),
+    };
+    let member = MemberConfig { initial_cluster, ..MemberConfig::discovered("m4", ports) };
     members.0.push(Server::new(&tools.ours, &[], ports, member)?);
-    members.0[1].stop().await?;
-    copy(&members.0[1].data_dir(), &members.0[LAST].data_dir())?;
-    members.0[1].launch().await?;
-
-    let error = refusal(&mut members.0[LAST]).await?;
-    assert!(error.contains("add this server as a new member"), "{error}");
-    retry(tools, &members, 0, command(&error, "member add")?).await?;
-    move_away(&mut members.0[LAST])?;
-    members.join_existing_as(LAST);
+    members.0[LAST].stop().await?;
+    copy(&members.0[LAST].data_dir(), &members.0[COPY].data_dir())?;
     members.0[LAST].launch().await?;
+
+    let error = refusal(&mut members.0[COPY]).await?;
+    assert!(error.contains("add this server as a new member"), "{error}");
+    assert_eq!(command(&error, "member add")?, format!("member add m4 --peer-urls={}", ports.peer_url()));
+    move_away(&mut members.0[COPY])?;
+    add_and_start(tools, &mut members, COPY, 0).await?;
     check_served(tools, &members.0, KEYS).await
 }
 
@@ -352,13 +363,14 @@ async fn move_a_member(tools: &Tools, shape: Shape) -> TrialResult {
     check_served(tools, &members.0, &format!("{KEYS}later\nyes\n")).await
 }
 
-/// A second process has the flags of the last member, and no data.
-async fn start_a_clone(tools: &Tools, takes_its_place: bool) -> TrialResult {
+/// A second process has no data, and the flags of member m2, which list all members in both shapes.
+async fn start_a_clone(tools: &Tools, shape: Shape, takes_its_place: bool) -> TrialResult {
     let tools = &tools.with_our_tools();
-    let mut members = start(tools, Shape::Static).await?;
-    let (original, own) = (members.0[LAST].ports, Ports::free());
+    let mut members = start(tools, shape).await?;
+    let (original, own) = (members.0[1].ports, Ports::free());
     let initial_cluster = members.initial_cluster();
-    let member = MemberConfig { initial_cluster, ..MemberConfig::discovered("m3", own) };
+    let joins = matches!(shape, Shape::Grown);
+    let member = MemberConfig { initial_cluster, joins, ..MemberConfig::discovered("m2", own) };
     let flags = [format!("--initial-advertise-peer-urls={}", original.peer_url())];
     let mut clone = Server::new(&tools.ours, &flags, own, member)?;
     let error = refusal(&mut clone).await?;
@@ -366,7 +378,7 @@ async fn start_a_clone(tools: &Tools, takes_its_place: bool) -> TrialResult {
     assert!(error.contains("If it is to take the place of that member, stop the member first"), "{error}");
 
     if takes_its_place {
-        members.0.remove(LAST).stop().await?;
+        members.0.remove(1).stop().await?;
         clone.ports = original;
         clone.add_flag("--auto-replace-delay=1ms".to_owned());
     } else {
@@ -412,14 +424,14 @@ async fn hide_the_metrics(tools: &Tools, shape: Shape) -> TrialResult {
     Ok(())
 }
 
-async fn reuse_an_address(tools: &Tools) -> TrialResult {
+async fn reuse_an_address(tools: &Tools, shape: Shape) -> TrialResult {
     const REMOVE: &str = "If this is a new cluster, run `etcdctl member remove";
     let tools = &tools.with_our_tools();
-    let mut members = start(tools, Shape::Static).await?;
-    let mut new = members.0.remove(LAST);
+    let mut members = start(tools, shape).await?;
+    let mut new = members.0.remove(1);
     wipe(&mut new)?;
-    let initial_cluster = format!("m3={}", new.peer_url());
-    new.set_member(MemberConfig { initial_cluster, ..MemberConfig::discovered("m3", new.ports) });
+    let initial_cluster = format!("m2={}", new.peer_url());
+    new.set_member(MemberConfig { initial_cluster, ..MemberConfig::discovered("m2", new.ports) });
     new.spawn()?;
     let advice = logged(&new, REMOVE).await?.to_string();
 
