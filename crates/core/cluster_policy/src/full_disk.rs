@@ -63,7 +63,7 @@ impl FullDiskDetector {
         self.recent.push_back((now_ms, space.logged_bytes));
         let recent_bytes = space.logged_bytes - self.recent[0].1;
 
-        // Compacted records can make room for the requests in progress, but not for their own rewriting.
+        // Reclaimable space counts towards pending writes. Rewriting needs the minimum reserve regardless.
         let expected_bytes = recent_bytes.saturating_sub(space.reclaimable_bytes);
         let store_reserve = STORE_RESERVE_BYTES.max(expected_bytes).min(space.store_bytes);
         if space.free_bytes >= store_reserve {

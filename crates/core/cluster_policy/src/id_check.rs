@@ -17,8 +17,8 @@
 //!
 //! In all other cases, the log has everything that the member has promised, so no confirmation is needed.
 //!
-//! [`decide`] chooses what a running member does after each round of reports, and [`confirm`] judges what
-//! reports say of an ID. The driver in crate `cluster` makes two further decisions itself. It keeps calling
+//! [`decide`] chooses what a running member does after each round of reports, and [`confirm`] checks an ID
+//! against the reports. The driver in crate `cluster` makes two further decisions itself. It keeps calling
 //! [`confirm`] for a moved member that already takes part in raft, and it restarts a stalled bootstrap.
 //!
 //! Members that have all lost their data would confirm each other. So a bootstrapping member keeps requesting

@@ -25,8 +25,8 @@ const SWEEP_FROM: usize = 64;
 /// [`Lessor::take_lapsed_renewals`]. Further ones are not reported.
 const REVOKED_MAX: usize = 256;
 
-/// A follower takes a revocation for an expiry if it comes one TTL after the renewal that it has served, or
-/// up to this much later. After a longer silence, the client has probably moved to another member.
+/// A follower treats a revocation as an expiry if it comes one TTL after the last renewal on this member, or
+/// up to this much later. If it comes later still, the client has probably moved to another member.
 const EXPIRY_DELAY_MS_MAX: u64 = 3000;
 
 /// A client that renews leases.
@@ -154,8 +154,8 @@ impl Lessor {
 
     /// Describes a lease that has expired on this leader. Takes time in proportion to the lease's keys.
     ///
-    /// Returns `None` if the expiry is harmless. A lease that nobody was renewing is a timer, and is meant to
-    /// expire. A lease without keys is what many clients leave behind when they stop cleanly.
+    /// Returns `None` if the expiry is harmless. A lease that was never renewed is expected to expire. So is
+    /// a lease without keys, because many clients delete their keys at shutdown without revoking the lease.
     pub fn unexpected_expiry(&self, id: LeaseId, now_ms: u64) -> Option<UnexpectedExpiry> {
         let clock = self.clock.as_ref()?;
         let timer = clock.timer(id)?;
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn lease_without_keys_is_no_lapse() {
+    fn expiry_of_a_lease_without_keys_is_not_reported() {
         let mut lessor = leader();
         lessor.grant(LEASE, 30, 0).unwrap();
         serve(&mut lessor, LEASE, client(1), 10_000);

@@ -7,8 +7,8 @@
 //! are risky.
 //!
 //! Advice must be safe however the cluster was built. The first member of a grown cluster lists only itself
-//! in `--initial-cluster`, so it forms a new cluster if it starts without data and nobody calls it. Advice
-//! that takes a member's data away must therefore say with which settings the member starts next.
+//! in `--initial-cluster`, so it forms a new cluster if it starts without data and no peer connects to it.
+//! Advice to move a member's data away must therefore give the settings for the member's next start.
 //!
 //! The texts have no addresses, because anyone can read `/health`. They end without a full stop, so that
 //! callers can embed them. The Chinese texts of crate `doctor` translate them.

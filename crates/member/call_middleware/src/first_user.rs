@@ -35,7 +35,7 @@ use steps::{Progress, Step};
 /// The pause after a failed attempt, during which the cluster may elect a leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// How long a member waits for another member's next step, before it concludes that no member is at work.
+/// If users and roles do not change for this long, a member assumes that no other member is creating them.
 const STEP_WAIT: Duration = Duration::from_secs(1);
 
 /// Three of the steps increase the auth revision: adding the user, adding the role, and granting it.

@@ -63,7 +63,7 @@ pub(crate) async fn keep_connections_open(node: Arc<Replica>) {
                 continue;
             }
 
-            // Each request has its own task, so that a hung member does not delay those to the others.
+            // Each request has its own task, so that a hung member does not delay the other requests.
             let client = MemberClient::of(&node);
             let timeout = node.request_timeout();
             tasks::spawn(async move {

@@ -37,7 +37,7 @@ pub struct MemberClient {
     sender: Option<(MemberId, Summary)>,
 }
 
-/// Why a request to a member has no usable response.
+/// The error of a failed request to a member.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct RequestError {

@@ -60,8 +60,8 @@ impl Waiting {
     }
 }
 
-/// How far a member has started. A liveness check needs this, because the client port is equally silent
-/// while the member waits for a quorum and when it hangs.
+/// The phase of a member's startup. A liveness check needs it to tell a member that waits for a quorum from a
+/// hung member, because neither responds on its client port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StartupPhase {

@@ -191,8 +191,8 @@ impl Workspace {
             created => Some(created.map_err(error_at(&path))?),
         };
 
-        // The workspace belongs to the restore that locks it, which need not be the one that created it. A
-        // lock file without a name is that of a restore that has just ended.
+        // The workspace belongs to the restore that locks it, which need not be the one that created it. If
+        // the lock file is already unlinked, another restore has just ended and removed it.
         let lock = RealDisk.create(&path.join(LOCK)).map_err(error_at(&path))?;
         let is_locked = lock.try_lock().map_err(error_at(&path))?;
         if !is_locked || !lock.has_name().map_err(error_at(&path))? {

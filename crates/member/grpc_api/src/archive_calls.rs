@@ -125,8 +125,7 @@ fn refusal(error: &Error, is_root: bool) -> Status {
         }
         _ if is_root => Status::aborted(error.to_string()),
         _ => Status::aborted(
-            "this member cannot read its archive; run `etcdctl archive status` as root to \
-                              see why",
+            "this member cannot read its archive; run `etcdctl archive status` as root to see why",
         ),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! With `--public-lease-renewal`, knowing a lease's ID is the permission to renew it. A stream that begins
 //! without a valid login is *anonymous*, and must not crowd out other clients. So its requests are read at a
-//! limited rate, and this member responds to those for unknown leases by itself, one at a time. Guessed IDs
+//! limited rate, and this member handles requests for unknown leases locally, one at a time. Guessed IDs
 //! therefore never enter the queue of renewals that all clients share.
 
 use std::sync::{Arc, OnceLock};
@@ -80,7 +80,7 @@ struct KeepAliveCall {
     renewer: OnceLock<Arc<Renewer>>,
 }
 
-/// What a request needs after its admission.
+/// The next step for an admitted request.
 enum Admitted {
     Renew(LeaseId),
     /// The lease is known not to exist, so the leader is not asked.
@@ -178,7 +178,7 @@ impl KeepAliveCall {
         }
     }
 
-    /// Without this line, the log would only say later that the lease's renewals have stopped.
+    /// Logs a refused renewal with a rate limit. The later warning about the expiry does not show this cause.
     fn warn_about_refusal(&self, id: LeaseId, error: ErrorKind) {
         let advice = match error {
             ErrorKind::InvalidAuthToken | ErrorKind::UserEmpty | ErrorKind::AuthOldRevision => {

@@ -11,7 +11,7 @@ use types::LeaseId;
 /// The number of reports that are kept. Each response about this member's state has all of them.
 const KEPT_MAX: usize = 24;
 
-/// The number of clients that a follower names in ten seconds.
+/// The maximum number of log lines about the clients of expired leases, per ten seconds.
 const CLIENT_LINES_MAX: usize = 5;
 
 /// The expiries that this member has reported as the leader.
@@ -52,7 +52,7 @@ impl ExpiryLog {
         }
     }
 
-    /// Names the client of an expired lease on a follower. The level is info, because the leader has already
+    /// Logs the client of an expired lease on a follower. The level is info, because the leader has already
     /// warned about this expiry.
     pub(crate) fn log_client(&self, id: LeaseId, ServedRenewal { renewer, .. }: &ServedRenewal) {
         let is_due = self.client_lines.iter().any(|throttle| throttle.count().is_some());

@@ -16,7 +16,7 @@ const FIRST_PAGE_KEYS: usize = 32;
 /// These two limits bound the size of a page whose values are larger than those seen so far.
 const PAGE_KEYS_MAX: usize = 4096;
 const PAGE_GROWTH_MAX: usize = 4;
-/// The most keys that a page may have among keys whose values have made a response too large.
+/// The maximum number of keys per page while the pager reads the keys of an oversized response again.
 const CAUTIOUS_PAGE_KEYS_MAX: usize = 16;
 /// If the server has counted more keys than this for a page, the next request covers fewer keys.
 const COUNTED_KEYS_MAX: i64 = 8 * PAGE_KEYS_MAX as i64;

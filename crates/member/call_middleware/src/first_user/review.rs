@@ -50,7 +50,7 @@ fn warn_about_variables(user: &InitialUser) {
         warn!(
             user = user.name,
             %prefix,
-            cure = "a variable in it was not expanded. Grant the intended prefix with `etcdctl role \
+            cure = "the prefix contains an unexpanded variable. Grant the intended prefix with `etcdctl role \
                 grant-permission NAME readwrite PREFIX --prefix`",
             "a prefix in --initial-users is taken literally"
         );

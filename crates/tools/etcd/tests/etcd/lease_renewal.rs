@@ -96,7 +96,7 @@ async fn no_route_shows_a_lease_id_without_a_login() {
 }
 
 #[tokio::test]
-async fn follower_names_the_client_of_an_expired_lease() {
+async fn follower_logs_the_client_of_an_expired_lease() {
     let (mut servers, token) = start_with_root(&[]).await;
     put_leader_first(&mut servers, &token).await;
     let [_leader, follower] = &servers;
