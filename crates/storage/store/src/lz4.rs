@@ -3,6 +3,7 @@
 //! The dictionary is hashed once. Crate `lz4_flex`, which decompresses these blocks, would hash the
 //! dictionary again for each input, and that takes several times longer than compressing a small input.
 
+use std::hint::select_unpredictable;
 use std::mem;
 
 /// Maximum distance from a position back to its match.
@@ -19,7 +20,9 @@ const LAST_WITHOUT_MATCH: usize = 12;
 /// Lengths below this value fit into the token, the first byte of a sequence. Longer ones need extra bytes.
 const LONG: usize = 15;
 
-const HASH_BITS: u32 = 12;
+const HASH_BITS: u32 = 13;
+/// Number of bytes that are hashed. Fewer would find many matches that are too short to be used.
+const HASHED_BYTES: u32 = 7;
 /// Distance between the hashed positions of the dictionary, as in LZ4's own implementation. Matches are
 /// extended in both directions, so skipping positions hardly shortens them.
 const DICTIONARY_STEP: usize = 3;
@@ -30,10 +33,10 @@ const SKIP_BITS: u32 = 5;
 pub(crate) struct Compressor {
     dictionary: Vec<u8>,
     /// Maps a hash to the last position in the dictionary that has this hash.
-    in_dictionary: Vec<u16>,
+    in_dictionary: Box<[u16; 1 << HASH_BITS]>,
     /// Maps a hash to the last position in the input that has this hash. Positions keep increasing from one
     /// input to the next, so stale entries can be recognized and the table does not have to be cleared.
-    in_input: Vec<u32>,
+    in_input: Box<[u32; 1 << HASH_BITS]>,
     input_start: u32,
     input_end: u32,
     block: Vec<u8>,
@@ -49,7 +52,7 @@ struct Match {
 impl Compressor {
     pub(crate) fn new(dictionary: &[u8]) -> Self {
         let dictionary = dictionary[dictionary.len().saturating_sub(DISTANCE_MAX)..].to_vec();
-        let mut in_dictionary = vec![0; 1 << HASH_BITS];
+        let mut in_dictionary = Box::new([0; 1 << HASH_BITS]);
         for at in (0..dictionary.len()).step_by(DICTIONARY_STEP) {
             if let Some(hash) = hash_at(&dictionary, at) {
                 in_dictionary[hash] = at as u16;
@@ -58,7 +61,7 @@ impl Compressor {
         Compressor {
             dictionary,
             in_dictionary,
-            in_input: vec![0; 1 << HASH_BITS],
+            in_input: Box::new([0; 1 << HASH_BITS]),
             input_start: 1,
             input_end: 1,
             block: vec![],
@@ -94,20 +97,22 @@ impl Compressor {
         while at <= last {
             let hash = hash_at(input, at)?;
             let earlier = mem::replace(&mut self.in_input[hash], self.input_start + at as u32);
-            let (source, source_at, distance) = match earlier.checked_sub(self.input_start) {
-                Some(earlier) => (input, earlier as usize, at - earlier as usize),
-                None => {
-                    let earlier = usize::from(self.in_dictionary[hash]);
-                    (&*self.dictionary, earlier, self.dictionary.len() - earlier + at)
-                }
-            };
 
-            let len = if distance <= DISTANCE_MAX {
-                common_len(&source[source_at..], &input[at..input.len() - LAST_LITERALS])
-            } else {
-                0
-            };
-            if len >= MATCH_MIN {
+            // The candidate is in the input or else in the dictionary. A branch would often be mispredicted.
+            let is_in_input = earlier >= self.input_start;
+            let source = select_unpredictable(is_in_input, input, &self.dictionary);
+            let source_at = select_unpredictable(
+                is_in_input,
+                earlier.wrapping_sub(self.input_start) as usize,
+                usize::from(self.in_dictionary[hash]),
+            );
+
+            // Most candidates differ in their first bytes, so those are compared before anything else.
+            if source[source_at..].first_chunk::<MATCH_MIN>() == input[at..].first_chunk()
+                && let distance = if is_in_input { at - source_at } else { source.len() - source_at + at }
+                && distance <= DISTANCE_MAX
+            {
+                let len = common_len(&source[source_at..], &input[at..input.len() - LAST_LITERALS]);
                 let before = source[..source_at].iter().rev().zip(input[start..at].iter().rev());
                 let before = before.take_while(|(a, b)| a == b).count();
                 if len + before >= MATCH_WORTHWHILE {
@@ -146,22 +151,23 @@ impl Compressor {
     }
 }
 
-/// Returns a hash of the next five bytes, or `None` close to the end.
+/// Returns a hash of the next [`HASHED_BYTES`] bytes, or `None` close to the end.
 fn hash_at(bytes: &[u8], at: usize) -> Option<usize> {
-    const PRIME: u64 = 889_523_592_379;
+    const MULTIPLIER: u64 = 0xCF1B_BCDC_B7A5_6463;
     let word = u64::from_le_bytes(*bytes[at..].first_chunk()?);
-    Some(((word << 24).wrapping_mul(PRIME) >> (64 - HASH_BITS)) as usize)
+    let hashed = word << (64 - 8 * HASHED_BYTES);
+    Some((hashed.wrapping_mul(MULTIPLIER) >> (64 - HASH_BITS)) as usize)
 }
 
 /// Returns the length of the common prefix of `a` and `b`.
 fn common_len(a: &[u8], b: &[u8]) -> usize {
     let mut len = 0;
-    while let (Some(a), Some(b)) = (a[len..].first_chunk(), b[len..].first_chunk()) {
-        let difference = u64::from_le_bytes(*a) ^ u64::from_le_bytes(*b);
-        if difference != 0 {
+    for (a, b) in a.as_chunks().0.iter().zip(b.as_chunks().0) {
+        if a != b {
+            let difference = u128::from_le_bytes(*a) ^ u128::from_le_bytes(*b);
             return len + difference.trailing_zeros() as usize / 8;
         }
-        len += size_of::<u64>();
+        len += size_of::<u128>();
     }
     let rest = a[len..].iter().zip(&b[len..]);
     len + rest.take_while(|(a, b)| a == b).count()
