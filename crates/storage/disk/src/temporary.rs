@@ -27,10 +27,12 @@ const SUFFIX: &str = ".part";
 /// A [`TempDir`] has the name of its lock file, followed by this suffix.
 const DIR_SUFFIX: &str = ".d";
 
-/// Where a lock proves nothing, a temporary file counts as abandoned if it has not changed for this long.
+/// If a temporary file's lock may be invisible to this process, the file counts as abandoned after it has not
+/// changed for this long.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60 * 60);
 
-/// Creating a file fails if other commands remove it this often before it is locked.
+/// The most attempts to create a file. An attempt fails if another command removes the file before it is
+/// locked.
 const ATTEMPTS_MAX: usize = 16;
 
 /// A file that no other process writes. Dropping the value removes the file, unless it was published.
@@ -219,7 +221,7 @@ mod tests {
         temporary
     }
 
-    /// Creates what a killed command leaves: an unlocked file, its directory, and a file in that directory.
+    /// Creates the leftovers of a killed command: an unlocked file, its directory, and a file in there.
     fn leftovers(dir: &Path, scope: &str) -> [PathBuf; 3] {
         let lock = dir.join(format!("{PREFIX}{scope}-00000000000000ff{SUFFIX}"));
         let tree = with_suffix(&lock, DIR_SUFFIX);

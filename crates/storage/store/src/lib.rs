@@ -35,7 +35,7 @@
 //! way round. Readers take only the state lock, for a binary search or to clone an `Arc`.
 //!
 //! Deliberately missing: background threads. The server calls the steps, in the order of [`Maintenance`].
-//! Only recovery uses a second thread, which reads files ahead of the index.
+//! Only recovery and loads use a second thread, to read files ahead of the index and to compress.
 
 mod batch_compressor;
 mod compression;

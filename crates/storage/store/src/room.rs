@@ -33,7 +33,7 @@ pub enum Admission {
     Full,
 }
 
-/// What the latest step of rewriting has found. Requests read it instead of waiting for the disk.
+/// The results of the latest step of rewriting. Requests read them instead of waiting for the disk.
 pub(crate) struct Room {
     /// The size of the store's segments plus the free space on its disk.
     disk_bytes: AtomicU64,
