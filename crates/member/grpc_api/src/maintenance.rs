@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use call_middleware::access::{self, Access};
 use call_middleware::{audit, status};
 use cluster::{corruption, versions};
+use futures_util::{TryStreamExt, stream};
 use grpc::Reply;
 use grpc::etcdserverpb::maintenance_server;
 use proto::etcdserverpb::alarm_request::AlarmAction;
@@ -35,7 +36,9 @@ use crate::responses::{blocking, range_failed, unexpected_outcome};
 const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Maximum number of backup chunks that are buffered for a client that reads slowly.
-const SNAPSHOT_QUEUE: usize = 8;
+const SNAPSHOT_QUEUE: usize = 2;
+/// The most bytes of a backup in one response, as in etcd.
+const SNAPSHOT_BLOB_BYTES: usize = 32 << 10;
 /// The gRPC metadata key under which a `Status` response carries each of the member's [`notices`]. Crate
 /// `client` reads it.
 const NOTICE_KEY: &str = "keelson-notice";
@@ -214,7 +217,7 @@ impl maintenance_server::Maintenance for Maintenance {
 
         let replica = self.replica.clone();
         let version = replica.storage_version().unwrap_or_default();
-        let (pieces, stream) = mpsc::channel(SNAPSHOT_QUEUE);
+        let (pieces, chunks) = mpsc::channel(SNAPSHOT_QUEUE);
         self.backup_threads.clone().start(pieces, move |pieces| {
             let started = Instant::now();
             if let Err(status) = send_backup(&replica, &version, &pieces) {
@@ -223,7 +226,8 @@ impl maintenance_server::Maintenance for Maintenance {
             }
             replica.metrics.disk_backend_snapshot_duration_seconds.observe(started.elapsed().as_secs_f64());
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
+        let responses = ReceiverStream::new(chunks).map_ok(|chunk| stream::iter(split_chunk(chunk).map(Ok)));
+        Ok(Response::new(Box::pin(responses.try_flatten())))
     }
 
     async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Reply<MoveLeaderResponse> {
@@ -253,6 +257,15 @@ fn notices(replica: &Replica) -> impl Iterator<Item = String> {
     let own = progress.map(|progress| format!("receiving missing changes: {progress}"));
     let meeting = cluster::meetings::notice(replica).filter(|_| replica.leader().is_some());
     own.into_iter().chain(replica.raft_group().outgoing_transfers()).chain(meeting)
+}
+
+/// Splits a chunk of a backup into responses of at most [`SNAPSHOT_BLOB_BYTES`].
+fn split_chunk(mut chunk: SnapshotResponse) -> impl Iterator<Item = SnapshotResponse> {
+    std::iter::from_fn(move || {
+        let blob = chunk.blob.split_to(SNAPSHOT_BLOB_BYTES.min(chunk.blob.len()));
+        let remaining_bytes = chunk.remaining_bytes + chunk.blob.len() as u64;
+        (!blob.is_empty()).then(|| SnapshotResponse { blob, remaining_bytes, ..chunk.clone() })
+    })
 }
 
 /// Blocks until the backup is sent, or the client is gone.

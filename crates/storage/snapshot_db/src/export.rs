@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::iter::from_fn;
+use std::mem;
 
 use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
@@ -19,8 +20,9 @@ use crate::{
     AUTH_REVISION, CONF_STATE, CONSISTENT_INDEX, FINISHED_COMPACT, KEY_BUCKET, SCHEDULED_COMPACT, TERM,
 };
 
-/// The size of a chunk is the same as in etcd.
-const PIECE_BYTES: usize = 32 << 10;
+/// The size of each chunk except the last. A chunk costs its receiver a system call or a switch between
+/// threads, but should still fit into the processor's cache.
+const CHUNK_BYTES: usize = 128 << 10;
 
 /// The stored auth revision of a cluster whose users and roles were never changed.
 const FIRST_AUTH_REVISION: [u8; 8] = 1u64.to_be_bytes();
@@ -190,7 +192,7 @@ impl Export {
                     return Err(ReadError::Damaged(what));
                 }
                 self.writer.put(&key, &change.kv, &mut pending);
-                if !flush(&mut pending, PIECE_BYTES, &mut send) {
+                if pending.len() >= CHUNK_BYTES && !send_chunks(take_whole_chunks(&mut pending), &mut send) {
                     return Ok(false);
                 }
             }
@@ -199,22 +201,22 @@ impl Export {
             }
         }
         self.writer.finish(&mut pending);
-        Ok(flush(&mut pending, 1, &mut send))
+        Ok(send_chunks(pending.into(), &mut send))
     }
 }
 
-/// Sends `pending` in chunks until fewer than `least` bytes are left. Returns `false` if `send` does.
-fn flush(pending: &mut Vec<u8>, least: usize, send: &mut impl FnMut(Bytes) -> bool) -> bool {
-    let mut sent = 0;
-    while pending.len() - sent >= least {
-        let piece = &pending[sent..pending.len().min(sent + PIECE_BYTES)];
-        sent += piece.len();
-        if !send(Bytes::copy_from_slice(piece)) {
-            return false;
-        }
-    }
-    pending.drain(..sent);
-    true
+/// Takes as many whole chunks from `pending` as possible. Only the remaining bytes are copied.
+fn take_whole_chunks(pending: &mut Vec<u8>) -> Bytes {
+    let whole_len = pending.len() - pending.len() % CHUNK_BYTES;
+    let mut whole = mem::replace(pending, Vec::with_capacity(2 * CHUNK_BYTES));
+    pending.extend_from_slice(&whole[whole_len..]);
+    whole.truncate(whole_len);
+    whole.into()
+}
+
+/// Sends `bytes` in chunks. Returns `false` if `send` does.
+fn send_chunks(bytes: Bytes, send: &mut impl FnMut(Bytes) -> bool) -> bool {
+    bytes.chunks(CHUNK_BYTES).all(|chunk| send(bytes.slice_ref(chunk)))
 }
 
 /// Streams a backup. `send` gets each chunk with the number of bytes that follow, and finally the SHA-256 of

@@ -282,10 +282,13 @@ impl Default for Checksum {
 
 impl Checksum {
     fn add(&mut self, bytes: &[u8]) {
-        self.last.extend_from_slice(bytes);
-        let body_bytes = self.last.len().saturating_sub(CHECKSUM_BYTES);
-        self.hash.update(&self.last[..body_bytes]);
-        self.last.drain(..body_bytes);
+        let body_bytes = (self.last.len() + bytes.len()).saturating_sub(CHECKSUM_BYTES);
+        let from_last = body_bytes.min(self.last.len());
+        let (body, rest) = bytes.split_at(body_bytes - from_last);
+
+        self.hash.update(self.last.drain(..from_last).as_slice());
+        self.hash.update(body);
+        self.last.extend_from_slice(rest);
     }
 
     fn is_valid(&self) -> bool {

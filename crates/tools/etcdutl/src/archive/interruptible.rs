@@ -13,6 +13,9 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::failure::Failure;
 
+/// The disk is asked to start writing after this many bytes, so that the final sync has little to wait for.
+const WRITEBACK_BYTES: u64 = 2 << 20;
+
 /// Shows progress, and turns a signal into an error so that the incomplete files are cleaned up.
 pub struct Interruptible {
     progress: Steps,
@@ -57,9 +60,14 @@ impl Interruptible {
     ) -> Result<(), Failure> {
         let file = RealDisk.create(path).map_err(disk::error_at(path))?;
         let mut done = 0;
+        let mut written_back = 0;
         let mut append = |left: u64, piece: Bytes| -> Result<(), Failure> {
             file.write_at(&[IoSlice::new(&piece)], done).map_err(disk::error_at(path))?;
             done += piece.len() as u64;
+            if done - written_back >= WRITEBACK_BYTES {
+                file.start_writeback(written_back, done - written_back);
+                written_back = done;
+            }
             Ok(self.update("writing", done, done + left)?)
         };
 
