@@ -21,8 +21,9 @@ const LAST_WITHOUT_MATCH: usize = 12;
 const LONG: usize = 15;
 
 const HASH_BITS: u32 = 13;
-/// Number of bytes that are hashed. Fewer would find many matches that are too short to be used.
-const HASHED_BYTES: u32 = 7;
+/// Number of bytes that are hashed. Seven would be a tenth faster, but can make repetitive JSON a sixth
+/// larger.
+const HASHED_BYTES: u32 = 5;
 /// Distance between the hashed positions of the dictionary, as in LZ4's own implementation. Matches are
 /// extended in both directions, so skipping positions hardly shortens them.
 const DICTIONARY_STEP: usize = 3;
@@ -177,7 +178,7 @@ fn common_len(a: &[u8], b: &[u8]) -> usize {
 mod tests {
     use lz4_flex::block::{compress_with_dict, decompress_into_with_dict};
     use proptest::prelude::*;
-    use testkit::pods::pod;
+    use testkit::pods::{mix, pod};
 
     use super::*;
 
@@ -226,15 +227,26 @@ mod tests {
         assert_eq!(decompress(&block, input.len(), &dictionary), input);
     }
 
+    /// Some 4 kB of JSON objects that differ only in a few bytes.
+    fn repetitive_json(n: u64) -> Vec<u8> {
+        let objects = (100 * n..100 * (n + 1)).map(mix).map(|random| {
+            let status = if random & 1 == 0 { "Running" } else { "xxxxxxxxxxxxxxxxxxx" };
+            format!(r#"{{"name":"pod-{}","status":"{status}"}}"#, random % 999)
+        });
+        objects.collect::<String>().into_bytes()
+    }
+
     #[test]
     fn lz4_blocks_are_about_as_small_as_those_of_lz4_flex() {
-        let dictionary: Vec<u8> = (100..110).flat_map(pod).collect();
-        let mut compressor = Compressor::new(&dictionary);
-        let (mut ours, mut theirs) = (0, 0);
-        for pod in (0..100).map(pod) {
-            ours += compressor.compress(&pod).len();
-            theirs += compress_with_dict(&pod, &dictionary).len();
+        for generate in [pod, repetitive_json] {
+            let dictionary: Vec<u8> = (100..110).flat_map(generate).collect();
+            let mut compressor = Compressor::new(&dictionary);
+            let (mut ours, mut theirs) = (0, 0);
+            for value in (0..100).map(generate) {
+                ours += compressor.compress(&value).len();
+                theirs += compress_with_dict(&value, &dictionary).len();
+            }
+            assert!(ours * 50 <= theirs * 51, "{ours} instead of {theirs} bytes");
         }
-        assert!(ours * 50 <= theirs * 51, "{ours} instead of {theirs} bytes");
     }
 }
