@@ -29,9 +29,7 @@ pub enum InstallError {
     #[error(transparent)]
     Import(#[from] ImportError),
     /// The leader's changes can't be read or installed. The store is unchanged.
-    #[error(
-        "cannot add the changes from the leader to the store: {0}; start the member again. {DAMAGED_DATA}"
-    )]
+    #[error("cannot add the changes from the leader to the store: {0}; {advice}", advice = advice_for(.0))]
     Changes(#[from] state_transfer::LoadError),
     /// The store has the leader's data, but the state in memory can't be restored from it.
     #[error(transparent)]
@@ -39,6 +37,15 @@ pub enum InstallError {
     /// The store has the leader's data, but its table of members disagrees with raft's voters and learners.
     #[error(transparent)]
     Group(#[from] GroupMismatch),
+}
+
+fn advice_for(error: &state_transfer::LoadError) -> String {
+    match error {
+        state_transfer::LoadError::Store(error) if error.is_disk_full() => {
+            "free some disk space or enlarge the volume, and start the member again".to_owned()
+        }
+        _ => format!("start the member again. {DAMAGED_DATA}"),
+    }
 }
 
 /// The position of a snapshot in the log, and its members.
@@ -108,5 +115,23 @@ impl Installer {
             tracing::warn!(error = %error, "failed to remove an installed snapshot file");
         }
         Ok(state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sim_disk::SimDisk;
+
+    use super::*;
+
+    #[test]
+    fn install_on_a_full_disk_advises_to_free_space() {
+        let disk = Arc::new(SimDisk::new());
+        let (store, _) = Store::open(disk.clone(), Path::new("/kv"), store::Options::default()).unwrap();
+        disk.set_capacity(Some(disk.used()));
+
+        let error = store.extend().map(drop).unwrap_err();
+        let message = InstallError::Changes(error.into()).to_string();
+        assert!(message.contains("free some disk space") && !message.contains(DAMAGED_DATA), "{message}");
     }
 }

@@ -22,6 +22,10 @@ impl DiskError {
     pub(crate) fn at<'a>(doing: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Self + use<'a> {
         move |source| DiskError { doing, path: path.to_owned(), source }
     }
+
+    fn is_disk_full(&self) -> bool {
+        matches!(self.source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,10 +106,7 @@ impl SyncError {
     /// Classifies the error of an operation that is safe to repeat: a full disk is retryable, and any other
     /// error is fatal.
     pub(crate) fn retryable(error: DiskError) -> Self {
-        match error.source.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => SyncError::NoSpace(error),
-            _ => SyncError::Disk(error),
-        }
+        if error.is_disk_full() { SyncError::NoSpace(error) } else { SyncError::Disk(error) }
     }
 }
 
@@ -154,5 +155,16 @@ pub enum LoadError {
 impl From<DiskError> for LoadError {
     fn from(error: DiskError) -> Self {
         LoadError::Files(error.into())
+    }
+}
+
+impl LoadError {
+    /// Whether the load failed only for lack of disk space.
+    pub fn is_disk_full(&self) -> bool {
+        match self {
+            LoadError::Files(OpenError::Disk(error)) => error.is_disk_full(),
+            LoadError::Sync(error) => matches!(error, SyncError::NoSpace(_)),
+            _ => false,
+        }
     }
 }
