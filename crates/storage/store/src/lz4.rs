@@ -236,17 +236,24 @@ mod tests {
         objects.collect::<String>().into_bytes()
     }
 
-    #[test]
-    fn lz4_blocks_are_about_as_small_as_those_of_lz4_flex() {
-        for generate in [pod, repetitive_json] {
-            let dictionary: Vec<u8> = (100..110).flat_map(generate).collect();
+    /// Returns the size of our blocks as a percentage of `lz4_flex`'s. The size depends on the dictionary, so
+    /// it is summed over many.
+    fn percent_of_lz4_flex(generate: fn(u64) -> Vec<u8>) -> usize {
+        let (mut ours, mut theirs) = (0, 0);
+        for first in (100..2500).step_by(100) {
+            let dictionary: Vec<u8> = (first..first + 10).flat_map(generate).collect();
             let mut compressor = Compressor::new(&dictionary);
-            let (mut ours, mut theirs) = (0, 0);
-            for value in (0..100).map(generate) {
+            for value in (0..10).map(generate) {
                 ours += compressor.compress(&value).len();
                 theirs += compress_with_dict(&value, &dictionary).len();
             }
-            assert!(ours * 50 <= theirs * 51, "{ours} instead of {theirs} bytes");
         }
+        (100 * ours).div_ceil(theirs)
+    }
+
+    #[test]
+    fn lz4_blocks_are_about_as_small_as_those_of_lz4_flex() {
+        let [pods, json] = [pod, repetitive_json].map(percent_of_lz4_flex);
+        assert!(pods <= 102 && json <= 92, "pods take {pods} %, and JSON takes {json} %");
     }
 }
