@@ -91,8 +91,18 @@ impl Yardstick {
         if failing.is_empty() {
             return Ok(());
         }
-        let failing = names(&failing);
-        Err(format!("on the yardstick, {failing} serve with all acknowledged writes, but here they do not"))
+
+        let mut report = format!(
+            "on the yardstick, {} serve with all acknowledged writes, but here they do not",
+            names(&failing)
+        );
+        for member in failing {
+            let has_written = site[member].serving_since(began).is_some();
+            let missing = &self.kept - &site[member].last_read();
+            report +=
+                &format!("\n  {member} took a new write: {has_written}; its last read lacks {missing:?}");
+        }
+        Err(report)
     }
 }
 
