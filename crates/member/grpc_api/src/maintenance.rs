@@ -36,7 +36,7 @@ use crate::responses::{blocking, range_failed, unexpected_outcome};
 const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Maximum number of backup chunks that are buffered for a client that reads slowly.
-const SNAPSHOT_QUEUE: usize = 2;
+const SNAPSHOT_QUEUE: usize = 4;
 /// The most bytes of a backup in one response, as in etcd.
 const SNAPSHOT_BLOB_BYTES: usize = 32 << 10;
 /// The gRPC metadata key under which a `Status` response carries each of the member's [`notices`]. Crate

@@ -26,7 +26,7 @@ use crate::snapshot_stream::{Aborted, send_piece};
 /// At most this many snapshots are sent at the same time, because each one reads the whole store.
 const SENDING_MAX: usize = 2;
 /// At most this many chunks wait for the network.
-const CHUNKS_MAX: usize = 2;
+const CHUNKS_MAX: usize = 4;
 
 #[derive(Debug, Error)]
 pub enum SendError {

@@ -21,8 +21,8 @@ use crate::{
 };
 
 /// The size of each chunk except the last. A chunk costs its receiver a system call or a switch between
-/// threads, but should still fit into the processor's cache.
-const CHUNK_BYTES: usize = 128 << 10;
+/// threads. Larger chunks would delay clients' writes, because a backup hashes each without a pause.
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// The stored auth revision of a cluster whose users and roles were never changed.
 const FIRST_AUTH_REVISION: [u8; 8] = 1u64.to_be_bytes();
