@@ -64,7 +64,7 @@ impl Limits {
     }
 }
 
-/// How much of the plan's baseline a transaction compares.
+/// The extent of a transaction's checks for concurrent changes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Coverage {
     Complete,
