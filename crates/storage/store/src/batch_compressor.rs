@@ -30,6 +30,7 @@ pub(crate) struct BatchCompressor {
     input: SyncSender<SealedBatch>,
     output: Receiver<CompressedBatch>,
     unfinished: usize,
+    queued_bytes: u64,
 }
 
 impl BatchCompressor {
@@ -44,11 +45,17 @@ impl BatchCompressor {
                 }
             }
         })?;
-        Ok(BatchCompressor { input, output, unfinished: 0 })
+        Ok(BatchCompressor { input, output, unfinished: 0, queued_bytes: 0 })
+    }
+
+    /// The uncompressed size of the batches that have not been returned yet. Compression never enlarges them.
+    pub(crate) fn queued_bytes(&self) -> u64 {
+        self.queued_bytes
     }
 
     /// Queues a batch. If the queue is then full, waits for the oldest batch and returns it.
     pub(crate) fn push(&mut self, batch: SealedBatch) -> Option<CompressedBatch> {
+        self.queued_bytes += batch.bytes.len() as u64;
         self.input.send(batch).expect(RUNNING);
         self.unfinished += 1;
         if self.unfinished == BATCHES_MAX { self.pop() } else { None }
@@ -57,7 +64,9 @@ impl BatchCompressor {
     /// Waits for the oldest batch and returns it, or returns `None` if the queue is empty.
     pub(crate) fn pop(&mut self) -> Option<CompressedBatch> {
         self.unfinished = self.unfinished.checked_sub(1)?;
-        Some(self.output.recv().expect(RUNNING))
+        let done = self.output.recv().expect(RUNNING);
+        self.queued_bytes -= done.batch.bytes.len() as u64;
+        Some(done)
     }
 }
 

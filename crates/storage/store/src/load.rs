@@ -140,6 +140,11 @@ impl Load<'_> {
         // Recovery uses only the store's last commit, so this intermediate commit needs no applied index.
         let batch =
             self.pending.seal(Commit { revision: self.last.main, compact_revision: -1, ..Commit::default() });
+
+        // The size of a queued batch is known only after compression, so wait if it could fill the segment.
+        if self.would_fill_segment(self.compressor.as_ref().map_or(0, BatchCompressor::queued_bytes)) {
+            self.write_queued()?;
+        }
         if self.is_segment_full() {
             self.seal(self.dictionary_for(&batch))?;
         }
@@ -178,8 +183,21 @@ impl Load<'_> {
     }
 
     fn is_segment_full(&self) -> bool {
+        self.would_fill_segment(0)
+    }
+
+    /// Whether the open segment would be full with `bytes` more bytes of uncompressed records.
+    fn would_fill_segment(&self, bytes: u64) -> bool {
         let target = self.files.store.segment_target_of(self.size);
-        self.open.len >= target || self.open.plain_bytes >= COMPRESSED_TOGETHER * target
+        self.open.len + bytes >= target || self.open.plain_bytes + bytes >= COMPRESSED_TOGETHER * target
+    }
+
+    /// Waits for the batches that are being compressed, and writes them.
+    fn write_queued(&mut self) -> Result<(), LoadError> {
+        while let Some(done) = self.compressor.as_mut().and_then(BatchCompressor::pop) {
+            self.write(&done.batch, &done.records)?;
+        }
+        Ok(())
     }
 
     /// Writes `records`, which are the records of `batch`, possibly compressed.
@@ -201,9 +219,7 @@ impl Load<'_> {
     /// empty.
     fn seal(&mut self, dictionary: Vec<u8>) -> Result<(), LoadError> {
         // The queued batches use the open segment's dictionary, so they belong in that segment.
-        while let Some(done) = self.compressor.as_mut().and_then(BatchCompressor::pop) {
-            self.write(&done.batch, &done.records)?;
-        }
+        self.write_queued()?;
         self.sync()?;
 
         let compressor = (!dictionary.is_empty()).then(|| BatchCompressor::start(&dictionary)).transpose();

@@ -1,5 +1,6 @@
 //! New content for a store.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -21,4 +22,26 @@ fn load_without_compression_keeps_segments_to_their_size() {
     }
     let sizes: Vec<usize> = segments(&disk).iter().map(|(_, bytes)| bytes.len()).collect();
     assert!(sizes.len() > 3 && sizes.iter().all(|size| *size < 4000), "{sizes:?}");
+}
+
+#[test]
+fn load_with_compression_exceeds_the_segment_size_by_less_than_a_batch() {
+    const SEGMENT_BYTES: u64 = 20_000;
+    let disk = SimDisk::new();
+    let options =
+        Options { segment_bytes_min: SEGMENT_BYTES, segment_bytes_max: SEGMENT_BYTES, ..small_options() };
+    let (store, _) = Store::open(Arc::new(disk.clone()), Path::new(DIR), options).unwrap();
+
+    // Half of each change is incompressible, so two compressed batches fill a segment.
+    let mut load = store.load().unwrap();
+    for main in 2..400 {
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        let mut kv: Vec<u8> = (0..500).map(|index| hasher.hash_one((main, index)) as u8).collect();
+        kv.resize(1000, 0);
+        load.push_change(Revision::new(main, 0), false, &kv).unwrap();
+    }
+
+    let sizes: Vec<u64> = segments(&disk).iter().map(|(_, bytes)| bytes.len() as u64).collect();
+    assert!(sizes.iter().sum::<u64>() < 300_000, "the changes are not compressed: {sizes:?}");
+    assert!(sizes.len() > 3 && sizes.iter().all(|size| *size < SEGMENT_BYTES * 3 / 2), "{sizes:?}");
 }
