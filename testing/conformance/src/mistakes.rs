@@ -152,7 +152,7 @@ fn run_sequence(tools: &Tools, plan: &Plan, served: &Served, ports: SitePorts) -
 }
 
 async fn make_mistakes_and_repair(site: &mut Site, plan: &Plan, served: &Served) -> Result<(), String> {
-    let mut yardstick = Yardstick::new(plan.size);
+    let mut yardstick = Yardstick::new(plan);
     for (number, step) in plan.steps.iter().enumerate() {
         if number == plan.first_mistake {
             site.ledger.borrow_mut().checked_reads = 0;

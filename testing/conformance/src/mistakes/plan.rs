@@ -18,7 +18,11 @@ use super::step::{Arrival, ClusterState, Member, Restore, Step};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
+    /// The number of machines.
     pub size: usize,
+    /// The number of machines that are added to the cluster. They come first, and the others were only given
+    /// flags that list them.
+    pub cluster_size: usize,
     /// The members that begin with Go's etcd.
     pub in_go: Vec<Member>,
     /// Whether members keep so few log entries that one that lags needs a snapshot.
@@ -111,6 +115,7 @@ impl Plan {
         }
         Plan {
             size: planner.all.len(),
+            cluster_size: planner.all.len(),
             in_go,
             has_short_log,
             has_outside_files,
@@ -246,6 +251,7 @@ impl Planner {
 
         Plan {
             size: all.len(),
+            cluster_size: all.len(),
             in_go,
             has_short_log: true,
             has_outside_files: false,
@@ -281,6 +287,7 @@ impl Planner {
 
         Plan {
             size: all.len(),
+            cluster_size: bootstrap_members.len(),
             in_go: Vec::new(),
             has_short_log: false,
             has_outside_files: false,

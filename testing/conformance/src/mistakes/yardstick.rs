@@ -29,7 +29,9 @@ pub(crate) struct Yardstick {
 }
 
 impl Yardstick {
-    pub(crate) fn new(size: usize) -> Self {
+    pub(crate) fn new(plan: &Plan) -> Self {
+        // Machines that were never added may form a cluster of their own, whose writes must not count.
+        let size = plan.cluster_size;
         Yardstick { size, intact: (0..size).map(Member).collect(), kept: Writes::new() }
     }
 
@@ -108,7 +110,7 @@ impl Yardstick {
 
 /// The number of steps after which there is nothing left to compare.
 fn comparable_steps(plan: &Plan) -> usize {
-    let mut yardstick = Yardstick::new(plan.size);
+    let mut yardstick = Yardstick::new(plan);
     let mut count = 0;
     for (number, step) in plan.steps.iter().enumerate() {
         yardstick.note_step(step);
@@ -121,7 +123,7 @@ fn comparable_steps(plan: &Plan) -> usize {
 
 /// Runs a plan on a site with etcd alone, as far as etcd gets.
 pub(crate) async fn measure(mut site: Site, plan: &Plan) -> Served {
-    let (mut yardstick, mut served) = (Yardstick::new(plan.size), Served::new());
+    let (mut yardstick, mut served) = (Yardstick::new(plan), Served::new());
     for (number, step) in plan.steps[..comparable_steps(plan)].iter().enumerate() {
         yardstick.follow(&site, step);
         if site.carry_out(step).await.is_err() {
@@ -136,4 +138,20 @@ pub(crate) async fn measure(mut site: Site, plan: &Plan) -> Served {
         }
     }
     served
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn machines_that_were_never_added_are_not_intact() {
+        // This plan grows a single member to three by editing flags, without `member add`.
+        let plan = Plan::new(7, false);
+        assert_eq!((plan.size, &plan.steps[0]), (3, &Step::Bootstrap(vec![Member(0)])));
+
+        let yardstick = Yardstick::new(&plan);
+        assert_eq!(yardstick.intact, BTreeSet::from([Member(0)]));
+        assert!(yardstick.is_majority(1));
+    }
 }
