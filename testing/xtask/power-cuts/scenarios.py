@@ -180,8 +180,11 @@ class Cluster(Single):
         self.phase("slow log")
         self.lead(a)
         self.rig.ask("delay", self.LOG_DISK, 150_000)
-        load.medium_writes(b, 60, pause=0.05)
+        # The slow log can cause a leader change, which fails the writes that are in progress.
+        load.medium_writes(b, 60, pause=0.05, may_fail=True)
         self.rig.ask("delay", self.LOG_DISK, 1000)
+        load.learn_unanswered(b)
+        self.lead(a)
         for name, end in [("install", c.stop), ("install after a kill", c.kill)]:
             self.phase("lag")
             end()
