@@ -2,6 +2,7 @@
 
 mod deploy;
 mod docs;
+mod install;
 mod packages;
 mod programs;
 mod reference;
@@ -27,6 +28,7 @@ fn main() -> ExitCode {
     };
     trials.extend(deploy::trials(programs, &lacks));
     trials.extend(zeabur::trials(programs, &lacks));
+    trials.extend(install::trials());
     trials.extend(reference::trials());
     trials.extend(zsh::trials());
     trials.extend(packages::trials(programs, &lacks));
