@@ -25,10 +25,11 @@ source etcdctl.fish
 source etcdutl.fish
 complete -C"$argv[1]" | cut -f1
 END
-# What zsh offers: the line is typed into one at a terminal, whose tabulator prints what completion adds.
-cat >inside.zsh <<'END'
+# zsh completes only in its line editor, which needs a terminal. With this startup file, an interactive zsh completes
+# $LINE at its first prompt, saves the candidates and exits.
+cat >.zshrc <<'END'
 autoload -U compinit
-compinit -D -u
+compinit -C
 source ./etcdctl.zsh
 source ./etcdutl.zsh
 compadd() {
@@ -39,29 +40,34 @@ compadd() {
     fi
     builtin compadd "$@"
 }
-offer() { offered=(); zle complete-word; print -rl -- '' BEGIN $offered END }
+zle-line-init() {
+    {
+        LBUFFER=$LINE
+        zle complete-word
+        print -rl -- $offered >candidates
+    } always {
+        exit
+    }
+}
 zle -C complete-word complete-word _main_complete
-zle -N offer
-bindkey '^I' offer
-print READY
+zle -N zle-line-init
 END
+# The terminal's output goes to stderr, so that a failure shows zsh's messages.
 cat >offers.zsh <<'END'
 zmodload zsh/zpty
-zpty terminal zsh -f -i
-zpty -w terminal "PS1=; source ./inside.zsh"
-until [[ $line == READY* ]]; do zpty -r terminal line; done
-zpty -n -w terminal "$1"$'\t'
-until [[ $line == BEGIN* ]]; do zpty -r terminal line; done
-while zpty -r terminal line && [[ $line != END* ]]; do print -r -- ${line%%[[:space:]]##}; done
-zpty -d terminal
+export LINE=$1 ZDOTDIR=$PWD TERM=dumb
+rm -f candidates
+zpty terminal zsh --no-global-rcs -i
+zpty -r terminal >&2
+cat candidates
 END
 
 # offers LINE WORD...: the three shells offer all these words there.
 offers() {
     local line=$1 shell word
     shift
-    for shell in "bash" "fish" "zsh -f -o extendedglob"; do
-        timeout 20 $shell "offers.${shell%% *}" "$line" >offered
+    for shell in bash fish "zsh -f"; do
+        $shell "offers.${shell%% *}" "$line" >offered
         for word; do
             grep -Fx -- "$word" offered
         done
