@@ -13,16 +13,18 @@ use crate::failure::{ExitReason, Failure};
 const NO_LEADER: &str = "The cluster is electing a leader, or has no quorum. Run `etcdctl endpoint status \
     --cluster` to see which members can be reached.";
 
+const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
+
+const NO_RESPONSE: &str = "The endpoint is connected but did not respond in time. The cluster may be \
+    overloaded, or may lack a quorum, for example between `member add` and the start of the new member. Run \
+    `etcdctl doctor` to find the cause, or raise --command-timeout. If the endpoint is a proxy, check its \
+    log to see whether it can reach the members.";
+
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         match error {
             Error::Unreachable(why) | Error::Deadline(Some(why)) => connection_failure(&why),
-            Error::Deadline(None) => Failure::error("context deadline exceeded").advice(
-                "The endpoint is connected but did not respond in time. The cluster may be overloaded, or \
-                 may lack a quorum, for example between `member add` and the start of the new member. Run \
-                 `etcdctl doctor` to find the cause, or raise --command-timeout. If the endpoint is a \
-                 proxy, check its log to see whether it can reach the members.",
-            ),
+            Error::Deadline(None) => Failure::error(DEADLINE_EXCEEDED).advice(NO_RESPONSE),
             // The client retries calls while there is no leader, so this error means that the timeout
             // expired.
             Error::Server { message, .. } if ErrorKind::from_text(&message) == Some(ErrorKind::NoLeader) => {
@@ -43,6 +45,12 @@ impl From<Error> for Failure {
             }
         }
     }
+}
+
+/// Returns the advice for a command that prints one error per endpoint, if one of those errors is a timeout
+/// that names no cause.
+pub fn for_unexplained_timeout<'a>(mut errors: impl Iterator<Item = &'a str>) -> Option<String> {
+    errors.any(|error| error == DEADLINE_EXCEEDED).then(|| NO_RESPONSE.to_owned())
 }
 
 /// Converts an error from creating a client into a failure with the matching exit status.

@@ -14,6 +14,7 @@ use super::context::{self, Context, no_arguments, one_argument, text};
 use super::keys::is_serializable;
 use super::selection::{CORRECT_CLIENT_URLS, Selected, connect_to_member, select};
 use super::{ids, moved, ok_to_stop, progress, replace_member, set_members};
+use crate::advice::for_unexplained_timeout;
 use crate::arguments::{Alarm, Arguments, Defrag, Downgrade, Endpoint, Endpoints, MemberCommand};
 use crate::failure::Failure;
 use crate::output::{Health, Output, took};
@@ -172,7 +173,7 @@ pub async fn endpoint(context: &Context, Endpoints { cluster, command }: Endpoin
         Endpoint::Status => {
             let call = async |client: Client| client.status_with_notices().await;
             let selected = select(context, cluster).await?;
-            let (responses, result) = call_each(context, &selected.endpoints, "status", call).await;
+            let (responses, failures) = call_each(context, &selected.endpoints, "status", call).await;
             let statuses = responses.iter().map(|(endpoint, (status, _))| (endpoint.clone(), status.clone()));
             context.show(&Output::Statuses(statuses.collect()))?;
             for (endpoint, (_, notices)) in responses {
@@ -181,16 +182,16 @@ pub async fn endpoint(context: &Context, Endpoints { cluster, command }: Endpoin
                 }
             }
             selected.check_urls()?;
-            result.map_err(|_| Failure::silent(1))
+            fail_if_any(&failures)
         }
         Endpoint::Hashkv { rev } => {
             let call =
                 async |client: Client| client.hash_kv_allowing_learner(HashKvRequest { revision: rev }).await;
             let selected = select(context, cluster).await?;
-            let (hashes, result) = call_each(context, &selected.endpoints, "hash", call).await;
+            let (hashes, mut failures) = call_each(context, &selected.endpoints, "hash", call).await;
             context.show(&Output::Hashes(hashes))?;
             selected.check_urls()?;
-            result
+            failures.pop().map_or(Ok(()), Err)
         }
         Endpoint::Refetch { from } => {
             let selected = select(context, cluster).await?;
@@ -208,14 +209,14 @@ pub async fn endpoint(context: &Context, Endpoints { cluster, command }: Endpoin
 }
 
 /// Calls each endpoint in turn. A failure is printed at once and does not stop the remaining calls. Returns
-/// the responses and the last failure.
+/// the responses and the failures.
 async fn call_each<T>(
     context: &Context,
     endpoints: &[String],
     what: &str,
     call: impl AsyncFn(Client) -> Result<T, client::Error>,
-) -> (Vec<(String, T)>, Result<(), Failure>) {
-    let (mut responses, mut result) = (Vec::new(), Ok(()));
+) -> (Vec<(String, T)>, Vec<Failure>) {
+    let (mut responses, mut failures) = (Vec::new(), Vec::new());
     for endpoint in endpoints {
         let response = match connect_to_member(context, endpoint, true).await {
             Ok(client) => call(client).await.map_err(Failure::from),
@@ -225,11 +226,20 @@ async fn call_each<T>(
             Ok(response) => responses.push((endpoint.clone(), response)),
             Err(failure) => {
                 eprintln!("Failed to get the {what} of endpoint {endpoint} ({})", failure.text);
-                result = Err(failure);
+                failures.push(failure);
             }
         }
     }
-    (responses, result)
+    (responses, failures)
+}
+
+/// Returns the result of a command that has already printed the failure of each endpoint.
+fn fail_if_any(failures: &[Failure]) -> Result<(), Failure> {
+    if failures.is_empty() {
+        return Ok(());
+    }
+    let errors = failures.iter().map(|failure| failure.text.as_str());
+    Err(Failure { advice: for_unexplained_timeout(errors), ..Failure::silent(1) })
 }
 
 /// etcd's text for a member that serves reads but no writes: listing alarms goes through the raft log.
@@ -283,7 +293,8 @@ fn show_health(context: &Context, all: Vec<Health>) -> Result<(), Failure> {
             "Run `etcdctl doctor` before you restart a member: its disk may hang, or its files may be gone.",
         ));
     }
-    Err(failure)
+    let errors = unhealthy.iter().filter_map(|health| health.error.as_deref());
+    Err(Failure { advice: for_unexplained_timeout(errors), ..failure })
 }
 
 pub async fn move_leader(context: &Context, arguments: &Arguments) -> Result<(), Failure> {
@@ -334,7 +345,7 @@ pub async fn defrag(context: &Context, defrag: &Defrag) -> Result<(), Failure> {
     if let Some(data_dir) = defrag.data_dir.as_ref().filter(|path| !path.is_empty()) {
         return Err(moved::defrag(data_dir));
     }
-    let mut result = Ok(());
+    let mut failures = Vec::new();
     let selected = select(context, defrag.cluster).await?;
     for endpoint in &selected.endpoints {
         let began = Instant::now();
@@ -345,14 +356,14 @@ pub async fn defrag(context: &Context, defrag: &Defrag) -> Result<(), Failure> {
                 context::print(format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n"))?
             }
             Err(failure) => {
-                let why = failure.text;
+                let why = &failure.text;
                 eprintln!("Failed to defragment etcd member[{endpoint}]. took {took}. ({why})");
-                result = Err(Failure::silent(1));
+                failures.push(failure);
             }
         }
     }
     selected.check_urls()?;
-    result
+    fail_if_any(&failures)
 }
 
 async fn defragment(context: &Context, endpoint: &str) -> Result<(), Failure> {

@@ -8,7 +8,7 @@ use testkit::certificates::{Authority, Template};
 use testkit::ports::Ports;
 use testkit::server::Server;
 
-use testkit::{eventually, http, tools};
+use testkit::{ensure, eventually, http, tools};
 use tokio::runtime::Runtime;
 
 const SECRET: &str = "correct horse battery staple";
@@ -132,6 +132,32 @@ fn doctor_and_top_need_no_quorum_to_log_in() {
         }
         let text = printed(etcdctl(&a, &[user, &dead, "top", "--once"]));
         assert!(text.contains("no leader") && text.contains("No login: only --endpoints"), "{text}");
+    }
+}
+
+#[test]
+fn commands_for_each_endpoint_suggest_doctor_if_the_login_times_out() {
+    let [a, mut b] = pair(|servers| {
+        for server in servers {
+            server.add_flag("--bcrypt-cost=4".into());
+        }
+    });
+    for words in [&["user", "add", "root:pw"][..], &["auth", "enable"]] {
+        assert!(etcdctl(&a, words).status.success());
+    }
+    b.kill();
+
+    let runtime = Runtime::new().unwrap();
+    let flags = ["--user=root:pw", "--dial-timeout=1s", "--command-timeout=1s"];
+    for words in [&["endpoint", "status"][..], &["endpoint", "health"], &["defrag"]] {
+        // On a busy machine, the timeout can expire before the connection is made, which is another error.
+        let suggested = eventually("the command suggests doctor", async || {
+            let output = etcdctl(&a, &[&flags, words].concat());
+            assert_eq!(output.status.code(), Some(1), "{output:?}");
+            let errors = String::from_utf8_lossy(&output.stderr);
+            ensure(errors.contains("Run `etcdctl doctor`"), &errors)
+        });
+        runtime.block_on(suggested).unwrap();
     }
 }
 
