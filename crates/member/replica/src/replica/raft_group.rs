@@ -90,6 +90,7 @@ impl RaftGroup {
     }
 
     async fn transfer_leader_and_log(&self, successor: MemberId) {
+        tracing::info!("transferee-member-id" = %successor, "leadership transfer starting");
         match self.transfer_leader(successor).await {
             Ok(()) => tracing::info!(
                 "old-leader-member-id" = %self.id,
