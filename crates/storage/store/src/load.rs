@@ -147,6 +147,13 @@ impl Load<'_> {
         }
         if self.is_segment_full() {
             self.seal(self.dictionary_for(&batch))?;
+        } else if self.compressor.is_none() && self.revision >= self.open.first {
+            // The segment began with incompressible changes. It ends early when compressible ones follow,
+            // which would otherwise take their full size.
+            let dictionary = self.dictionary_for(&batch);
+            if !dictionary.is_empty() {
+                self.seal(dictionary)?;
+            }
         }
 
         let Some(compressor) = &mut self.compressor else {
