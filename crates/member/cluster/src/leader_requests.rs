@@ -217,9 +217,17 @@ pub fn promote<'a>(
     Box::pin(async move { retry(node, || try_promote(node, token, id)).await })
 }
 
-async fn try_promote(node: &Replica, token: Option<&str>, id: MemberId) -> Result<Vec<Member>, AttemptError> {
+/// Sends one promotion request to the leader.
+pub(crate) async fn try_promote(
+    node: &Replica,
+    token: Option<&str>,
+    id: MemberId,
+) -> Result<Vec<Member>, AttemptError> {
+    // Each attempt needs a new connection. Once a request has outlasted etcd's read timeout, etcd reports all
+    // later promotions on that connection as canceled, although it may still propose them.
+    let client = MemberClient::of(node).with_separate_pool();
     let path = format!("/members/promote/{}", id.0);
-    let (status, body) = post_to_leader(node, &path, token, Bytes::new()).await?;
+    let (status, body) = post_to_leader(node, &client, &path, token, Bytes::new()).await?;
     if status == StatusCode::OK {
         let members: Vec<state_machine::Member> =
             serde_json::from_slice(&body).map_err(|_| AttemptError::Temporary)?;
@@ -280,7 +288,8 @@ async fn post_lease_request<T: Message + Default>(
     path: &str,
     request: &impl Message,
 ) -> Result<T, AttemptError> {
-    let (status, body) = post_to_leader(node, path, None, request.encode_to_vec().into()).await?;
+    let client = MemberClient::of(node);
+    let (status, body) = post_to_leader(node, &client, path, None, request.encode_to_vec().into()).await?;
     match status {
         StatusCode::OK => T::decode(body).map_err(|_| AttemptError::Temporary),
         StatusCode::NOT_FOUND => Err(AttemptError::Final(ErrorKind::LeaseNotFound)),
@@ -292,6 +301,7 @@ async fn post_lease_request<T: Message + Default>(
 /// Sends a POST request to the leader. Tries its peer URLs in order until one returns a response.
 async fn post_to_leader(
     node: &Replica,
+    client: &MemberClient,
     path: &str,
     token: Option<&str>,
     body: Bytes,
@@ -303,7 +313,7 @@ async fn post_to_leader(
     if let Some(token) = token {
         request = request.header(AUTHORIZATION, token);
     }
-    let response = MemberClient::of(node)
+    let response = client
         .call(&leader.peer_urls, request, body, node.request_timeout(), RESPONSE_BYTES_MAX)
         .await
         .inspect_err(|error| warn_about_forwarding(leader.id, path, &error.text))

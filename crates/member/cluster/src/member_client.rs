@@ -98,6 +98,12 @@ impl MemberClient {
         MemberClient { client: self.client.with_new_connections(), ..self }
     }
 
+    /// Like [`with_new_connections`](Self::with_new_connections), but keeps the last known addresses, so the
+    /// client also works during a DNS outage.
+    pub(crate) fn with_separate_pool(self) -> Self {
+        MemberClient { client: self.client.with_separate_pool(), ..self }
+    }
+
     /// Sends a GET request to the member with these peer URLs. Tries them in order until one returns a
     /// response, whatever its status.
     ///

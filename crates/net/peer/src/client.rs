@@ -115,6 +115,12 @@ impl Client {
         Self::with_connector(Connector { last_addresses: None, ..self.connector.clone() })
     }
 
+    /// Returns an HTTP/1 client that shares this one's settings and remembered addresses, but not its
+    /// connections. Dropping it closes its connections.
+    pub fn with_separate_pool(&self) -> Self {
+        Self::with_connector(self.connector.clone())
+    }
+
     /// Creates an HTTP/2 client for gRPC calls. If `keepalive_interval` is set, the client pings after that
     /// long without a message, and closes the connection if the ping is not acknowledged within
     /// `keepalive_timeout`.
