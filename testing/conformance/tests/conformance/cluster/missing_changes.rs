@@ -25,6 +25,8 @@ const VALUE_BYTES: usize = 1_000_000;
 const SHARED: usize = 30;
 /// Values that the stopped member lacks.
 const MISSING: usize = 45;
+/// A part of the transfer ends with the value that takes it over 8 MiB.
+const VALUES_PER_PART: usize = 9;
 /// Slows the transfer down, so that it can be interrupted.
 const DELAY: Duration = Duration::from_millis(300);
 
@@ -56,11 +58,14 @@ pub(crate) async fn send_to_ours(tools: &Tools) -> TrialResult {
         !others.into_iter().any(|number| cluster.server(number).has_logged(SENDING_DATABASE)),
         "interrupted at {progress} %, or a database was sent"
     );
-    // At least one part, a sixth, had arrived before the interruption. It must not be sent again.
+    // At least one part had arrived before the interruption. It must not be sent again.
     let sent = sent_bytes(&cluster, stopped).await? - sent_before;
     let missing = (MISSING * VALUE_BYTES) as f64;
+    // The leader counts only acknowledged parts, and the kill can come between storing a part and
+    // acknowledging it.
+    let acknowledged_min = ((MISSING - VALUES_PER_PART) * VALUE_BYTES) as f64;
     assert!(
-        (0.9 * missing..1.1 * missing).contains(&sent),
+        (acknowledged_min..1.1 * missing).contains(&sent),
         "{sent} bytes were sent, and {missing} were missing"
     );
     Ok(())
