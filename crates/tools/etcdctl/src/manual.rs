@@ -52,7 +52,7 @@ pub fn page(name: &str) -> Option<&'static Page> {
 }
 
 /// Shortens a path such as `docs/operating/tls.md` to `operating/tls`.
-fn topic(path: &str) -> &str {
+pub fn topic(path: &str) -> &str {
     path.trim_start_matches("docs/").trim_end_matches(".md")
 }
 

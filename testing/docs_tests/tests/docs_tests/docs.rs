@@ -289,16 +289,18 @@ fn sentence(message: &str) -> Option<&str> {
     (sentence.len() >= 6).then_some(sentence)
 }
 
-/// Every page of `docs` is in the summary, so that links also work in the rendered manual. The README lists
-/// the pages of the summary's first level.
+/// Every page of `docs` is in the summary, so that links also work in the rendered manual. The README and the
+/// front page recommend the same pages.
 fn summary() -> Told {
+    let numbered = Regex::new(r"(?m)^\d+\. \[.*")?;
+    let reading_order = |page| -> Result<Vec<String>, String> {
+        Ok(numbered.find_iter(&read(page)?).map(|line| line.as_str().replace("(docs/", "(")).collect())
+    };
+    let recommended = reading_order("docs/index.md")?;
+    assert!(!recommended.is_empty(), "the list of pages was not found");
+    assert_eq!(reading_order("README.md")?, recommended);
+
     let summary = read("docs/SUMMARY.md")?;
-    let readme = read("README.md")?;
-    for entry in summary.lines().filter_map(|line| line.strip_prefix("- [")) {
-        let page = entry.split(['(', ')']).nth(1).unwrap_or_default();
-        let link = format!("(docs/{page})").replace("docs/../", "");
-        assert!(readme.contains(&link), "not in the README: {page}");
-    }
     let is_missing = |name: &String| !summary.contains(&format!("({name})"));
     let names = files("docs", "md")?.into_iter().map(|page| shown(&page));
     let names = names.filter_map(|name| Some(name.strip_prefix("docs/")?.to_owned()));

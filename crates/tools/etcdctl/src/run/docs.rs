@@ -23,7 +23,8 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
 fn text_for(topic: &str, width: usize) -> Result<String, Failure> {
     // A reference that was copied from a message or a page may include the punctuation around it.
     let topic = topic.trim_matches(|it: char| it.is_whitespace() || "[]()\"'`\\.,;:".contains(it));
-    if topic.is_empty() {
+    // The front page links to the table of contents, which is not among the pages.
+    if topic.is_empty() || manual::topic(topic) == "SUMMARY" {
         return Ok(contents());
     }
 
@@ -54,7 +55,8 @@ fn contents() -> String {
             text += &format!("  {}  {}\n", pad(page.topic(), width), page.title);
         }
     }
-    text += "\nTo read a page:  etcdctl docs operating/backup\n";
+    text += "\nWhere to start:  etcdctl docs index\n";
+    text += "To read a page:  etcdctl docs operating/backup\n";
     text + "To search:       etcdctl docs rotate certificates\n"
 }
 
@@ -101,6 +103,7 @@ mod tests {
     #[test]
     fn docs_without_a_topic_list_every_page() {
         let text = text_for("", 80).unwrap();
+        assert_eq!(text_for("SUMMARY", 80).unwrap(), text);
         for page in PAGES {
             assert!(text.contains(page.topic()) && text.contains(page.title), "{}", page.path);
         }
