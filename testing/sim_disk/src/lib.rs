@@ -151,6 +151,8 @@ struct State {
     handles: u64,
     /// The number of the sync that fails, counted from the next one, and what it writes.
     failing_sync: Option<(u64, Keep)>,
+    /// The number of the `close` that fails, counted from the next one.
+    failing_close: Option<u64>,
     capacity: Option<u64>,
     cold: bool,
     denied: Option<PathBuf>,
@@ -197,6 +199,7 @@ impl SimDisk {
             trace: None,
             handles: 0,
             failing_sync: None,
+            failing_close: None,
             capacity: None,
             cold: false,
             denied: None,
@@ -282,6 +285,12 @@ impl SimDisk {
     /// lost in this way: a file system whose journal fails accepts no more changes, which is like a crash.
     pub fn fail_sync(&self, nth: u64, written: Keep) {
         self.0.lock().failing_sync = Some((nth, written));
+    }
+
+    /// Makes the `nth` call of [`File::check_close`] from now (1: the next one) fail with EIO. The file loses
+    /// its content although it was synced, as when mounted object storage fails to upload it.
+    pub fn fail_close(&self, nth: u64) {
+        self.0.lock().failing_close = Some(nth);
     }
 
     /// Drops clean sectors from the cache, except those in `keep`. This changes only what a failed sync has
@@ -837,6 +846,21 @@ impl File for SimFile {
             let to = end.next_multiple_of(SECTOR).min(content.live.len());
             content.sync_sectors(offset as usize / SECTOR * SECTOR, to);
         })
+    }
+
+    fn check_close(&self) -> io::Result<()> {
+        let mut state = self.disk.0.lock();
+        state.powered()?;
+        let fails = state.failing_close == Some(1);
+        state.failing_close = state.failing_close.and_then(|nth| nth.checked_sub(1));
+        if !fails {
+            return Ok(());
+        }
+
+        let content = state.file(self.ino);
+        content.set_len(0);
+        content.sync();
+        Err(io_error())
     }
 
     fn len(&self) -> io::Result<u64> {

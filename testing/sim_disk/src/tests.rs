@@ -243,6 +243,22 @@ fn replace_file_is_atomic() {
 }
 
 #[test]
+fn replace_file_keeps_the_old_content_if_close_fails() {
+    let (disk, _) = with_file(1);
+    let path = Path::new("/f");
+    let old = disk.contents(path);
+    let disks: [&dyn Disk; 2] = [&disk, &Unsynced(disk.clone())];
+    for writer in disks {
+        disk.fail_close(1);
+        assert!(replace_file(writer, path, &[IoSlice::new(b"new")]).is_err());
+        assert_eq!(disk.contents(path), old);
+    }
+
+    replace_file(&disk, path, &[IoSlice::new(b"new")]).unwrap();
+    assert_eq!(disk.contents(path), b"new");
+}
+
+#[test]
 fn crash_everywhere_finds_a_missing_sync() {
     let careless = || {
         crash_everywhere(

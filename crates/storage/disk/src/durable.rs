@@ -23,9 +23,10 @@ pub enum IfTaken {
 }
 
 /// Syncs `file`, which is fully written at path `from`, and durably renames it to `to`. After a crash, `to`
-/// is either unchanged or the complete new file.
+/// is either unchanged or the complete new file. If the sync or `close` fails, `to` is unchanged.
 pub fn publish(disk: &dyn Disk, file: &dyn File, from: &Path, to: &Path, taken: IfTaken) -> io::Result<()> {
     file.sync_data()?;
+    file.check_close()?;
     rename(disk, from, to, taken)
 }
 

@@ -9,6 +9,8 @@
 //! Callers may rely on the following and nothing more. The simulated disk breaks code that relies on more.
 //! * Bytes are durable after [`File::sync_data`], or if they were written by [`File::write_synced_at`]. The
 //!   latter does not sync earlier writes.
+//! * Mounted object storage may report a lost write only in [`File::check_close`]. A member cannot run there,
+//!   but commands may write their results there.
 //! * A name (create, rename, remove) is durable after [`Disk::sync_dir`] of its directory. Syncing a file
 //!   does not make its name durable.
 //! * Of writes that are not synced, any subset of whole [`SECTOR`]s may survive a crash.
@@ -17,6 +19,7 @@
 //!   cache, and has to call [`write_again`].
 
 mod capabilities;
+mod closing;
 mod descriptors;
 mod durable;
 mod pinned;
@@ -27,6 +30,7 @@ mod sync_delay;
 mod temporary;
 mod unsynced;
 
+pub use closing::{check_close, finish_stdout, write_in_place};
 pub use durable::{
     IfTaken, create_dir, dropped_from_cache, publish, recreate_dir, rename, replace_file, write_again,
 };
@@ -115,6 +119,8 @@ pub trait File: Send + Sync {
         self.write_at(parts, offset)?;
         self.sync_data()
     }
+    /// Returns the error that closing the file would report, and keeps it open. See [`check_close`].
+    fn check_close(&self) -> io::Result<()>;
     fn len(&self) -> io::Result<u64>;
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)

@@ -239,6 +239,10 @@ impl File for RealFile {
         Ok(())
     }
 
+    fn check_close(&self) -> io::Result<()> {
+        crate::check_close(&self.file)
+    }
+
     fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }
@@ -426,7 +430,8 @@ mod tests {
         assert!(!file.try_lock().unwrap());
         rustix::fs::fcntl_lock(&older, FlockOperation::Unlock).unwrap();
         assert!(file.try_lock().unwrap());
-        // This would release a record lock.
+        // These would release a record lock.
+        file.check_close().unwrap();
         drop(RealDisk.open(&path).unwrap());
         assert_eq!(lock_records(), Err(Errno::WOULDBLOCK));
     }

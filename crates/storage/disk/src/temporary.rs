@@ -19,7 +19,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::{Errno, retry_on_intr};
 
 use crate::real::{DIR_MODE, FILE_MODE};
-use crate::{Disk, IfTaken, RealDisk, create_dir, parent, remove_dir_if_exists, with_suffix};
+use crate::{Disk, IfTaken, RealDisk, check_close, create_dir, parent, remove_dir_if_exists, with_suffix};
 
 const PREFIX: &str = "keelson-";
 const SUFFIX: &str = ".part";
@@ -70,9 +70,11 @@ impl TempFile {
         &self.file
     }
 
-    /// Syncs the file, and gives it the name `to` in the same directory, atomically and durably.
+    /// Syncs the file, and gives it the name `to` in the same directory, atomically and durably. Keep
+    /// any duplicate of the descriptor open until this returns: see [`check_close`].
     pub fn publish(self, to: &Path, taken: IfTaken) -> io::Result<()> {
         self.file.sync_all()?;
+        check_close(&self.file)?;
 
         // On NFS, only a hard link refuses an existing name atomically. If linking fails, the rename either
         // works or reports the cause.

@@ -89,6 +89,10 @@ impl File for UnsyncedFile {
         Ok(())
     }
 
+    fn check_close(&self) -> io::Result<()> {
+        self.0.check_close()
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.0.len()
     }

@@ -236,6 +236,9 @@ impl File for CrashTestFile {
     fn sync_data(&self) -> io::Result<()> {
         self.disk.after(self.file.sync_data())
     }
+    fn check_close(&self) -> io::Result<()> {
+        self.file.check_close()
+    }
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
