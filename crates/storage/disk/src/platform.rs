@@ -14,6 +14,8 @@ mod calls {
     use rustix::fs::{Advice, FallocateFlags};
     use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 
+    use crate::capabilities::makes_writes_durable;
+
     pub(crate) fn read_cached(file: &File, buf: &mut [u8], offset: u64) -> Result<usize, Errno> {
         rustix::io::preadv2(file, &mut [IoSliceMut::new(buf)], offset, ReadWriteFlags::NOWAIT)
     }
@@ -34,6 +36,12 @@ mod calls {
 
     pub(crate) fn allocate(file: &File, len: u64) -> Result<(), Errno> {
         rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len)
+    }
+
+    /// Whether the file is known to be on one of this machine's own disks, or in its memory. The file systems
+    /// that are trusted with synced writes are the common ones of that kind.
+    pub(crate) fn is_local(file: &File) -> bool {
+        rustix::fs::fstatfs(file).is_ok_and(|system| makes_writes_durable(system.f_type as u64))
     }
 
     /// Takes or releases an open file description (OFD) lock on the whole file. An OFD lock also conflicts
@@ -79,6 +87,10 @@ mod calls {
     /// Not supported, because rustix's `fallocate` would truncate a longer file on macOS.
     pub(crate) fn allocate(_: &File, _: u64) -> Result<(), Errno> {
         Err(Errno::OPNOTSUPP)
+    }
+
+    pub(crate) fn is_local(file: &File) -> bool {
+        rustix::fs::fstatfs(file).is_ok_and(|system| system.f_flags & nix::libc::MNT_LOCAL as u32 != 0)
     }
 
     pub(crate) fn set_lock(_: &File, _: bool) -> Result<(), Errno> {

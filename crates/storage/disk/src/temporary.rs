@@ -5,8 +5,11 @@
 //!
 //! Locks serve only to recognize the leftovers of a killed command, which the next command in the same
 //! directory removes. A file is named `keelson-<scope>-<random>.part`, and is locked while it is in use. The
-//! scope identifies the running kernel and the file system, within which a lock is always visible. A file
-//! from another scope is removed only if it has also not changed for [`ABANDONED_AFTER`].
+//! scope identifies the running kernel and the file system, within which a lock is always visible.
+//!
+//! A file must be opened to test its lock. On mounted object storage, that can truncate a file that another
+//! process is uploading. So only a file of the same scope on a local file system is tested at once. Any other
+//! file is left alone until it has not changed for [`ABANDONED_AFTER`].
 
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher, RandomState};
@@ -19,7 +22,9 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::{Errno, retry_on_intr};
 
 use crate::real::{DIR_MODE, FILE_MODE};
-use crate::{Disk, IfTaken, RealDisk, check_close, create_dir, parent, remove_dir_if_exists, with_suffix};
+use crate::{
+    Disk, IfTaken, RealDisk, check_close, create_dir, parent, platform, remove_dir_if_exists, with_suffix,
+};
 
 const PREFIX: &str = "keelson-";
 const SUFFIX: &str = ".part";
@@ -27,8 +32,8 @@ const SUFFIX: &str = ".part";
 /// A [`TempDir`] has the name of its lock file, followed by this suffix.
 const DIR_SUFFIX: &str = ".d";
 
-/// If a temporary file's lock may be invisible to this process, the file counts as abandoned after it has not
-/// changed for this long.
+/// If a temporary file's lock may be invisible to this process, or is not safe to test, the file counts as in
+/// use until it has not changed for this long.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60 * 60);
 
 /// The most attempts to create a file. An attempt fails if another command removes the file before it is
@@ -57,9 +62,11 @@ impl TempFile {
             let created = TempFile { file, path };
 
             // Until the file is locked, another command may take it for a leftover.
-            let is_being_removed = try_lock(&created.file) == Err(Errno::WOULDBLOCK);
+            let is_being_removed =
+                lock(&created.file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK);
             if !is_being_removed && created.path.try_exists()? {
-                remove_leftovers(dir, &scope, &created);
+                let local_scope = platform::is_local(&created.file).then_some(scope.as_str());
+                remove_leftovers(dir, local_scope, &created);
                 return Ok(created);
             }
         }
@@ -134,8 +141,8 @@ pub fn create_private_file(path: &Path, content: &[u8]) -> io::Result<()> {
     temporary.publish(path, IfTaken::Fail)
 }
 
-fn try_lock(file: &File) -> Result<(), Errno> {
-    retry_on_intr(|| flock(file, FlockOperation::NonBlockingLockExclusive))
+fn lock(file: &File, operation: FlockOperation) -> Result<(), Errno> {
+    retry_on_intr(|| flock(file, operation))
 }
 
 /// Identifies the running kernel and the file system of `dir`. The boot ID is preferred to the host name,
@@ -157,22 +164,23 @@ fn scope_in(name: &str) -> Option<&str> {
     (is_number(scope) && is_number(random)).then_some(scope)
 }
 
-/// Errors are ignored, because a leftover that cannot be removed must not fail the command.
-fn remove_leftovers(dir: &Path, own_scope: &str, own: &TempFile) {
+/// `local_scope` is the scope of `dir`, or `None` if its file system is not local. Errors are ignored,
+/// because a leftover that cannot be removed must not fail the command.
+fn remove_leftovers(dir: &Path, local_scope: Option<&str>, own: &TempFile) {
     let Ok(own_metadata) = own.file.metadata() else { return };
     for name in RealDisk.list(dir).unwrap_or_default() {
         let path = dir.join(&name);
         if let Some(scope) = scope_in(&name)
             && path != own.path
         {
-            let _ = remove_if_abandoned(&path, scope == own_scope, &own_metadata);
+            let _ = remove_if_abandoned(&path, Some(scope) == local_scope, &own_metadata);
         }
     }
 }
 
 /// `own` describes a file that this process has just created. It gives the current user and time as the file
 /// server sees them.
-fn remove_if_abandoned(path: &Path, is_same_scope: bool, own: &Metadata) -> io::Result<()> {
+fn remove_if_abandoned(path: &Path, is_local: bool, own: &Metadata) -> io::Result<()> {
     let found = path.symlink_metadata()?;
     if !found.is_file() || found.uid() != own.uid() {
         return Ok(());
@@ -181,12 +189,13 @@ fn remove_if_abandoned(path: &Path, is_same_scope: bool, own: &Metadata) -> io::
     let dir = with_suffix(path, DIR_SUFFIX);
     let changed = found.modified()?.max(last_change(&dir));
     let is_old = own.modified()?.duration_since(changed).is_ok_and(|age| age >= ABANDONED_AFTER);
-    if !is_same_scope && !is_old {
+    if !is_local && !is_old {
         return Ok(());
     }
 
-    let file = OpenOptions::new().write(true).open(path)?;
-    let is_abandoned = match try_lock(&file) {
+    // Never open another command's file for writing. NFS then allows only a shared lock.
+    let file = File::open(path)?;
+    let is_abandoned = match lock(&file, FlockOperation::NonBlockingLockShared) {
         Ok(()) => true,
         Err(Errno::WOULDBLOCK) => false,
         // The file system has no locks.
@@ -284,6 +293,22 @@ mod tests {
         drop(TempDir::create_in(dir.path()).unwrap());
         assert_eq!(RealDisk.list(dir.path()).unwrap(), kept);
         assert!(running.path().exists());
+    }
+
+    #[test]
+    fn cleanup_on_a_network_file_system_tests_only_the_locks_of_old_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let [own, stalled] = ["own", "stalled"].map(|content| file_with(dir.path(), content));
+        make_old(&stalled.path);
+
+        let killed = leftovers(dir.path(), &lock_scope(dir.path()).unwrap());
+        remove_leftovers(dir.path(), None, &own);
+        assert!(killed.iter().all(|path| path.exists()));
+
+        killed.iter().for_each(|path| make_old(path));
+        remove_leftovers(dir.path(), None, &own);
+        assert!(!killed.iter().any(|path| path.exists()));
+        assert!(stalled.path.exists());
     }
 
     #[test]
