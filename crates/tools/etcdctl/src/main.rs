@@ -30,7 +30,7 @@ use parse::Parsed;
 
 fn main() -> ExitCode {
     cli::signals::end_as_process_1();
-    match try_main() {
+    match try_main().and_then(|()| finish_stdout()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             notes::release();
@@ -45,6 +45,10 @@ fn main() -> ExitCode {
             ExitCode::from(failure.status)
         }
     }
+}
+
+fn finish_stdout() -> Result<(), Failure> {
+    disk::finish_stdout().map_err(|error| Failure::error(format!("cannot write to standard output: {error}")))
 }
 
 fn try_main() -> Result<(), Failure> {

@@ -61,8 +61,11 @@ fn main() -> ExitCode {
 /// Prints the result and returns the exit status. A pipe that the reader has closed early, as `head` does, is
 /// not an error.
 fn finish(text: &str) -> ExitCode {
-    match Blocking(io::stdout()).write_all(text.as_bytes()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => failed(&Failure::new(1, error)),
+    let written = Blocking(io::stdout()).write_all(text.as_bytes());
+    match written.and_then(|()| disk::finish_stdout()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            failed(&Failure::new(1, format!("cannot write to standard output: {error}")))
+        }
         _ => ExitCode::SUCCESS,
     }
 }

@@ -248,8 +248,7 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
     }
 
     if let (Target::File(path), Some(temporary)) = (target, temporary) {
-        // Some file systems for object storage upload a file only when a descriptor is closed.
-        drop((writer, file));
+        // `file` stays open until then, because only the first close reports a failed upload.
         temporary.publish(path, IfTaken::Replace).map_err(write(Some(received)))?;
         return Ok(version);
     }
@@ -259,6 +258,7 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
         Err(error) if error.kind() == ErrorKind::InvalidInput => {}
         synced => synced.map_err(write(Some(received)))?,
     }
+    disk::check_close(&*file).map_err(write(Some(received)))?;
 
     let has_other_bytes = |found: Metadata| found.is_file() && found.len() > received;
     if matches!(target, Target::Stdout) && file.metadata().is_ok_and(has_other_bytes) {
