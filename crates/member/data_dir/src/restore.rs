@@ -417,7 +417,7 @@ fn write_log(
     let mut log = log.map_err(error_at(wal_dir))?;
     log.save_snapshot(&record_of(&snapshot));
     log.sync()?;
-    Ok(())
+    log.close().map_err(error_at(wal_dir))
 }
 
 /// Returns the first term of a restored member: the Unix time in seconds. No cluster has had that many

@@ -367,7 +367,7 @@ fn write_backup(snapshot: store::Snapshot, path: &Path) -> Result<(), SourceErro
         offset += bytes.len() as u64;
         written.is_ok()
     })?;
-    written.and_then(|()| file.sync_data()).map_err(failed)
+    written.and_then(|()| file.sync_data()).and_then(|()| file.check_close()).map_err(failed)
 }
 
 /// Fails if a server has locked a file in `dir` whose name has this `ending`. Files that can't be opened for
@@ -411,7 +411,7 @@ fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
     loop {
         let read = from.read_at(&mut buffer, offset)?;
         if read == 0 {
-            return Ok(());
+            return to.check_close();
         }
         to.write_at(&[IoSlice::new(&buffer[..read])], offset)?;
         offset += read as u64;

@@ -312,6 +312,11 @@ impl Wal {
         })
     }
 
+    /// Closes a [synced](Self::sync) log, and returns the error that dropping it would discard.
+    pub fn close(self) -> io::Result<()> {
+        self.active().check_close()
+    }
+
     /// Releases the segments whose entries are all at or below `index`, and returns how many files were
     /// removed. `index` must be that of a snapshot whose record in the log is synced.
     ///

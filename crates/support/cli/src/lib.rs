@@ -14,6 +14,7 @@
 pub mod completion;
 pub mod events;
 pub mod examples;
+pub mod man_pages;
 pub mod output;
 pub mod pipe;
 pub mod progress;

@@ -79,9 +79,9 @@ impl Database {
         }
 
         let file = scratch.path().join("stdin");
-        let bytes = File::create(&file)
-            .and_then(|mut copy| io::copy(&mut io::stdin(), &mut copy))
-            .map_err(disk::error_at(&file))?;
+        let mut copy = File::create(&file).map_err(disk::error_at(&file))?;
+        let bytes = io::copy(&mut io::stdin(), &mut copy).map_err(disk::error_at(&file))?;
+        disk::check_close(&copy).map_err(disk::error_at(&file))?;
         if bytes == 0 {
             return Err(Failure::new(1, "standard input is empty").advice(
                 "Redirect the backup with <backup.db. `kubectl exec` and `docker exec` pass it on only \

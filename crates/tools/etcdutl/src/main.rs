@@ -95,8 +95,9 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
             Ok(String::from_utf8_lossy(&script).into_owned())
         }
         Command::Man { directory } => {
+            let write = |name: &str, page: &[u8]| disk::write_in_place(&directory.join(name), page);
             let written = std::fs::create_dir_all(&directory)
-                .and_then(|()| clap_mangen::generate_to(command_line::command(), &directory));
+                .and_then(|()| cli::man_pages::render(command_line::command(), &write));
             written.map_err(|error| {
                 Failure::new(1, format!("cannot write to {}: {error}", directory.display()))
             })?;

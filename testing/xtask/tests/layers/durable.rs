@@ -10,13 +10,14 @@ const CREATING: [&str; 6] =
     ["disk.create(", "RealDisk.create(", "create_new(", "create(true)", "File::create", "Disk::create("];
 
 /// Calls that give a name without a sync.
-const NAMING: [&str; 10] = [
+const NAMING: [&str; 11] = [
     "rename(",
     "renameat",
     "persist(",
     "persist_noclobber(",
     "hard_link(",
     "fs::write(",
+    "write_in_place(",
     "fs::copy(",
     "create_dir(",
     "create_dir_all(",

@@ -235,6 +235,7 @@ impl Draft {
         let path = directory.path().join(name);
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
         file.write_all(view.text().as_bytes())?;
+        disk::check_close(&file)?;
         Ok(Draft { directory, path })
     }
 

@@ -57,8 +57,9 @@ fn with_values(command: Command) -> Command {
 /// Writes a manual page for each command.
 pub fn manual(arguments: &Arguments) -> Result<(), Failure> {
     let directory = Path::new(one_argument(&arguments.words, "man requires a directory as its argument")?);
+    let write = |name: &str, page: &[u8]| disk::write_in_place(&directory.join(name), page);
     let written =
-        fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(parse::command(), directory));
+        fs::create_dir_all(directory).and_then(|()| cli::man_pages::render(parse::command(), &write));
     written.map_err(|error| Failure::error(format!("cannot write to {}: {error}", directory.display())))
 }
 

@@ -4,7 +4,6 @@
 //! have harmless values, because other labels may contain keys or user names.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -76,7 +75,7 @@ pub fn write(path: &str, collected: &Collected, findings: &[Finding]) -> Result<
 fn save(path: &Path, text: &str) -> io::Result<()> {
     let mode = match path.symlink_metadata() {
         Ok(found) if found.is_file() => found.mode() & MODE,
-        Ok(_) => return fs::write(path, text),
+        Ok(_) => return disk::write_in_place(path, text.as_bytes()),
         Err(_) => MODE,
     };
     let replaced = TempFile::with_mode_in(disk::parent(path), mode).and_then(|temporary| {
@@ -86,7 +85,7 @@ fn save(path: &Path, text: &str) -> io::Result<()> {
     match replaced.as_ref().map_err(io::Error::kind) {
         // A file may be writable but not replaceable, for example if it is mounted into a container.
         Err(ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::ResourceBusy) => {
-            fs::write(path, text)
+            disk::write_in_place(path, text.as_bytes())
         }
         _ => replaced,
     }
@@ -120,9 +119,9 @@ mod tests {
     fn bundle_is_not_mixed_with_that_of_another_writer() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("bundle.json");
-        let mut other = fs::File::create(&path).unwrap();
+        let mut other = std::fs::File::create(&path).unwrap();
         save(&path, "{}").unwrap();
         other.write_all(b"late").unwrap();
-        assert_eq!(fs::read_to_string(&path).unwrap(), "{}");
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "{}");
     }
 }
