@@ -136,6 +136,11 @@ impl Execution {
         self.progress
     }
 
+    /// Calls [`PlanFile::finish`], if the execution keeps a journal.
+    pub fn finish(&self) -> Result<(), Error> {
+        self.file.as_ref().map_or(Ok(()), PlanFile::finish)
+    }
+
     /// Sends one transaction. Returns the writes that turned out to be impossible, each with its reason, or
     /// `None` at the end of the plan. After an error, or if the future is dropped, use
     /// [`PlanFile::continued`] to plan the remaining writes.

@@ -79,6 +79,13 @@ impl PlanFile {
         &self.path
     }
 
+    /// Syncs the file, and returns the error that closing it would report. Call this after the last
+    /// transaction. It cannot come earlier, because some file systems accept no more writes afterwards.
+    pub fn finish(&self) -> Result<(), Error> {
+        let stored = self.file.sync_data().and_then(|()| disk::check_close(&*self.file));
+        stored.map_err(|error| Error::WritePlan { path: self.path.clone(), error })
+    }
+
     fn new(opened: io::Result<File>, path: PathBuf) -> Result<PlanFile, Error> {
         match opened.map(Arc::new) {
             Ok(file) => Ok(PlanFile { path, file }),

@@ -70,6 +70,9 @@ impl Job<'_> {
 
         if self.is_dry_run || plan.summary.writes() == 0 || plan.is_refused {
             let file = self.flags.plan_file.as_deref().map(|path| plan.save(Some(path))).transpose()?;
+            if let Some(file) = &file {
+                file.finish()?;
+            }
             let finished = report.finish(plan, UndoProgress::default(), file.as_ref());
             finished.map_err(|failure| self.unfinished(failure))?;
             return match plan.summary.conflicts() {
@@ -107,6 +110,10 @@ impl Job<'_> {
         let progress = execution.progress();
         if progress.has_dropped_guards && progress.written > 0 && !plan.lacks_guards() {
             eprintln!("Warning: {LACKS_GUARDS}. To verify the result, repeat the command with --check.");
+        }
+        if let Err(error) = execution.finish() {
+            let is_complete = done.is_ok() && reasons.is_empty();
+            return Err(lost_plan(plan, progress, is_complete, error.into()));
         }
         let reported = report.finish(plan, progress, file.as_ref());
 
@@ -180,6 +187,23 @@ impl Job<'_> {
         let text = format!("the {} has stopped because standard output is closed", self.command);
         Failure::new(ExitReason::Interrupted, text)
     }
+}
+
+/// Explains `failure`, which says that the plan file was not stored when its execution had ended.
+fn lost_plan(plan: &UndoPlan, progress: UndoProgress, is_complete: bool, failure: Failure) -> Failure {
+    if progress.written == 0 && !progress.is_in_doubt {
+        return failure;
+    }
+    let state = if is_complete { "is complete" } else { "is not complete" };
+    let mut advice = format!(
+        "The {} {state}, and has written {}. Do not rely on the file for --continue or --take-back.",
+        plan.command(),
+        count(progress.written, "key")
+    );
+    if let Some(revision) = progress.revision_before {
+        advice += &format!("\n  The earlier values are at revision {revision}, until that is compacted.");
+    }
+    failure.advice(advice)
 }
 
 /// Makes the plan that `--continue` or `--take-back` asks for.

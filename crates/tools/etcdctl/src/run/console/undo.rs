@@ -154,7 +154,10 @@ impl Undo {
                 continue;
             };
             while self.report.borrow().is_running {
-                let next = execution.next().await;
+                let next = match execution.next().await {
+                    Ok(None) => execution.finish().map(|()| None),
+                    next => next,
+                };
                 let (mut report, progress) = (self.report.borrow_mut(), execution.progress());
                 (report.written, report.left_out_count) = (progress.written, progress.left_out);
                 report.is_in_doubt = progress.is_in_doubt;
