@@ -19,7 +19,8 @@ impl Store {
         kept > 0 && self.free_bytes() < kept.min(self.options.disk_reserve)
     }
 
-    pub(crate) fn is_below_reserve(&self, free_bytes: u64) -> bool {
+    /// Whether a disk with this much free space is nearly full.
+    pub fn is_below_reserve(&self, free_bytes: u64) -> bool {
         free_bytes < self.options.disk_reserve
     }
 

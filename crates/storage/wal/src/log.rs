@@ -334,11 +334,37 @@ impl Wal {
             }
         }
 
-        let files_max = match self.options.files_max {
-            0 => usize::MAX,
-            _ if self.lacks_room_for_next_segment() => 1,
-            files_max => files_max,
-        };
+        let files_max = if self.lacks_room_for_next_segment() { 1 } else { self.options.files_max };
+        self.remove_released(files_max)
+    }
+
+    /// Removes all segments that are released, or that precede the snapshot at which the log was opened.
+    /// Otherwise like [`release_to`](Self::release_to).
+    pub fn remove_all_released(&mut self) -> io::Result<usize> {
+        self.remove_released(1)
+    }
+
+    /// Returns the index of a snapshot that would let all segments but the last be removed, or `None` if no
+    /// segment waits for a snapshot.
+    pub fn snapshot_that_frees_segments(&self) -> Option<Index> {
+        let needed = self.segments.iter().filter(|segment| segment.file.is_some()).count();
+        (needed > 1 && self.options.files_max != 0).then_some(self.last)
+    }
+
+    /// The sequence number of the last segment.
+    pub fn last_sequence(&self) -> u64 {
+        self.segments.back().map_or(0, |segment| segment.name.sequence)
+    }
+
+    /// Free bytes on the log's disk.
+    pub fn free_bytes(&self) -> u64 {
+        self.disk.free_bytes(&self.dir)
+    }
+
+    fn remove_released(&mut self, files_max: usize) -> io::Result<usize> {
+        if self.options.files_max == 0 {
+            return Ok(0);
+        }
 
         let mut removed = 0;
         while self.segments.len() > files_max && self.segments[0].file.is_none() {
@@ -432,7 +458,7 @@ impl Wal {
         }
 
         let margin = self.options.segment_bytes / FULL_DISK_MARGIN_PART;
-        rest < margin && self.preparer.is_ready() && self.disk.free_bytes(&self.dir) < margin
+        rest < margin && self.preparer.is_ready() && self.free_bytes() < margin
     }
 
     /// Whether the log can't grow beyond its last segment: no further one is prepared, or fits on the disk.

@@ -107,7 +107,7 @@ impl ApplyLoop {
 fn is_short(entries: &VecDeque<Committed>) -> bool {
     let bytes = |next: &Committed| match next {
         Committed::Entry(entry) => entry.data().len(),
-        Committed::Snapshot(_) | Committed::FirstLogIndex(_) => usize::MAX,
+        Committed::Snapshot(_) | Committed::FirstLogIndex(_) | Committed::SnapshotWanted(_) => usize::MAX,
     };
     entries.len() <= LOG_THREAD_ENTRIES_MAX
         && entries.iter().map(bytes).fold(0, usize::saturating_add) <= LOG_THREAD_BYTES_MAX

@@ -17,7 +17,7 @@ use wal::{SnapDir, SnapFile, Wal, WriteError};
 
 use super::Failure;
 use super::apply::ApplyLoop;
-use crate::loops::work::{LogWrite, MaintenanceTask};
+use crate::loops::work::{Committed, LogWrite, MaintenanceTask};
 use crate::queue::Queue;
 use crate::replica::Replica;
 
@@ -31,6 +31,10 @@ const SLOW_FSYNC: Duration = Duration::from_secs(1);
 /// The delay between saving a snapshot and removing old snapshot files. etcd has the same delay, and its
 /// tools may still be reading the old files.
 const PURGE_DELAY: Duration = Duration::from_secs(30);
+
+/// The free disk space is checked this often, and also after each new segment and each snapshot. The timer is
+/// needed because alarm NOSPACE stops the writes that lead to those.
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) struct LogLoop {
     pub replica: Arc<Replica>,
@@ -80,16 +84,21 @@ impl LogLoop {
         let mut writes = Vec::new();
         let mut is_segment_requested = true;
         let mut purge: Option<Purge> = None;
+        let mut space_check_at = Instant::now() + SPACE_CHECK_INTERVAL;
 
         loop {
-            // Wait for writes. This thread is also the timer of the group commit and of the purge.
+            // Wait for writes. This thread is also the timer of the group commit and of the housekeeping.
             let purge_at = purge.as_ref().map(|purge| purge.due);
-            let deadlines = [self.replica.raft.release_gathered(), purge_at];
+            let deadlines = [self.replica.raft.release_gathered(), purge_at, Some(space_check_at)];
             if !self.queue.drain(&mut writes, deadlines.into_iter().flatten().min()) {
                 break;
             }
             if let Some(purge) = purge.take_if(|purge| purge.due <= Instant::now()) {
                 self.remove_old_snapshots(&purge.snapshot);
+            }
+            if space_check_at <= Instant::now() {
+                self.free_space_if_nearly_full();
+                space_check_at = Instant::now() + SPACE_CHECK_INTERVAL;
             }
             if writes.is_empty() {
                 continue;
@@ -103,6 +112,7 @@ impl LogLoop {
                     return self.queue.close();
                 }
             }
+            let sequence_before = self.wal.last_sequence();
             let started = Instant::now();
             if let Err(error) = self.sync(started) {
                 self.failure.report("cannot write the raft log", error);
@@ -122,6 +132,10 @@ impl LogLoop {
             } else if !is_segment_requested {
                 is_segment_requested = true;
                 self.maintenance.push_unbounded(MaintenanceTask::PrepareLog);
+            }
+
+            if self.wal.last_sequence() != sequence_before || after_sync.snapshot.is_some() {
+                space_check_at = started;
             }
 
             // A further snapshot does not postpone the purge, or frequent snapshots would prevent it.
@@ -195,17 +209,39 @@ impl LogLoop {
     /// Removes the log segments that `snapshot` makes unnecessary. The snapshot's WAL record must be durable,
     /// or a crash could leave the member with nothing to start from.
     fn remove_old_segments(&mut self, snapshot: &raftpb::SnapshotMetadata) {
-        match self.wal.release_to(snapshot.index) {
+        let removed = self.wal.release_to(snapshot.index);
+        self.free_removed_segments(removed);
+
+        // As in etcd, this failpoint is hit only after a snapshot from the leader.
+        if std::mem::take(&mut self.has_received_snapshot) {
+            failpoint::hit("raftAfterWALRelease");
+        }
+    }
+
+    /// On a nearly full disk, removes all segments that the member does not need, and asks for a snapshot if
+    /// that would make more of them unnecessary.
+    fn free_space_if_nearly_full(&mut self) {
+        // A member that has lost files leaves the remaining ones as they are, so that its data can be saved.
+        let has_lost_files = self.replica.status.file_loss.is_found();
+        if has_lost_files || !self.replica.store.is_below_reserve(self.wal.free_bytes()) {
+            return;
+        }
+
+        let removed = self.wal.remove_all_released();
+        self.free_removed_segments(removed);
+        if let Some(index) = self.wal.snapshot_that_frees_segments() {
+            self.replica.raft.pass_to_apply_loop(Committed::SnapshotWanted(index));
+        }
+    }
+
+    /// Has the maintenance loop free the space of segments. `removed` is the result of their removal.
+    fn free_removed_segments(&self, removed: std::io::Result<usize>) {
+        match removed {
             Ok(0) => {}
             Ok(_) => self.maintenance.push_unbounded(MaintenanceTask::FreeLogFiles),
             Err(error) => {
                 warn!(%error, "failed to remove old log files; will try again");
             }
-        }
-
-        // As in etcd, this failpoint is hit only after a snapshot from the leader.
-        if std::mem::take(&mut self.has_received_snapshot) {
-            failpoint::hit("raftAfterWALRelease");
         }
     }
 

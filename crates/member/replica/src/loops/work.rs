@@ -24,6 +24,8 @@ pub(crate) enum Committed {
     Snapshot(Snapshot),
     /// The log's files now begin at this index. This changes no data, but may make a raft snapshot due.
     FirstLogIndex(Index),
+    /// The log's disk is nearly full, and a raft snapshot at this index or later would let files be removed.
+    SnapshotWanted(Index),
 }
 
 pub(crate) enum MaintenanceTask {

@@ -69,6 +69,7 @@ pub(crate) fn run(
         snapshot_index: data.snapshot_index,
         bytes_since_snapshot: 0,
         first_log_index: 0,
+        wanted_snapshot_index: 0,
         reported_store_bytes: u64::MAX,
         durations: BTreeMap::new(),
         failure: channels.failure.clone(),

@@ -346,6 +346,39 @@ fn released_segments_make_room_for_the_next_one_on_a_full_disk() {
 }
 
 #[test]
+fn log_gives_up_all_segments_that_it_does_not_need_and_no_others() {
+    let disk = disk();
+    let options = Options { files_max: 5, ..OPTIONS };
+    let reopen = |options| Wal::open(Arc::new(disk.clone()), dir(), &snapshot(3, 1), options).unwrap();
+    let mut wal = create(&disk, options);
+    for index in 1..=4 {
+        let len = if index < 4 { OPTIONS.segment_bytes as usize } else { 10 };
+        wal.append(&[entry(1, index, len)], Some(&state(1, 1, index)));
+        wal.sync().unwrap();
+    }
+    assert_eq!(wal.remove_all_released().unwrap(), 0);
+    wal.save_snapshot(&snapshot(3, 1));
+    wal.sync().unwrap();
+    drop(wal);
+
+    let (mut wal, _) = reopen(Options { files_max: 0, ..options });
+    assert_eq!(wal.remove_all_released().unwrap(), 0, "the operator wants all files");
+    assert_eq!(wal.snapshot_that_frees_segments(), None);
+    drop(wal);
+
+    assert_eq!(reopen(options).0.remove_all_released().unwrap(), 2);
+    let (mut wal, replay) = reopen(options);
+    assert_eq!(replay.entries, [entry(1, 4, 10)]);
+
+    assert_eq!(wal.snapshot_that_frees_segments(), Some(4));
+    wal.save_snapshot(&snapshot(4, 1));
+    wal.sync().unwrap();
+    assert_eq!(wal.release_to(4).unwrap(), 0, "the disk has room");
+    assert_eq!(wal.remove_all_released().unwrap(), 1);
+    assert_eq!(wal.snapshot_that_frees_segments(), None);
+}
+
+#[test]
 fn log_continues_in_the_prepared_segment_on_a_full_disk() {
     let disk = disk();
     let mut wal = create(&disk, OPTIONS);

@@ -74,6 +74,8 @@ pub(crate) struct Applier {
     pub bytes_since_snapshot: usize,
     /// The index at which the log's files begin, or 0 until that is reported.
     pub first_log_index: Index,
+    /// The latest index of [`Committed::SnapshotWanted`], or 0.
+    pub wanted_snapshot_index: Index,
     /// The size of the store as raft knows it.
     pub reported_store_bytes: u64,
     /// Histograms of apply times by request and success. Each is created when it is first used.
@@ -96,10 +98,11 @@ impl Applier {
                 }
                 Committed::FirstLogIndex(index) => {
                     self.first_log_index = index;
-                    let last = self.replica.store.appended();
-                    if self.snapshot_would_close_gap(last.applied_index) {
-                        self.request_snapshot(last.applied_index, last.term, false);
-                    }
+                    self.request_snapshot_if_log_needs_it();
+                }
+                Committed::SnapshotWanted(index) => {
+                    self.wanted_snapshot_index = index;
+                    self.request_snapshot_if_log_needs_it();
                 }
             }
         }
@@ -234,7 +237,7 @@ impl Applier {
         // After a downgrade, members of the older version would refuse entries written by the newer version.
         // So a snapshot replaces all earlier entries.
         let is_downgraded = self.machine.cluster().version() < version_before;
-        if is_downgraded || self.is_snapshot_due(last.index) || self.snapshot_would_close_gap(last.index) {
+        if is_downgraded || self.is_snapshot_due(last.index) || self.log_needs_snapshot(last.index) {
             self.request_snapshot(last.index, last.term, is_downgraded);
         }
         Ok(count)
@@ -302,10 +305,18 @@ impl Applier {
         applied > self.snapshot_index + config.snapshot_count || self.bytes_since_snapshot as u64 > bytes_max
     }
 
-    /// Whether segments after the last raft snapshot were removed from the disk, so that a start would fail,
-    /// and a snapshot at `applied` would replace them.
-    fn snapshot_would_close_gap(&self, applied: Index) -> bool {
-        self.snapshot_index < self.first_log_index && self.first_log_index <= applied
+    /// Whether a snapshot at `applied` would replace segments of the log that are missing, so that a start
+    /// would fail, or that take space on a nearly full disk.
+    fn log_needs_snapshot(&self, applied: Index) -> bool {
+        let would_newly_cover = |index| self.snapshot_index < index && index <= applied;
+        would_newly_cover(self.first_log_index) || would_newly_cover(self.wanted_snapshot_index)
+    }
+
+    fn request_snapshot_if_log_needs_it(&mut self) {
+        let last = self.replica.store.appended();
+        if self.log_needs_snapshot(last.applied_index) {
+            self.request_snapshot(last.applied_index, last.term, false);
+        }
     }
 
     /// Has the maintenance loop save a raft snapshot as of the last applied entry.
