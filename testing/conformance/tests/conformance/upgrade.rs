@@ -21,7 +21,8 @@ use testkit::tools::Tools;
 const OLD_REVISION: &str = "--rev=4200";
 
 /// The commits of the releases with an archive, from 0.3.0 on.
-const WITH_ARCHIVE: [&str; 6] = ["e0dc78a6", "bf17849c", "046bd7d2", "1b4b43ac", "9e4bdb42", "262d4251"];
+const WITH_ARCHIVE: [&str; 7] =
+    ["e0dc78a6", "bf17849c", "046bd7d2", "1b4b43ac", "9e4bdb42", "262d4251", "36db604c"];
 
 pub(crate) fn trials() -> Vec<Trial> {
     let data_is_complete = |commit: &'static str| {
@@ -47,6 +48,9 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("key_file_of_release_262d4251_gives_the_exported_keys", async |tools| {
             apply_key_file(&tools.with_our_tools(), &release_dir("262d4251")).await
         }),
+        Trial::new("key_file_of_release_36db604c_keeps_the_excluded_keys", async |tools| {
+            prune_with_exclusion(&tools.with_our_tools(), &release_dir("36db604c")).await
+        }),
     ];
     for commit in WITH_ARCHIVE {
         trials.extend([data_is_complete(commit), archive_restores(commit), archive_is_continued(commit)]);
@@ -66,6 +70,21 @@ async fn apply_key_file(tools: &Tools, release: &Path) -> TrialResult {
 
     let found = etcdctl(tools, server.address(), &["get", "/app/", "--prefix", "--hex"]).await?;
     assert_eq!(found, fs::read_to_string(release.join("keys.hex"))?);
+    Ok(())
+}
+
+/// `keys.yaml` is the output of the release's `etcdctl export /app/ --exclude=/app/jobs/`.
+async fn prune_with_exclusion(tools: &Tools, release: &Path) -> TrialResult {
+    let server = Server::start(&tools.ours, &[]).await?;
+    for key in ["/app/config/old", "/app/jobs/1"] {
+        etcdctl(tools, server.address(), &["put", key, "before"]).await?;
+    }
+    let file = release.join("keys.yaml").display().to_string();
+    etcdctl(tools, server.address(), &["apply", &file, "--prune", "--yes", "--no-plan-file"]).await?;
+
+    let found = etcdctl(tools, server.address(), &["get", "/app/", "--prefix"]).await?;
+    let expected = "/app/config/host\ndb.internal\n/app/config/pool\n{\"size\":8}\n/app/jobs/1\nbefore\n";
+    assert_eq!(found, expected);
     Ok(())
 }
 
