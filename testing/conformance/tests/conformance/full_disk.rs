@@ -25,6 +25,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("stalled_backup_is_aborted_to_free_its_space", stalled_backup),
         Trial::new("compaction_makes_room_for_the_next_log_file", next_log_file),
+        Trial::new("nearly_full_disk_loses_its_old_log_file_without_a_write", old_log_file),
         Trial::new("full_disk_raises_alarm_until_keys_are_deleted", store_fills_disk),
         Trial::new("compacted_records_never_fill_the_disk", update_some_keys),
         Trial::new("member_stops_while_its_store_waits_for_disk_space", stop_on_full_disk),
@@ -66,8 +67,9 @@ async fn stalled_backup(tools: &Tools) -> TrialResult {
 }
 
 /// A log file has 64 MB, and the next one is created ahead of time. With the alarm, the puts would fail.
+/// Without `--max-wals=0`, the first log file would make room.
 async fn next_log_file(tools: &Tools) -> TrialResult {
-    let member = Member::start(tools, "--full-disk-alarm=false").await?;
+    let member = Member::start(tools, "--full-disk-alarm=false --max-wals=0").await?;
     wait_for_prepared_log_file(&member.disk).await?;
     member.disk.leave_free(100 * MIB)?;
     let revision = put_mib(&member.server, 80, 4).await?;
@@ -78,6 +80,26 @@ async fn next_log_file(tools: &Tools) -> TrialResult {
     wait_for_line(&member.server, "the disk has no room for the next log file").await?;
     member.compact(revision).await?;
     Ok(wait_for_prepared_log_file(&member.disk).await?)
+}
+
+/// The writes are too few for a regular raft snapshot, so the member still needs its first log file.
+async fn old_log_file(tools: &Tools) -> TrialResult {
+    let member = Member::start(tools, "").await?;
+    // Keep the store small, so that the disk has room until it is filled.
+    for _ in 0..2 {
+        let revision = put_mib(&member.server, 32, 4).await?;
+        member.compact(revision).await?;
+    }
+    wait_for_prepared_log_file(&member.disk).await?;
+    assert_eq!(member.disk.log_files(".wal")?, 2);
+
+    member.disk.leave_free(100 * MIB)?;
+    eventually("only the last log file is left", async || {
+        let files = member.disk.log_files(".wal")?;
+        ensure(files == 1, &format!("{files} files"))
+    })
+    .await?;
+    wait_until_writable(&member.server).await
 }
 
 async fn store_fills_disk(tools: &Tools) -> TrialResult {
