@@ -6,37 +6,46 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::SystemTime;
 
-const USAGE: &str = "cargo xtask proto [kubernetes]   generates the Rust code of the .proto files again; or \
-the descriptors of Kubernetes (needs Go)
-cargo xtask reference [FOLDER]   fetch the etcd to compare with (into target/reference)
-cargo xtask compare              the tests that need the real etcd: that one, or 3.5, 3.6 or 3.7 in the \
-directory KEELSON_REFERENCE
-cargo xtask previous COMMIT [FILTER]  tries today's programs with those of an earlier release, which it \
-builds once
-cargo xtask advisories           checks the dependencies against the RustSec database (needs cargo-deny and \
-the network)
-cargo xtask dist                 the binaries of a release for this machine, and etcd-benchmark (into \
-target/dist)
-cargo xtask release [STEP]       what users download (into target/artifacts); testing/xtask/release lists \
-steps and tools
-cargo xtask clients              clients of other makes against ours, also on a bad day (needs the \
-registries of their languages)
-cargo xtask balancers            only its last part: etcdctl and Go's client behind HAProxy and nginx
-cargo xtask upstream DIRECTORY   etcd's own tests, from their programs in this directory; see \
-testing/xtask/upstream/run
-cargo xtask fuzz [SECONDS NAME]  fuzzes each parser, or the named ones (for 600 seconds each)
-cargo xtask mutants [SEED]       checks that tests fail for 150 small changes of the storage code (needs \
-cargo-mutants)
-cargo xtask deploy [FOLDER] [PART...]  deploy/ in real Docker and Kubernetes, and packages (installs their \
-tools, as root)
-cargo xtask kubernetes [FOLDER]  what three members cost under a real Kubernetes (the etcd of target/dist; \
-needs micromamba)
-cargo xtask undo [FOLDER]        undo under real Patroni and Kubernetes (the programs of target/debug; \
-installs both, as root)
-cargo xtask patroni [PART]       real Patroni and PostgreSQL: `guide` for Zeabur's guide, `failover \
-FOLDER...` for faults (installs both, as root)
-cargo xtask power-cuts [NAME]    power cuts and disk errors below real file systems (as root); see --help
-cargo xtask nightly [ROUNDS]     long crash and fault tests, and a soak (10 rounds of every fault)";
+const USAGE: &str = "\
+Usage: cargo xtask TASK
+
+Generate and build:
+  proto [kubernetes]         Regenerate the Rust code of the .proto files, or the descriptors of
+                             Kubernetes. The descriptors need Go.
+  dist                       Build this machine's release programs and etcd-benchmark in target/dist.
+  release [STEP]             Build the files of a release in target/artifacts. testing/xtask/release lists
+                             the steps and the tools that they need.
+
+Test with other servers and clients:
+  reference [FOLDER]         Download the etcd that tests compare with, by default to target/reference.
+  compare                    Run the tests that need etcd. To use another release from 3.5 to 3.7, set
+                             KEELSON_REFERENCE to its directory.
+  previous COMMIT [FILTER]   Test the current programs together with those of an earlier release.
+  upstream DIRECTORY         Run etcd's own test programs from DIRECTORY. See testing/xtask/upstream/run.
+  clients                    Test third-party client libraries, with and without faults. Needs the package
+                             registries of their languages.
+  balancers                  Test etcdctl and Go's client behind HAProxy and nginx.
+
+Test deployments:
+  deploy [FOLDER] [PART...]  Test the packages, and deploy/ in Docker and Kubernetes. Needs root, and
+                             installs its tools.
+  kubernetes [FOLDER]        Measure the CPU time and memory of three members under Kubernetes. Uses
+                             target/dist by default, and needs micromamba.
+  undo [FOLDER]              Test undo under Patroni and Kubernetes. Uses target/debug by default. Needs
+                             root, and installs its tools.
+  patroni guide              Follow the Zeabur guide with Patroni and PostgreSQL. Needs root, and installs
+                             its tools.
+  patroni failover FOLDER... Check that Patroni keeps its primary while members fail. Also needs root.
+
+Search for bugs:
+  nightly [ROUNDS]           Run the long crash and fault tests (10 rounds by default), and a soak test.
+  power-cuts [NAME]          Inject power cuts and disk errors below real file systems. Needs root. See
+                             --help.
+  fuzz [SECONDS [NAME...]]   Fuzz all parsers or the named ones, by default for 600 seconds each.
+  mutants [SEED]             Check that tests catch 150 small changes to the storage code. Needs
+                             cargo-mutants.
+  advisories                 Check the dependencies against the RustSec database. Needs cargo-deny and a
+                             network connection.";
 
 fn main() -> ExitCode {
     let mut words = std::env::args().skip(1);
