@@ -122,7 +122,9 @@ where
         loop {
             let generation = self.client.token_generation();
             let begun = tokio::select! {
-                begun = self.begin() => begun,
+                begun = self.client.unless_token_is_void(self.begin()) => {
+                    begun.unwrap_or_else(|void| Err(Failure::Status(void)))
+                }
                 error = self.client.unreachable_after_timeout() => return Err(error),
             };
             let failure = match begun {

@@ -11,7 +11,8 @@
 //! * The member refuses the call because it knows no leader: every call is repeated. A call that needs a
 //!   leader sends `hasleader` even if the client does not require one. It waits for a leader only after it
 //!   has found no member with one.
-//! * The token is no longer valid: the call is repeated with a new one.
+//! * The token is no longer valid: the call is repeated with a new one. For a token that gets no
+//!   response at all, see [`crate::void_token`].
 //!
 //! Attempts are made in rounds, with a wait after each round. A round has as many attempts as a majority of
 //! the endpoints. All limits are those of etcd's own client.
@@ -21,6 +22,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
 use grpc_encoding::EncodedCodec;
 use http::uri::PathAndQuery;
 use prost::Message;
@@ -29,7 +32,7 @@ use proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::client::Grpc;
 use tonic::metadata::MetadataValue;
-use tonic::{Code, IntoStreamingRequest, Request, Response, Status, Streaming};
+use tonic::{Code, IntoStreamingRequest, Request, Response, Status};
 use tonic_prost::ProstCodec;
 use tracing::{debug, warn};
 use types::ErrorKind;
@@ -82,7 +85,7 @@ fn needs_leader(path: &str, request: &dyn Any) -> bool {
         };
         return !txn.success.iter().chain(&txn.failure).all(is_serializable);
     }
-    ["/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/etcdserverpb.Auth/"].iter().any(|it| path.starts_with(it))
+    [KV_SERVICE, "/etcdserverpb.Lease/", "/etcdserverpb.Auth/"].iter().any(|it| path.starts_with(it))
 }
 
 /// A call is redirected after `no leader` at most once per endpoint, plus this many times, because a gateway
@@ -99,6 +102,8 @@ pub(crate) const LEARNER_ATTEMPTS_MAX: u32 = 10;
 
 /// The version of etcd's API that the client supports. It is sent with every call.
 const API_VERSION: &str = "3.7";
+
+const KV_SERVICE: &str = "/etcdserverpb.KV/";
 
 /// The reaction to a failed attempt.
 #[derive(Debug, PartialEq, Eq)]
@@ -134,7 +139,14 @@ impl Client {
             return self.call_with_retries(&call, None, &route).await;
         };
         match timeout_at(deadline, self.call_with_retries(&call, Some(deadline), &route)).await {
-            Ok(result) => result.map_err(|error| deadline_first(error, Instant::now(), deadline)),
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(error)) => {
+                let error = deadline_first(error, Instant::now(), deadline);
+                if error == Error::Deadline(None) {
+                    self.check_token();
+                }
+                Err(error)
+            }
             Err(_) if route.is_sent() => Err(Error::Deadline(None)),
             Err(_) => Err(Error::Deadline(self.core.channel.why_unconnected())),
         }
@@ -179,9 +191,16 @@ impl Client {
         let mut attempt = 0;
         loop {
             let token_generation = self.token_generation();
-            let failure = match self.attempt(call, deadline, route).await {
-                Ok(response) => return Ok(response),
-                Err(failure) => failure,
+            let failure = match self.unless_token_is_void(self.attempt(call, deadline, route)).await {
+                Ok(Ok(response)) => {
+                    // Some other services respond without looking at the token.
+                    if call.path.starts_with(KV_SERVICE) {
+                        self.core.login.postpone_check();
+                    }
+                    return Ok(response);
+                }
+                Ok(Err(failure)) => failure,
+                Err(void) => Failure::Status(void),
             };
             route.clear();
             attempt += 1;
@@ -322,33 +341,44 @@ impl Client {
             .max_decoding_message_size(config.max_receive_bytes)
     }
 
-    /// Opens a bidirectional stream. Returns once the server has sent its headers, which some servers do only
-    /// with their first message.
-    pub(crate) async fn open<Q, A, S>(
-        &self,
+    /// Returns the responses on a bidirectional stream, which opens while it is read.
+    pub(crate) fn open<Q, A, S>(
+        self,
         reopen: Reopen,
         path: &'static str,
         messages: S,
         route: Option<Route>,
-    ) -> Result<Streaming<A>, Error>
+    ) -> Responses<A>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
         S: tokio_stream::Stream<Item = Q> + Send + 'static,
     {
-        sleep(reopen.wait).await;
-        if reopen.renew_token {
-            self.renew_token(self.token_generation()).await?;
-        }
-        let mut request = self.request(messages).into_streaming_request();
-        if let Some(route) = route {
-            request.extensions_mut().insert(route);
-        }
-        let codec = ProstCodec::<Q, A>::default();
-        let path = PathAndQuery::from_static(path);
-        Ok(self.grpc().streaming(request, path, codec).await?.into_inner())
+        let opening = async move {
+            sleep(reopen.wait).await;
+            if reopen.renew_token {
+                self.renew_token(self.token_generation()).await?;
+            }
+            let mut request = self.request(messages).into_streaming_request();
+            if let Some(route) = route {
+                request.extensions_mut().insert(route);
+            }
+
+            // Only a message shows that the token works, because a proxy may send the headers by itself.
+            let begin = async {
+                let codec = ProstCodec::<Q, A>::default();
+                let path = PathAndQuery::from_static(path);
+                let mut rest = self.grpc().streaming(request, path, codec).await?.into_inner();
+                let first = rest.message().await?.ok_or_else(stream_ended)?;
+                Ok::<_, Error>(stream::iter([Ok(first)]).chain(rest.map_err(Error::from)))
+            };
+            self.unless_token_is_void(begin).await?
+        };
+        stream::once(opening).try_flatten().boxed()
     }
 }
+
+pub(crate) type Responses<A> = BoxStream<'static, Result<A, Error>>;
 
 /// Reports a call's own timeout as [`Error::Deadline`]. The server has the same deadline, and may be the
 /// first to report it.
@@ -368,13 +398,9 @@ pub(crate) struct Reopen {
     pub renew_token: bool,
 }
 
-/// Waits for the next message, and treats the end of the stream as an error. Waits forever if `stream` is
-/// `None` (not open yet).
-pub(crate) async fn next_message<A>(stream: &mut Option<Streaming<A>>) -> Result<A, Error> {
-    let Some(stream) = stream else {
-        return std::future::pending().await;
-    };
-    stream.message().await?.ok_or_else(stream_ended)
+/// Waits for the next message, and treats the end of the stream as an error.
+pub(crate) async fn next_message<A>(responses: &mut Responses<A>) -> Result<A, Error> {
+    responses.next().await.ok_or_else(stream_ended)?
 }
 
 /// The error for the end of a stream that should have gone on.

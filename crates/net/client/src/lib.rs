@@ -66,6 +66,7 @@ mod sync;
 mod tunnel;
 pub mod txn;
 mod unread;
+mod void_token;
 mod watch;
 
 use std::collections::HashMap;

@@ -7,10 +7,12 @@ use std::sync::atomic::{
     AtomicU64,
     Ordering::{AcqRel, Acquire},
 };
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
+use tokio::time::Instant;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Response};
 
@@ -26,6 +28,10 @@ use crate::{Client, Error};
 /// The number of extra logins that are sent while a token renewal gets no response. It is small, because each
 /// one is costly.
 const SPARE_LOGINS: usize = 2;
+
+/// A token is not checked for this long after it was issued, accepted or checked. Logins are costly, and
+/// must not add much to the load of a cluster that is slow already.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 const PATH: &str = "/etcdserverpb.Auth/Authenticate";
 
@@ -44,6 +50,13 @@ impl Client {
             decode(response.into_inner())
         };
         self.core.login.renew(token_generation, sign_in).await
+    }
+
+    /// Makes a single attempt to get a token, without using that token.
+    pub(crate) async fn log_in_once(&self, request: &AuthenticateRequest) -> Result<String, Error> {
+        let call = Call::new(PATH, request, Retry::Always);
+        let response = self.attempt(&call, None, &Route::default()).await?;
+        Ok(decode::<AuthenticateResponse>(response.into_inner())?.token)
     }
 
     /// Makes attempts until one succeeds, or fails for a reason that does not pass.
@@ -104,6 +117,16 @@ pub(crate) struct Login {
     generation: AtomicU64,
     /// Locked during a renewal, so that calls do not renew the token at the same time.
     renewing: tokio::sync::Mutex<()>,
+    /// The earliest time for the next check of the token; see [`crate::void_token`].
+    next_check: Mutex<Instant>,
+}
+
+/// Identifies the login that has issued a simple token.
+#[derive(Clone, Copy)]
+pub(crate) struct Issue {
+    pub generation: u64,
+    /// The log index at the end of the token.
+    pub index: u64,
 }
 
 impl Login {
@@ -117,6 +140,7 @@ impl Login {
             token: RwLock::new(token),
             generation: AtomicU64::new(0),
             renewing: tokio::sync::Mutex::new(()),
+            next_check: Mutex::new(Instant::now()),
         })
     }
 
@@ -171,9 +195,65 @@ impl Login {
             }
             Err(error) => return Err(error),
         };
+        self.replace(token);
+        Ok(())
+    }
+
+    fn replace(&self, token: Option<MetadataValue<Ascii>>) {
         *self.token.write() = token;
         self.generation.fetch_add(1, AcqRel);
-        Ok(())
+        self.postpone_check();
+    }
+
+    /// The log index in the current token. A JSON Web Token has none.
+    pub(crate) fn token_index(&self) -> Option<u64> {
+        let token = self.token.read();
+        let (_, index) = token.as_ref()?.to_str().ok()?.split_once('.')?;
+        index.parse().ok()
+    }
+
+    /// Identifies the current token, if it is a simple token that the client can renew.
+    pub(crate) fn issue(&self) -> Option<Issue> {
+        if !self.has_password() {
+            return None;
+        }
+        Some(Issue { generation: self.generation(), index: self.token_index()? })
+    }
+
+    pub(crate) fn postpone_check(&self) {
+        *self.next_check.lock() = Instant::now() + CHECK_INTERVAL;
+    }
+
+    /// Returns the request for a login that checks the token, if such a check is due.
+    pub(crate) fn begin_check(&self) -> Option<AuthenticateRequest> {
+        let Some(User::Password { name, password }) = &self.user else {
+            return None;
+        };
+        let mut next_check = self.next_check.lock();
+        let now = Instant::now();
+        if now < *next_check {
+            return None;
+        }
+        *next_check = now + CHECK_INTERVAL;
+        Some(AuthenticateRequest { name: name.clone(), password: password.clone() })
+    }
+
+    /// Replaces the `checked` token by the result of a check. A renewal takes precedence: its token may be
+    /// the older one, and must not follow a newer one, because a falling index stands for a restore.
+    pub(crate) fn end_check(&self, checked: Issue, result: Result<String, Error>) {
+        let token = match result {
+            Ok(token) => token,
+            // The password is no longer valid. Requests with this token are refused at once, and the renewal
+            // that follows reports the reason to their callers.
+            Err(error) if error.kind() == Some(ErrorKind::AuthFailed) => "refused.0".to_owned(),
+            Err(_) => return,
+        };
+        if let Ok(_one_at_a_time) = self.renewing.try_lock()
+            && self.generation() == checked.generation
+            && let Ok(token) = parse(&token)
+        {
+            self.replace(Some(token));
+        }
     }
 }
 

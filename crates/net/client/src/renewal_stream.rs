@@ -4,14 +4,14 @@ use std::collections::HashMap;
 use std::future::ready;
 use std::time::Duration;
 
-use futures_util::stream::{BoxStream, once};
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
 use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::call::{Reopen, stream_ended};
+use crate::call::{Reopen, Responses, next_message};
 use crate::channel::Route;
 use crate::hedge::SILENCE;
 use crate::{Client, Error};
@@ -28,7 +28,7 @@ const PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub(crate) type LateResponses = BoxStream<'static, (LeaseKeepAliveResponse, Instant)>;
 
 pub(crate) struct RenewalStream {
-    responses: BoxStream<'static, Result<LeaseKeepAliveResponse, Error>>,
+    responses: Responses<LeaseKeepAliveResponse>,
     route: Route,
     /// The number of renewals without a response.
     unanswered: usize,
@@ -42,13 +42,8 @@ impl RenewalStream {
     pub(crate) fn open(client: Client, reopen: Reopen) -> (mpsc::Sender<LeaseKeepAliveRequest>, Self) {
         let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
         let route = Route::default();
-        let recorded = route.clone();
-        let opening = async move {
-            let stream = client.open(reopen, PATH, ReceiverStream::new(outgoing), Some(recorded)).await?;
-            Ok::<_, Error>(stream.map_err(Error::from))
-        };
         let stream = RenewalStream {
-            responses: once(opening).try_flatten().boxed(),
+            responses: client.open(reopen, PATH, ReceiverStream::new(outgoing), Some(route.clone())),
             route,
             unanswered: 0,
             shortest_ttl: Duration::ZERO,
@@ -68,7 +63,7 @@ impl RenewalStream {
     }
 
     pub(crate) async fn next(&mut self) -> Result<LeaseKeepAliveResponse, Error> {
-        let response = self.responses.next().await.ok_or_else(stream_ended)??;
+        let response = next_message(&mut self.responses).await?;
         self.unanswered = self.unanswered.saturating_sub(1);
         self.silent_since = Instant::now();
         Ok(response)

@@ -14,7 +14,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::mem;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -28,7 +28,6 @@ use proto::etcdserverpb::{
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
 use tracing::info;
 use types::ErrorKind;
 
@@ -301,10 +300,8 @@ impl Hub {
     async fn stream(&mut self) -> StreamEnd {
         self.schedule_watchers();
         let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
-        let client = self.client.clone();
         let reopen = mem::take(&mut self.reopen);
-        let mut opening = pin!(client.open(reopen, PATH, ReceiverStream::new(outgoing), None));
-        let mut stream: Option<Streaming<WatchResponse>> = None;
+        let mut stream = self.client.clone().open(reopen, PATH, ReceiverStream::new(outgoing), None);
         loop {
             if self.watchers.is_empty() {
                 match next_or_close(&mut self.commands).await {
@@ -319,16 +316,12 @@ impl Hub {
                 }
                 Some(id) = self.dropped.next() => self.remove_dropped(id),
                 Some(id) = self.drained.next() => self.to_create.push_back(id),
-                opened = &mut opening, if stream.is_none() => match opened {
-                    Ok(opened) => stream = Some(opened),
-                    Err(error) => return StreamEnd::Failed(error),
-                },
                 Ok(permit) = requests.reserve(), if !self.unsent.is_empty() => {
                     if let Some(request) = self.unsent.pop_front() {
                         permit.send(request);
                     }
                 }
-                response = next_message(&mut stream) => {
+                response = next_message::<WatchResponse>(&mut stream) => {
                     if let Err(error) = response.and_then(|response| self.receive(response)) {
                         return StreamEnd::Failed(error);
                     }
