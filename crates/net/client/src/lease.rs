@@ -24,6 +24,7 @@ use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::info;
+use types::ErrorKind;
 
 use crate::call::Reopen;
 use crate::renewal_stream::{LateResponses, RenewalStream};
@@ -436,6 +437,12 @@ impl Keeper {
         }
         if error.is_transient() {
             return;
+        }
+        if error.kind() == Some(ErrorKind::AuthFailed) {
+            // A refused login concerns all leases, so each ends with this error unless it is renewed in time.
+            for lease in self.leases.values_mut() {
+                lease.refusal = Some(error.clone());
+            }
         }
         let unconfirmed = self.leases.iter().filter(|(_, lease)| lease.renewal_sent.is_some());
         match unconfirmed.map(|(id, _)| *id).collect::<Vec<_>>()[..] {
