@@ -303,6 +303,9 @@ impl Error {
     /// Whether the call may succeed later or at another member, because no member was reached or the cluster
     /// has no leader at the moment. A wrong TLS setting, such as an untrusted certificate, is not transient.
     ///
+    /// It is false for `Deadline(None)`, because the call may be too slow for its timeout. If a member hangs,
+    /// a retry can succeed nevertheless.
+    ///
     /// Before you repeat a write, see [`Error::may_have_taken_effect`].
     pub fn is_transient(&self) -> bool {
         match self {
