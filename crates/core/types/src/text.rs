@@ -35,6 +35,14 @@ pub fn decode_lossy(bytes: &[u8]) -> String {
     }
 }
 
+/// Whether the start of a text ends with a whole line feed, in the encoding that [`decode`] would detect.
+pub fn ends_with_line_feed(bytes: &[u8]) -> bool {
+    match utf16(bytes) {
+        Some((letters, is_whole)) => is_whole && letters.last() == Some(&Some('\n')),
+        None => bytes.ends_with(b"\n"),
+    }
+}
+
 /// Decodes UTF-16. Returns the characters, with `None` for invalid ones, and whether the number of bytes is
 /// even. Returns `None` if the text is not UTF-16.
 fn utf16(bytes: &[u8]) -> Option<(Vec<Option<char>>, bool)> {

@@ -38,6 +38,9 @@ fn main() -> ExitCode {
             if let Some(advice) = &failure.advice {
                 parse::print_variable_notes(advice);
             }
+            if let Some(hint) = run::password::login_hint(&failure) {
+                eprintln!("  {hint}");
+            }
             let line_end = cli::surplus::line_end_advice(&Vec::from_iter(env::args_os()));
             if let Some(advice) = line_end.filter(|_| !failure.text.is_empty()) {
                 eprintln!("  {advice}");

@@ -30,6 +30,7 @@ mod mirror;
 mod moments;
 mod moved;
 mod ok_to_stop;
+pub mod password;
 mod permissions;
 mod plans;
 mod probes;

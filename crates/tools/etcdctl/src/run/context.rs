@@ -13,7 +13,7 @@ use crate::failure::{ExitReason, Failure};
 use crate::output::{Format, Output, Style};
 use crate::parse::{GivenFlags, HELP, variable_of};
 use crate::run::connection::{self, Wait};
-use crate::run::{prompt, shell, srv};
+use crate::run::{password, prompt, shell, srv};
 
 /// Twice the largest value that etcd recommends to allow with `--max-request-bytes`.
 const PAGE_BYTES_MAX: usize = 20 << 20;
@@ -45,27 +45,10 @@ pub struct Credentials<'a> {
     pub server_name: Option<String>,
 }
 
-/// Reads the password from `--password-file`. The file is parsed like the server's `ETCD_ROOT_PASSWORD_FILE`,
-/// so that client and server can share one file.
-fn read_password(global: &Global) -> Result<String, Failure> {
-    if !global.password.is_empty() || global.user.contains(':') {
-        return Err(Failure::arguments("--password-file is given with another password; remove one of them"));
-    }
-    // Omit the path from the error: the user may have passed the password itself to this flag by mistake.
-    let failure = |reason: String| Failure::arguments(format!("cannot use --password-file: {reason}"));
-    let text = std::fs::read(&global.password_file)
-        .and_then(|bytes| types::text::decode(&bytes))
-        .map_err(|error| failure(error.to_string()))?;
-    match text.trim_end_matches(['\r', '\n']) {
-        "" => Err(failure("it contains no password".to_owned())),
-        password => Ok(password.to_owned()),
-    }
-}
-
 impl Context {
     pub fn new(mut global: Global, given: GivenFlags) -> Result<Self, Failure> {
         if !global.password_file.is_empty() {
-            global.password = read_password(&global)?;
+            global.password = password::from_file(&global)?;
         }
         let style = Style {
             format: Format::parse(&global.write_out).ok_or_else(|| {
@@ -364,6 +347,8 @@ impl Credentials<'_> {
             Some((name, password)) => (name, password.to_owned()),
             None => (self.user, self.prompt_once()?),
         };
+        password::note_login(&password);
+
         // A user without a password cannot log in, so connect without a login.
         Ok((!password.is_empty()).then(|| User::Password { name: name.to_owned(), password }))
     }

@@ -7,27 +7,23 @@ use std::os::fd::AsFd;
 use rustix::process::{Signal, getpid, kill_process};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
 
-/// The maximum length of a password read from a pipe, equal to the longest line that a terminal accepts. The
-/// rest of a longer line stays unread.
-const LINE_MAX: usize = 4096;
+use super::password::{self, LINE_MAX};
 
 /// Prompts for a password. At a terminal the input is not shown. From a pipe exactly one line is read.
 pub fn password(prompt: &str) -> io::Result<String> {
     let line = if io::stdin().is_terminal() { read_from_terminal(prompt) } else { read_from_pipe(prompt) };
-    let line = String::from_utf8(line?).map_err(|_| ErrorKind::InvalidData)?;
-    Ok(line.trim().to_owned())
+    Ok(password::decode(&line?)?.trim().to_owned())
+}
+
+/// Reads a line with a password from standard input, without a prompt.
+pub fn password_line() -> io::Result<String> {
+    password::decode(&read_from_pipe("")?)
 }
 
 fn read_from_pipe(prompt: &str) -> io::Result<Vec<u8>> {
     print!("{prompt}");
-    let mut line = Vec::new();
-    // Read unbuffered: Rust's `Stdin` would also consume the input after this line, which other readers may
-    // need.
-    let mut input = File::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let mut byte = [0];
-    while line.len() < LINE_MAX && input.read(&mut byte)? == 1 && byte != *b"\n" {
-        line.extend(byte);
-    }
+    // Rust's `Stdin` has a buffer, and would also consume the input after this line.
+    let line = password::read_line(File::from(io::stdin().as_fd().try_clone_to_owned()?))?;
     if !prompt.is_empty() {
         println!();
     }

@@ -1,7 +1,6 @@
 //! The commands `auth`, `user` and `role`.
 
 use std::ffi::OsString;
-use std::io::BufRead;
 
 use proto::authpb::{Permission as Granted, UserAddOptions, permission};
 use proto::etcdserverpb::*;
@@ -166,8 +165,7 @@ async fn user_get(context: &Context, name: String, detail: bool) -> Result<(), F
 /// input.
 fn password(name: &str, interactive: bool) -> Result<String, Failure> {
     if !interactive {
-        let mut line = String::new();
-        std::io::stdin().lock().read_line(&mut line)?;
+        let line = prompt::password_line()?;
         if line.split_whitespace().count() > 1 {
             notes::print(
                 "Warning: only the first word of the input is used as the password. For a password with \
@@ -235,6 +233,8 @@ fn warn_about_password(password: &str) {
         notes::print(
             "Warning: the password looks like an unexpanded variable, and is taken literally.".to_owned(),
         );
+    } else {
+        super::password::warn_about_invisible_part(password);
     }
 }
 
