@@ -18,6 +18,9 @@ use crate::{Alternative, Error, KeyState, Moment, Note, Reason, Selection, Sourc
 /// an archive.
 const DELETIONS_MAX: usize = 3;
 
+/// Stands for the name of an arbitrary object or namespace.
+const ANY_NAME: &str = "a";
+
 #[derive(Default)]
 pub(crate) struct Review {
     prefix: String,
@@ -30,8 +33,8 @@ pub(crate) struct Review {
     /// The namespaces and CustomResourceDefinitions that the plan recreates, each with a selection of its
     /// objects.
     containers: Vec<(String, Selection)>,
-    /// The PersistentVolumeClaims that the plan recreates: name, UID and the name of the volume.
-    claims: Vec<(String, String, String)>,
+    /// The PersistentVolumeClaims that the plan recreates.
+    claims: Vec<Claim>,
     /// The first object that the plan recreates without any of its owners.
     pub stray: Option<String>,
     /// The notes about individual steps.
@@ -40,9 +43,31 @@ pub(crate) struct Review {
     addresses: BTreeMap<String, String>,
     /// The names of the CustomResourceDefinitions that the recreated custom objects need.
     definitions: BTreeSet<String>,
-    /// The objects that were being deleted at the target revision, by key. Namespaces and
-    /// CustomResourceDefinitions sort first.
-    being_deleted: BTreeMap<(bool, Bytes), String>,
+    /// The objects that were being deleted at the target revision, by rank and key.
+    being_deleted: BTreeMap<(Rank, Bytes), String>,
+}
+
+/// A PersistentVolumeClaim that is bound to a volume.
+struct Claim {
+    name: String,
+    uid: String,
+    volume: String,
+}
+
+/// The order in which objects that were being deleted get a note.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// A namespace or a CustomResourceDefinition, whose deletion may explain that of other objects.
+    Container,
+    Object,
+}
+
+/// What the cluster has under a key.
+enum Lookup {
+    /// The plan writes the key, or the user may not read it.
+    Unknown,
+    Missing,
+    Found(KeyValue),
 }
 
 impl Review {
@@ -53,8 +78,8 @@ impl Review {
     pub(crate) fn add(&mut self, step: &Step, versions: &Versions) {
         let (kind, name) = (versions.kind.as_str(), step.object().unwrap_or_default());
         if step.reason == Some(Reason::BeingDeleted) {
-            let is_container = [NAMESPACE, DEFINITION].contains(&kind);
-            self.being_deleted.insert((!is_container, step.key.clone()), name.clone());
+            let rank = if [NAMESPACE, DEFINITION].contains(&kind) { Rank::Container } else { Rank::Object };
+            self.being_deleted.insert((rank, step.key.clone()), name.clone());
         }
         self.skips_unknown_objects |= step.reason == Some(Reason::UnknownObject);
         if step.reason.is_some() {
@@ -73,24 +98,28 @@ impl Review {
                         that data back.";
             self.notes.push(Note::new("storage_removed", text, &[&name]));
         }
-        let path = Path::parse(&self.prefix, &step.key);
+
+        // A Service can regain an address even if it was only changed.
+        if kind == "Service" {
+            let wanted = addresses(&fields_of(&step.wanted));
+            let found = addresses(&fields_of(&step.found));
+            self.addresses.extend(wanted.difference(&found).map(|it| (it.clone(), name.clone())));
+            return;
+        }
+        if !comes_back {
+            return;
+        }
         match kind {
-            "Service" => {
-                let (wanted, found) =
-                    (addresses(&fields_of(&step.wanted)), addresses(&fields_of(&step.found)));
-                self.addresses.extend(wanted.difference(&found).map(|it| (it.clone(), name.clone())));
-            }
-            _ if !comes_back => {}
             CLAIM => {
                 let claim = fields_of(&step.wanted);
                 if let Some(volume) = claim["spec"]["volumeName"].as_str() {
                     let uid = claim["metadata"]["uid"].as_str().unwrap_or_default();
-                    self.claims.push((name, uid.to_owned(), volume.to_owned()));
+                    self.claims.push(Claim { name, uid: uid.to_owned(), volume: volume.to_owned() });
                 }
             }
             NAMESPACE | DEFINITION => self.containers.extend(self.objects_of(&step.key).map(|it| (name, it))),
             _ => {
-                let custom = path
+                let custom = Path::parse(&self.prefix, &step.key)
                     .and_then(|it| it.group.and(it.resource.split_once('/')))
                     .filter(|(group, _)| *group != "apiregistration.k8s.io");
                 self.definitions.extend(custom.map(|(group, plural)| format!("{plural}.{group}")));
@@ -129,11 +158,7 @@ impl Review {
             notes.push(Note::new("being_deleted", text, &[name]).or(before));
         }
         for (name, objects) in &self.containers {
-            let example = match objects.namespace() {
-                Some(namespace) => format!("{}secrets/{}/a", self.prefix, namespace.name).into_bytes(),
-                None => [&objects.key[..], b"a/a"].concat(),
-            };
-            if !selection.contains(&example) {
+            if !self.covers(selection, objects) {
                 let rest = Alternative::new("its_objects", "For them, afterwards", objects, target.revision);
                 notes.push(
                     Note::new("objects_not_selected", "The objects of {} are not selected.", &[name])
@@ -144,30 +169,50 @@ impl Review {
         notes
     }
 
+    /// Whether `selection` includes the `objects` of a namespace or a CustomResourceDefinition. A pattern
+    /// can't be compared with another selection, so this tests the key of a typical object.
+    fn covers(&self, selection: &Selection, objects: &Selection) -> bool {
+        let typical_key = match objects.namespace() {
+            Some(namespace) => format!("{}secrets/{}/{ANY_NAME}", self.prefix, namespace.name).into_bytes(),
+            None => [&objects.key[..], format!("{ANY_NAME}/{ANY_NAME}").as_bytes()].concat(),
+        };
+        selection.contains(&typical_key)
+    }
+
+    async fn look_up(&self, client: &Client, path: &str) -> Lookup {
+        let key = Bytes::from(format!("{}{path}", self.prefix));
+        if self.written.contains(&key) {
+            return Lookup::Unknown;
+        }
+        match cluster::current(client, key).await {
+            Ok(Some(kv)) => Lookup::Found(kv),
+            Ok(None) => Lookup::Missing,
+            Err(_) => Lookup::Unknown,
+        }
+    }
+
     /// Returns notes about the consequences of the plan's writes.
     pub(crate) async fn about_writes(&self, client: &Client) -> Vec<Note> {
         let mut notes = self.notes.clone();
         let text = "The plan does not create the owners of some objects, such as {}. If an owner is gone or \
                     has a new UID, the garbage collector deletes them at once; undo that owner with them.";
         notes.extend(self.stray.iter().map(|name| Note::new("owner_not_created", text, &[name])));
-        // Reads a key, but returns `None` if the plan writes that key or the user may not read it.
-        let read = async |path: String| {
-            let key = Bytes::from(format!("{}{path}", self.prefix));
-            if self.written.contains(&key) { None } else { cluster::current(client, key).await.ok() }
-        };
-        for (claim, uid, volume) in &self.claims {
+        for Claim { name, uid, volume } in &self.claims {
             let is_of_other =
                 |volume: Value| volume["spec"]["claimRef"]["uid"].as_str().is_some_and(|it| it != uid);
-            if let Some(found) = read(format!("persistentvolumes/{volume}")).await
-                && found.is_none_or(|kv| kube_object::fields(&kv.value).is_some_and(is_of_other))
-            {
+            let is_lost = match self.look_up(client, &format!("persistentvolumes/{volume}")).await {
+                Lookup::Unknown => false,
+                Lookup::Missing => true,
+                Lookup::Found(kv) => kube_object::fields(&kv.value).is_some_and(is_of_other),
+            };
+            if is_lost {
                 let text = "{} will be Lost: its volume {} is gone, or has another claim. Restore the \
                             volume, or create a new claim.";
-                notes.push(Note::new("volume_missing", text, &[claim, volume]));
+                notes.push(Note::new("volume_missing", text, &[name, volume]));
             }
         }
         for name in &self.definitions {
-            if let Some(None) = read(format!("{DEFINITIONS}/{name}")).await {
+            if let Lookup::Missing = self.look_up(client, &format!("{DEFINITIONS}/{name}")).await {
                 let text = "The CustomResourceDefinition {} does not exist. Its objects are not served until \
                             it is back.";
                 notes.push(Note::new("definition_missing", text, &[name]));
