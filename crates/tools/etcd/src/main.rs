@@ -9,13 +9,11 @@
 #![allow(unreachable_pub)]
 
 mod allocator;
-mod bitnami;
 mod check;
 mod config;
-mod default_data_dir;
+mod container;
 mod exact_paths;
 mod flags;
-mod healthcheck;
 mod host_names;
 mod initial_users;
 mod password;
@@ -45,6 +43,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{error, info, warn};
 
 use config::Invalid;
+use container::{bitnami, default_data_dir, healthcheck};
 use flags::{FlagError, Invocation, Note, OutputFormat, Settings, USAGE};
 use systemd::Systemd;
 
@@ -213,7 +212,7 @@ fn read_passwords(config: &mut Config) -> Result<(), String> {
     config.root_password =
         root_password::from_environment(config, has_data).map_err(|error| error.to_string())?;
     config.is_root_password_invalid = config.root_password.is_none() && root_password::is_configured();
-    config.leaves_root_to_script = root_password::is_for_script();
+    config.leaves_root_to_script = bitnami::is_run_by_script();
     initial_users::read_passwords(config, has_data)
 }
 

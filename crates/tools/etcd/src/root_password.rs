@@ -36,10 +36,3 @@ pub fn from_environment(config: &Config, has_data: bool) -> Result<Option<Passwo
 pub fn is_configured() -> bool {
     [PASSWORD, PASSWORD_FILE].iter().any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()))
 }
-
-/// Whether Bitnami's start script runs this server. The script reads `ETCD_ROOT_PASSWORD` too, creates the
-/// user `root` through the API, and fails if authentication is enabled already. Only the script sets
-/// `BITNAMI_ROOT_DIR`; the image does not.
-pub fn is_for_script() -> bool {
-    env::var_os("BITNAMI_ROOT_DIR").is_some()
-}

@@ -4,13 +4,13 @@
 //! data when its name changes, or when it replaces a container image that has another default.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use settings::Config;
 use tracing::warn;
 
-use crate::bitnami;
+use super::bitnami;
+use super::volume::{is_on_volume, would_be_on_volume};
 use crate::flags::Settings;
 
 /// A data directory of Keelson or of etcd contains at least one of these.
@@ -20,17 +20,17 @@ const SIGNS_OF_DATA: [&str; 3] = ["member/wal", "member/kv", "member/snap/db"];
 /// can be refused.
 pub fn check(settings: &Settings, config: &Config, has_data: bool) -> Result<(), String> {
     if has_data || !settings.flags.data_dir.is_empty() {
-        warn_about_ignored_config_file(settings);
-        warn_about_unused_bitnami_volume(&config.data_dir);
+        bitnami::warn_about_ignored_config_file(settings.file.is_some());
+        bitnami::warn_about_unused_volume(&config.data_dir);
         if !has_data {
             warn_about_data_of_other_images(&config.data_dir);
         }
         return Ok(());
     }
 
-    if would_be_on_volume(&config.data_dir) && !contains_data(&bitnami_data_dir()) {
+    if would_be_on_volume(&config.data_dir) && !contains_data(&bitnami::data_dir()) {
         // This member keeps its data, so leftovers of Bitnami's image are no reason to refuse it.
-        warn_about_ignored_config_file(settings);
+        bitnami::warn_about_ignored_config_file(settings.file.is_some());
         warn_about_data_of_other_images(&config.data_dir);
     } else {
         // The configuration file comes first, because it may set the data directory.
@@ -73,55 +73,12 @@ fn check_no_volume_in_root(default_dir: &Path) -> Result<(), String> {
     ))
 }
 
-/// Whether `path` exists, and is outside the root file system.
-fn is_on_volume(path: &Path) -> bool {
-    match (fs::metadata(path), fs::metadata("/")) {
-        (Ok(metadata), Ok(root)) => metadata.is_dir() && metadata.dev() != root.dev(),
-        _ => false,
-    }
-}
-
-/// Whether `dir` is on a volume, or would be created on one.
-fn would_be_on_volume(dir: &Path) -> bool {
-    let dir = std::path::absolute(dir).unwrap_or_default();
-    dir.ancestors().find(|path| path.exists()).is_some_and(is_on_volume)
-}
-
-fn bitnami_data_dir() -> PathBuf {
-    Path::new(bitnami::VOLUME).join("data")
-}
-
-fn warn_about_ignored_config_file(settings: &Settings) {
-    if let Err(error) = bitnami::check_no_ignored_config_file(settings.file.is_some()) {
-        warn!(error, "ignoring the configuration file of Bitnami's image");
-    }
-}
-
-/// Some of Bitnami's images override the data directory, so files for them may name one outside any volume.
-fn warn_about_unused_bitnami_volume(data_dir: &Path) {
-    let bitnami_dir = bitnami_data_dir();
-    if would_be_on_volume(data_dir) || !would_be_on_volume(&bitnami_dir) {
-        return;
-    }
-
-    let bitnami_dir = bitnami_dir.display();
-    warn!(
-        "data-dir" = %data_dir.display(),
-        cure = format!(
-            "set ETCD_DATA_DIR={bitnami_dir}, or change --data-dir or the configuration file if you set the \
-             directory there. If this member already has keys that you need, take a backup first, and \
-             restore it into the new directory"
-        ),
-        "the data directory is outside Bitnami's volume, so its data will be lost with the container"
-    );
-}
-
 /// Older images of etcd resolve a relative `data_dir` from `/`, and some of Bitnami's images override it.
 fn warn_about_data_of_other_images(data_dir: &Path) {
     if contains_data(data_dir) {
         return;
     }
-    let candidates = [Path::new("/").join(data_dir), bitnami_data_dir()];
+    let candidates = [Path::new("/").join(data_dir), bitnami::data_dir()];
     for other in candidates.iter().filter(|path| contains_data(path)) {
         let other = other.display();
         warn!(

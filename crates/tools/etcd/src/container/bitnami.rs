@@ -3,15 +3,16 @@
 //! That image's start script sets the data directory and the client URLs, so Compose files for it leave them
 //! out. With etcd's defaults, such a member would ignore its volume, and other containers could not reach it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{env, process};
 
 use settings::{Config, Url};
 use tracing::warn;
 
+use super::volume::would_be_on_volume;
 use crate::root_password;
 
-pub const VOLUME: &str = "/bitnami/etcd";
+const VOLUME: &str = "/bitnami/etcd";
 const VOLUME_PARENT: &str = "/bitnami";
 
 /// Bitnami's start script passes this file to the server if it exists.
@@ -68,6 +69,36 @@ pub fn check_no_ignored_config_file(has_config_file: bool) -> Result<(), String>
     ))
 }
 
+/// The data directory that Bitnami's start script sets.
+pub fn data_dir() -> PathBuf {
+    Path::new(VOLUME).join("data")
+}
+
+pub fn warn_about_ignored_config_file(has_config_file: bool) {
+    if let Err(error) = check_no_ignored_config_file(has_config_file) {
+        warn!(error, "ignoring the configuration file of Bitnami's image");
+    }
+}
+
+/// Some of Bitnami's images override the data directory, so files for them may name one outside any volume.
+pub fn warn_about_unused_volume(own_dir: &Path) {
+    let bitnami_dir = data_dir();
+    if would_be_on_volume(own_dir) || !would_be_on_volume(&bitnami_dir) {
+        return;
+    }
+
+    let bitnami_dir = bitnami_dir.display();
+    warn!(
+        "data-dir" = %own_dir.display(),
+        cure = format!(
+            "set ETCD_DATA_DIR={bitnami_dir}, or change --data-dir or the configuration file if you set the \
+             directory there. If this member already has keys that you need, take a backup first, and \
+             restore it into the new directory"
+        ),
+        "the data directory is outside Bitnami's volume, so its data will be lost with the container"
+    );
+}
+
 pub fn warn_if_unreachable(config: &Config) {
     if has_variables() && listens_only_on_localhost(config) {
         warn!(
@@ -76,6 +107,13 @@ pub fn warn_if_unreachable(config: &Config) {
              containers cannot connect"
         );
     }
+}
+
+/// Whether Bitnami's start script runs this server. The script reads `ETCD_ROOT_PASSWORD` too, creates the
+/// user `root` through the API, and fails if authentication is enabled already. Only the script sets
+/// `BITNAMI_ROOT_DIR`; the image does not.
+pub fn is_run_by_script() -> bool {
+    env::var_os("BITNAMI_ROOT_DIR").is_some()
 }
 
 fn has_variables() -> bool {
