@@ -78,6 +78,9 @@ refuses "ETCD_CONFIG_FILE=$config_file" check_config -v "$PWD/etcd.yaml:$config_
 prints 'ignoring the configuration file' check_config -v "$PWD/etcd.yaml:$config_file" -e ETCD_DATA_DIR=/data
 prints /from-file check_config -v "$PWD/etcd.yaml:$config_file" -e ETCD_CONFIG_FILE=$config_file
 
+step "a data directory outside all volumes is reported"
+prints 'the data directory is not on a volume' check_config -v /etcd_data
+
 step "volumes for etcd's older images, which run in /, are recognized"
 refuses 'Set ETCD_DATA_DIR=/default.etcd' check_config -v /default.etcd
 prints default.etcd check_config -v /default.etcd -e ETCD_DATA_DIR=/default.etcd

@@ -9,7 +9,6 @@ use std::{env, process};
 use settings::{Config, Url};
 use tracing::warn;
 
-use super::volume::would_be_on_volume;
 use crate::root_password;
 
 const VOLUME: &str = "/bitnami/etcd";
@@ -82,12 +81,7 @@ pub fn warn_about_ignored_config_file(has_config_file: bool) {
 
 /// Some of Bitnami's images override the data directory, so files for them may name one outside any volume.
 pub fn warn_about_unused_volume(own_dir: &Path) {
-    let bitnami_dir = data_dir();
-    if would_be_on_volume(own_dir) || !would_be_on_volume(&bitnami_dir) {
-        return;
-    }
-
-    let bitnami_dir = bitnami_dir.display();
+    let bitnami_dir = data_dir().display().to_string();
     warn!(
         "data-dir" = %own_dir.display(),
         cure = format!(

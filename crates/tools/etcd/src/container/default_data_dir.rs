@@ -3,8 +3,8 @@
 //! The default data directory is `NAME.etcd` in the working directory. So a member no longer finds its
 //! data when its name changes, or when it replaces a container image that has another default.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, process};
 
 use settings::Config;
 use tracing::warn;
@@ -21,7 +21,7 @@ const SIGNS_OF_DATA: [&str; 3] = ["member/wal", "member/kv", "member/snap/db"];
 pub fn check(settings: &Settings, config: &Config, has_data: bool) -> Result<(), String> {
     if has_data || !settings.flags.data_dir.is_empty() {
         bitnami::warn_about_ignored_config_file(settings.file.is_some());
-        bitnami::warn_about_unused_volume(&config.data_dir);
+        warn_if_not_on_volume(&config.data_dir);
         if !has_data {
             warn_about_data_of_other_images(&config.data_dir);
         }
@@ -31,13 +31,14 @@ pub fn check(settings: &Settings, config: &Config, has_data: bool) -> Result<(),
     if would_be_on_volume(&config.data_dir) && !contains_data(&bitnami::data_dir()) {
         // This member keeps its data, so leftovers of Bitnami's image are no reason to refuse it.
         bitnami::warn_about_ignored_config_file(settings.file.is_some());
-        warn_about_data_of_other_images(&config.data_dir);
     } else {
         // The configuration file comes first, because it may set the data directory.
         bitnami::check_no_ignored_config_file(settings.file.is_some())?;
         bitnami::check_no_volume(config, settings.file.is_some())?;
         check_no_volume_in_root(&config.data_dir)?;
     }
+    warn_if_not_on_volume(&config.data_dir);
+    warn_about_data_of_other_images(&config.data_dir);
 
     // This is only a warning, because several members may share a working directory.
     let data_dir = std::path::absolute(&config.data_dir).unwrap_or_default();
@@ -71,6 +72,25 @@ fn check_no_volume_in_root(default_dir: &Path) -> Result<(), String> {
          `data-dir: {volume}` if you use a configuration file. For details, run \
          \"etcdctl docs docs/operating/docker.md#replace-etcds-image\""
     ))
+}
+
+fn warn_if_not_on_volume(data_dir: &Path) {
+    if would_be_on_volume(data_dir) {
+        return;
+    }
+
+    let is_in_container = process::id() == 1;
+    if would_be_on_volume(&bitnami::data_dir()) {
+        bitnami::warn_about_unused_volume(data_dir);
+    } else if is_in_container {
+        warn!(
+            "data-dir" = %std::path::absolute(data_dir).unwrap_or_default().display(),
+            cure = "mount a volume at this directory, or set ETCD_DATA_DIR to a directory on a volume. If \
+                    this member already has keys that you need, take a backup first, and restore it into \
+                    the new directory",
+            "the data directory is not on a volume, so its data will be lost with the container"
+        );
+    }
 }
 
 /// Older images of etcd resolve a relative `data_dir` from `/`, and some of Bitnami's images override it.
