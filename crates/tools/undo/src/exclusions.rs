@@ -109,9 +109,16 @@ impl Exclusions {
         if self.in_cluster.iter().any(|it| test(it, key)) {
             return true;
         }
-        let Patterns { file_prefix, cluster_prefix, .. } = &self.patterns;
-        let Some(rest) = key.strip_prefix(&cluster_prefix[..]) else { return false };
-        self.in_file.iter().any(|it| test(it, &[&file_prefix[..], rest].concat()))
+        self.name_in_file(key).is_some_and(|name| self.in_file.iter().any(|it| test(it, &name)))
+    }
+
+    /// The name that the file has for this key of the cluster, if the file's patterns can apply to it.
+    fn name_in_file(&self, key: &[u8]) -> Option<Vec<u8>> {
+        if self.in_file.is_empty() {
+            return None;
+        }
+        let rest = key.strip_prefix(&self.patterns.cluster_prefix[..])?;
+        Some([&self.patterns.file_prefix[..], rest].concat())
     }
 }
 
@@ -138,9 +145,20 @@ impl<'a> UnmatchedPatterns<'a> {
 
     /// Removes the patterns that match this key of the cluster.
     pub fn remove_matching(&mut self, key: &[u8]) {
-        self.patterns.retain(|pattern| {
-            !self.exclusions.any(key, |matcher, name| matcher.pattern == *pattern && matcher.contains(name))
-        });
+        if self.patterns.is_empty() {
+            return;
+        }
+        let exclusions = self.exclusions;
+        self.remove_matched(&exclusions.in_cluster, key);
+        if let Some(name) = exclusions.name_in_file(key) {
+            self.remove_matched(&exclusions.in_file, &name);
+        }
+    }
+
+    fn remove_matched(&mut self, matchers: &[Matcher], name: &[u8]) {
+        for matcher in matchers.iter().filter(|matcher| matcher.contains(name)) {
+            self.patterns.remove(&matcher.pattern[..]);
+        }
     }
 
     pub fn notes(&self) -> Vec<Note> {
