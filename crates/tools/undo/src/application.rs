@@ -13,6 +13,9 @@ use crate::{
     UnmatchedPatterns, cluster, quote_for_terminal,
 };
 
+/// Of the keys that a file both lists and excludes, at most this many are named.
+const NAMED_KEYS_MAX: usize = 20;
+
 /// What happens to keys that have the file's prefix, but are not in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unlisted {
@@ -42,6 +45,7 @@ pub async fn propose_file(
     let mut builder = Builder::new(client, header)?;
 
     let exclusions = file.exclusions(excluded);
+    let added_exclusions = file.added_exclusions(excluded);
     let mut baseline = Baseline::new(selection.clone(), exclusions.clone(), unlisted, present.revision);
     let is_empty = file.is_empty();
     let wanted = file.into_pairs().map(|(key, value)| KeyValue { key, value, ..KeyValue::default() });
@@ -49,10 +53,15 @@ pub async fn propose_file(
     let mut unmatched = UnmatchedPatterns::of(&exclusions);
     let mut kept = 0_u64;
     let mut ignored = 0_u64;
+    let mut excluded_by_file = Vec::new();
     while let Some(Difference { key, before: in_file, after: in_cluster }) = diff.next_key().await? {
         if exclusions.contains(&key) {
             unmatched.remove_matching(&key);
             ignored += u64::from(in_file.is_some());
+            let is_unwanted = added_exclusions.contains(&key);
+            if in_file.is_some() && !is_unwanted && excluded_by_file.len() < NAMED_KEYS_MAX {
+                excluded_by_file.push(key);
+            }
             continue;
         }
         match (in_file, in_cluster) {
@@ -80,6 +89,10 @@ pub async fn propose_file(
     if ignored > 0 {
         let text = "Keys of the file that are ignored because they match an exclusion: {}.";
         plan.notes.push(Note::new("excluded", text, &[&ignored.to_string()]));
+    }
+    for key in excluded_by_file {
+        let text = "The key {} is not written, because the file's own field exclude matches it.";
+        plan.notes.push(Note::new(Note::EXCLUDED_BY_FILE, text, &[&String::from_utf8_lossy(&key)]));
     }
     plan.notes.extend(unmatched.notes());
 

@@ -164,7 +164,7 @@ impl<'a> UnmatchedPatterns<'a> {
     pub fn notes(&self) -> Vec<Note> {
         let text = "The exclusion {} matches no key. Check its spelling.";
         let names = self.patterns.iter().map(|pattern| String::from_utf8_lossy(pattern));
-        names.map(|name| Note::new("unmatched_exclusion", text, &[&name])).collect()
+        names.map(|name| Note::new(Note::UNMATCHED_EXCLUSION, text, &[&name])).collect()
     }
 }
 

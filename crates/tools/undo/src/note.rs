@@ -27,6 +27,11 @@ pub struct Alternative {
 }
 
 impl Note {
+    /// The kind of the note about an exclusion that matches no key.
+    pub const UNMATCHED_EXCLUSION: &str = "unmatched_exclusion";
+    /// The kind of the note about keys that a file both lists and excludes.
+    pub const EXCLUDED_BY_FILE: &str = "excluded_by_file";
+
     /// Each `{}` in the text stands for the next subject.
     pub(crate) fn new(kind: &'static str, text: &str, subjects: &[&str]) -> Note {
         let subjects: Vec<_> = subjects.iter().map(|it| quote_for_terminal(it)).collect();

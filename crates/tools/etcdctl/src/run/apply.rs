@@ -56,6 +56,7 @@ pub async fn run(context: &Context, apply: &Apply) -> Result<(), Failure> {
     };
     interruptible(plan.schedule(&client, schedule)).await?;
 
+    job.warnings.extend(risks::idle_exclusions(&plan));
     let risks = risks::of(&plan)?;
     if apply.strict {
         job.refusal = risks::refusal(&risks);

@@ -175,6 +175,36 @@ fn exclusion_that_matches_no_key_is_named() {
 }
 
 #[test]
+fn exclusion_that_matches_no_key_is_a_warning_if_keys_are_deleted() {
+    let cluster = Cluster::start(&[]);
+    cluster.put("a/jobs/1", "x");
+    let done = cluster.apply("  a/1: x\n", &["--strict", "--prune", "--exclude=a/job/"]);
+    let warning = "deletes 1 key, and the exclusion a/job/ protects none";
+    assert!(done.status.success() && stderr(&done).contains(warning), "{done:?}");
+}
+
+#[test]
+fn strict_apply_refuses_a_key_that_the_file_itself_excludes() {
+    let cluster = Cluster::start(&[]);
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("keys.yaml");
+    let text = "version: 1\nprefix: a/\nexclude: ['*/status']\nkeys:\n  a/1: x\n  a/web/status: x\n";
+    std::fs::write(&file, format!("{text}end: with-exclusions\n")).unwrap();
+    let apply = |flags: &[&str]| {
+        let words = ["apply", file.to_str().unwrap(), "--yes", "--no-plan-file"];
+        output(&cluster.endpoint, &[&words, flags].concat())
+    };
+
+    let refused = apply(&["--strict"]);
+    assert_eq!((refused.status.code(), cluster.below("a/").len()), (Some(5), 0), "{refused:?}");
+    assert!(stderr(&refused).contains("both lists and excludes a/web/status"), "{refused:?}");
+
+    assert!(stdout(apply(&[])).contains("The key a/web/status is not written"));
+    assert!(apply(&["--strict", "--exclude=a/web/"]).status.success());
+    assert_eq!(cluster.stdout(&["ls"]), "a/1\n");
+}
+
+#[test]
 fn changes_that_do_not_affect_the_plan_are_no_conflict() {
     let cluster = Cluster::start(&[]);
     cluster.put("a/same", "1");

@@ -126,9 +126,18 @@ impl KeyFile {
     /// Combines the file's exclusions with `patterns`. After a renaming, the file's exclusions move to the
     /// new prefix, and `patterns` may use either prefix.
     pub(crate) fn exclusions(&self, patterns: &[Vec<u8>]) -> Exclusions {
+        self.compile(&self.excluded, patterns)
+    }
+
+    /// Like [`KeyFile::exclusions`], without those of the file.
+    pub(crate) fn added_exclusions(&self, patterns: &[Vec<u8>]) -> Exclusions {
+        self.compile(&[], patterns)
+    }
+
+    fn compile(&self, own: &[Vec<u8>], patterns: &[Vec<u8>]) -> Exclusions {
         Exclusions::compile(Patterns {
             in_cluster: patterns.to_vec(),
-            in_file: [&self.excluded[..], patterns].concat(),
+            in_file: [own, patterns].concat(),
             file_prefix: self.written_prefix.clone(),
             cluster_prefix: self.prefix.clone(),
         })

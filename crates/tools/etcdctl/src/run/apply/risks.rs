@@ -1,6 +1,6 @@
 //! Finds the properties of a plan that `--strict` refuses. Without that flag, they are warnings.
 
-use undo::{Step, UndoPlan, json};
+use undo::{Note, Step, UndoPlan, json};
 
 use crate::failure::{ExitReason, Failure};
 use crate::output::{count, quoted};
@@ -27,6 +27,12 @@ pub fn of(plan: &UndoPlan) -> Result<Vec<Risk>, Failure> {
         risks
             .push(Risk { text: format!("the plan skips {}", count(plan.summary.left_out(), "key")), advice });
     }
+    for key in subjects(plan, Note::EXCLUDED_BY_FILE) {
+        risks.push(Risk {
+            text: format!("the file both lists and excludes {key}, so that key is skipped"),
+            advice: "Remove the key from the file, or narrow the pattern in the file's field exclude.",
+        });
+    }
     if !plan.is_atomic {
         risks.push(Risk {
             text: "the plan is not atomic, so clients can see it partly applied".to_owned(),
@@ -42,6 +48,27 @@ pub fn of(plan: &UndoPlan) -> Result<Vec<Risk>, Failure> {
         });
     }
     Ok(risks)
+}
+
+/// Warns of exclusions that may have been meant to protect the keys that the plan deletes. `--strict` accepts
+/// them, because a correct pattern matches nothing while its directory is empty.
+pub fn idle_exclusions(plan: &UndoPlan) -> Vec<String> {
+    if plan.summary.delete == 0 {
+        return Vec::new();
+    }
+    let deleted = count(plan.summary.delete, "key");
+    let warning = |pattern| {
+        format!(
+            "the plan deletes {deleted}, and the exclusion {pattern} protects none. If that pattern is \
+             misspelled, the deleted keys may be those that it was meant for"
+        )
+    };
+    subjects(plan, Note::UNMATCHED_EXCLUSION).map(warning).collect()
+}
+
+/// The names in the plan's notes of this `kind`.
+fn subjects<'a>(plan: &'a UndoPlan, kind: &'a str) -> impl Iterator<Item = &'a String> {
+    plan.notes.iter().filter(move |note| note.kind == kind).flat_map(|note| &note.subjects)
 }
 
 /// The error with which `--strict` refuses a plan, if there are any `risks`.
