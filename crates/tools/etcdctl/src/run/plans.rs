@@ -125,12 +125,19 @@ impl Job<'_> {
             None => "Run the same command again.".to_owned(),
         };
         if let Err(failure) = done {
-            let state = if progress.written > 0 || progress.is_in_doubt {
-                format!("The {} is not complete. To continue it:", plan.command())
+            let has_written = progress.written > 0 || progress.is_in_doubt;
+            let state = if has_written {
+                format!("The {} is not complete.", plan.command())
             } else {
-                "Nothing was written. To try again:".to_owned()
+                "Nothing was written.".to_owned()
             };
-            let advice = Vec::from_iter(failure.advice.iter().cloned().chain([state, continued]));
+            let next_step = match &file {
+                None => "When you have removed the cause, run the command again.".to_owned(),
+                Some(_) if has_written => format!("To continue it:\n  {continued}"),
+                Some(_) => format!("To try again:\n  {continued}"),
+            };
+            let advice =
+                Vec::from_iter(failure.advice.iter().cloned().chain([format!("{state} {next_step}")]));
             return Err(self.unfinished(failure).advice(advice.join("\n  ")));
         }
         if plan.stops_at_conflict() && !reasons.is_empty() {

@@ -65,7 +65,12 @@ async fn save(context: &Context, path: &Path) -> Result<(), Failure> {
             "snapshot must be requested to one selected node, not multiple [{}]",
             endpoints.join(" ")
         );
-        return Err(Failure::new(ExitReason::Interrupted, text).advice("Choose one with --endpoints."));
+        let advice = if std::env::var_os("ETCDCTL_ENDPOINTS").is_some_and(|list| !list.is_empty()) {
+            "Choose one for this command: ETCDCTL_ENDPOINTS=ENDPOINT etcdctl snapshot save FILE"
+        } else {
+            "Choose one with --endpoints."
+        };
+        return Err(Failure::new(ExitReason::Interrupted, text).advice(advice));
     }
     let limit = context.long_job_timeout().unwrap_or(Duration::MAX);
     let version = tokio::time::timeout(limit, receive(&client, &target))

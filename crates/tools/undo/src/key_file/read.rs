@@ -212,7 +212,7 @@ impl<'a> Reader<'a> {
                         advice: "If the file is complete, add `version: 1` as its last line.",
                     });
                 }
-                (Node::End, _) => return Err(cut_short()),
+                (Node::End, _) => return Err(cut_short(excluded.is_some())),
                 (_, line) => return Err(Problem::at(line, "the name of a field is expected", LAYOUT)),
             };
             let is_repeated = match &name[..] {
@@ -220,7 +220,7 @@ impl<'a> Reader<'a> {
                 b"prefix" => prefix.replace(self.value(b"prefix", line)?).is_some(),
                 b"keys" => entries.replace(self.entries()?).is_some(),
                 b"exclude" => excluded.replace(self.patterns()?).is_some(),
-                b"end" => match self.end(line) {
+                b"end" => match self.end(line, excluded.is_some()) {
                     Err(problem) if version.is_some() => return Err(self.or_continued(line, problem)),
                     result => end.replace(result?).is_some(),
                 },
@@ -321,13 +321,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the value of the field `end`.
-    fn end(&mut self, line: usize) -> Result<EndMarker, Problem> {
+    fn end(&mut self, line: usize, has_exclusions: bool) -> Result<EndMarker, Problem> {
         match self.node()? {
             (Node::Scalar(value), _) if value.eq_ignore_ascii_case(b"true") => Ok(EndMarker::Plain),
             (Node::Scalar(value), _) if value == END_WITH_EXCLUSIONS.as_bytes() => {
                 Ok(EndMarker::WithExclusions)
             }
-            _ => Err(Problem { line: Some(line), ..cut_short() }),
+            _ => Err(Problem { line: Some(line), ..cut_short(has_exclusions) }),
         }
     }
 
@@ -407,7 +407,7 @@ impl<'a> Reader<'a> {
     }
 
     fn event(&mut self) -> Result<(Event<'a>, Span), Problem> {
-        self.parser.next().ok_or_else(cut_short)?.map_err(|error| {
+        self.parser.next().ok_or_else(|| cut_short(false))?.map_err(|error| {
             let advice = "Check that the file is complete, and indented evenly with spaces. Put single \
                           quotes around text that begins with punctuation, or contains ': '.";
             Problem::at(error.marker().line(), format!("invalid YAML: {}", error.info()), advice)
@@ -454,10 +454,11 @@ fn continued(line: usize) -> Problem {
     )
 }
 
-fn cut_short() -> Problem {
+fn cut_short(has_exclusions: bool) -> Problem {
+    let marker = if has_exclusions { END_WITH_EXCLUSIONS } else { "true" };
     Problem {
         line: None,
-        text: "it does not close with end: true, so it may be cut short".into(),
+        text: format!("it does not close with end: {marker}, so it may be cut short"),
         advice: "If the file is complete, add that as its last line, without indentation.",
     }
 }

@@ -156,6 +156,7 @@ fn mistakes_in_a_key_file_are_refused_with_their_line() {
         (with_keys("exclude: ['ab,ac']").replace("true", "with-exclusions"), None, "miss its keys"),
         (with_keys("exclude: [b]").replace("true", "with-exclusions"), None, "outside the prefix"),
         (with_keys("exclude: [ab]"), None, "must close with end: with-exclusions"),
+        (with_keys("exclude: [ab]").replace("end: true\n", ""), None, "not close with end: with-exclusions"),
         (whole.replace("true", "with-exclusions"), None, "no field exclude"),
         ("# Nothing.\n".to_owned(), None, "empty"),
     ] {
