@@ -1,7 +1,7 @@
 // The frame of the page: requests the state every few seconds, shows problems, and switches between views and users.
 
 import { currentView, textParameter } from "./address.js";
-import { byId, element } from "./elements.js";
+import { byId, element, withCommands } from "./elements.js";
 import { OFFSET, ZONE, clock, encode, toBase64 } from "./format.js";
 import { HistoryView } from "./history.js";
 import { KeyBrowser } from "./keys.js";
@@ -68,7 +68,8 @@ function showProblems() {
     list.replaceChildren(...found.map(({ level, problem, cause, cure }, at) => {
       // Several members often have the same problem. Its cause and cure follow the last one.
       const isSame = (other) => other?.level === level && other.cause === cause && other.cure === cure;
-      const lines = isSame(found[at + 1]) ? [] : [element("p", {}, cause), element("p", { className: "cure" }, cure)];
+      const lines = isSame(found[at + 1]) ? []
+        : [element("p", {}, ...withCommands(cause)), element("p", { className: "cure" }, ...withCommands(cure))];
       const className = `problem ${level}${isSame(found[at - 1]) ? " same" : ""}`;
       return element("div", { className }, element("strong", {}, problem), ...lines);
     }));

@@ -1,6 +1,6 @@
 // Shows how keys differ between two moments. Keys and values become text, never HTML.
 
-import { button, code, element, muted } from "./elements.js";
+import { button, code, element, muted, withCommands } from "./elements.js";
 import { encode, nameText, toBase64, toBytes } from "./format.js";
 import { indented, isJson } from "./json-text.js";
 import { changedLines } from "./sequences.js";
@@ -42,7 +42,7 @@ export function valueDifference(before, after) {
 export function failureNote(failure) {
   // The advice of etcdctl may name flags, which the page does not have.
   const advice = failure.advice?.includes("--") ? texts.onCommandLine(failure.advice) : failure.advice;
-  const note = element("p", { className: "warning" }, failure.message, advice ? element("small", {}, advice) : "");
+  const note = element("p", { className: "warning" }, failure.message, advice ? element("small", {}, ...withCommands(advice)) : "");
   note.setAttribute("role", "alert");
   return note;
 }

@@ -9,6 +9,8 @@ export function element(tag, properties = {}, ...children) {
 }
 
 export const code = (text) => element("code", {}, text);
+/** Splits a message into text and the commands that it has in backticks. */
+export const withCommands = (text = "") => text.split(/`([^`]+)`/).map((part, at) => (at % 2 ? code(part) : part));
 export const muted = (text) => element("span", { className: "muted" }, text);
 
 export function button(text, onClick, className = "") {

@@ -178,18 +178,23 @@ fn to_text(sources: &Sources, lineages: &[RelatedCopies], created: Option<(Strin
                 .to_owned()
         }
         Completeness::MembersMissing { found, voters } => format!(
-            "Writes after revision {revision} may be missing: {found} of {voters} voting members were read \
-             and are shown to have this log, and the others may have acknowledged more.\n"
+            "Writes after revision {revision} may be missing: this log was available from only {found} of \
+             {voters} voting members. The others may have had later writes.\n"
         ),
         Completeness::Backup => {
             format!("Writes after revision {revision} may be missing: no log that was read continues it.\n")
         }
     };
     let uncertain = best.copy.last.1.saturating_sub(best.copy.committed);
-    if uncertain > 0 {
-        text += &format!(
-            "It includes {uncertain} log entries at the end that may have been acknowledged or not.\n"
-        );
+    match uncertain {
+        0 => {}
+        1 => text += "It includes its last log entry, although that may never have been acknowledged.\n",
+        _ => {
+            text += &format!(
+                "It includes its last {uncertain} log entries, although they may never have been \
+                 acknowledged.\n"
+            );
+        }
     }
     match created {
         Some((data_dir, revision)) => {

@@ -55,10 +55,13 @@ pub(super) fn refusal(quotas: &PrefixQuotas, put: &PutRequest) -> Option<String>
         return None;
     }
     let (prefix, count) = quotas.refusal(&put.key)?;
+    let used = size(count.bytes);
+    let quota = size(count.quota_bytes);
+    // Rounding can make the two sizes equal.
+    let relation = if used == quota { "which fills" } else { "over" };
     Some(format!(
-        "{EXCEEDED}: {} has {}, over its quota of {}; delete keys below it, or raise --prefix-quota",
-        quoted(prefix),
-        size(count.bytes),
-        size(count.quota_bytes)
+        "{EXCEEDED}: {} has {used}, {relation} its quota of {quota}; delete keys below it, or raise \
+         --prefix-quota",
+        quoted(prefix)
     ))
 }

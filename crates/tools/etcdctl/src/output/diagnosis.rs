@@ -93,9 +93,15 @@ fn indented(text: &str, style: Style) -> Line {
     Line::plain(&" ".repeat(INDENT)).with(text, style)
 }
 
+/// A command in backticks stays on one line even if it is too long, so that it can be copied.
 fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
-    for word in escape(text).split(' ') {
+    let mut is_in_command = false;
+    let is_break = |character: char| {
+        is_in_command ^= character == '`';
+        character == ' ' && !is_in_command
+    };
+    for word in escape(text).split(is_break) {
         let line = lines.last_mut().expect("there is one");
         if line.is_empty() {
             line.push_str(word);
@@ -117,6 +123,7 @@ mod tests {
     fn text_is_wrapped_between_words() {
         assert_eq!(wrap("one two three", 7), ["one two", "three"]);
         assert_eq!(wrap("a-very-long-word b", 5), ["a-very-long-word", "b"]);
+        assert_eq!(wrap("Run `etcdctl du`, or not", 12), ["Run", "`etcdctl du`,", "or not"]);
         assert_eq!(wrap("", 5), [""]);
     }
 }
