@@ -163,8 +163,9 @@ impl TopReport {
             Sort::Latency => requests.p99_secs.unwrap_or_default(),
             _ => requests.per_sec,
         });
+        // Size also decides between equal rates, so that an idle cluster shows its largest prefixes.
+        self.prefixes.sort_by_key(|prefix| std::cmp::Reverse(prefix.bytes));
         if sort == Sort::Size {
-            self.prefixes.sort_by_key(|prefix| std::cmp::Reverse(prefix.bytes));
             sort_descending(&mut self.callers, |caller| caller.bytes_per_sec);
         } else {
             sort_descending(&mut self.prefixes, |prefix| prefix.writes_per_sec + prefix.reads_per_sec);
@@ -273,7 +274,7 @@ mod tests {
             let names = report.prefixes.iter().map(|prefix| prefix.prefix.as_str());
             names.collect::<String>()
         };
-        assert_eq!(order(Sort::Rate), "bac");
+        assert_eq!(order(Sort::Rate), "bca");
         assert_eq!(order(Sort::Size), "cab");
         assert_eq!(order(Sort::Name), "abc");
         assert_eq!(Sort::Name.next(), Sort::Rate);

@@ -82,7 +82,7 @@ pub fn text(report: &TopReport, width: usize) -> Vec<Line> {
         let table = panel.table(report, ROWS_MAX);
         if !table.rows.is_empty() {
             lines.push(Line::default());
-            lines.extend(table.lines(width, 0, ROWS_MAX));
+            lines.extend(table.lines(width, 0, ROWS_MAX, 0));
         }
     }
     lines.extend(report.hint.iter().map(|hint| Line::styled(hint, Style::Dim)));
@@ -104,10 +104,10 @@ pub fn screen(report: &TopReport, view: &View, width: usize, height: usize) -> V
     let lengths: Vec<_> =
         panels.iter().map(|panel| panel.table(report, usize::MAX).rows.len().max(1)).collect();
     let is_overview = view.panel.is_none() && view.offset == 0;
-    for (panel, rows) in panels.iter().zip(share(&lengths, room)) {
+    for ((panel, length), rows) in panels.iter().zip(&lengths).zip(share(&lengths, room)) {
         let table = panel.table(report, if is_overview { rows } else { usize::MAX });
         lines.push(Line::default());
-        lines.extend(table.lines(width, view.offset, rows));
+        lines.extend(table.lines(width, view.offset, rows, length - rows));
     }
     lines.resize(height.saturating_sub(1), Line::default());
     lines.push(footer(report, view));
@@ -176,7 +176,7 @@ fn members(report: &TopReport, width: usize, no_leader: &'static str) -> Vec<Lin
         columns.extend([("CLIENTS", 7), ("WATCHES", 7), ("LEASES", 6), ("KEELSON", 7)]);
     }
     let first = first_width(&columns, width);
-    let mut lines = vec![header(&columns, first)];
+    let mut lines = vec![header(&columns, first, 0)];
     for member in &report.members {
         let (state, style) = state(member, no_leader);
         let line = Line::plain(&format!("{} ", pad(&member.member.name, first)))
@@ -329,10 +329,10 @@ fn who(user: &str, certificate: &str, address: &str) -> String {
 }
 
 impl Table {
-    /// The header and at most `rows` rows from `offset` on.
-    fn lines(&self, width: usize, offset: usize, rows: usize) -> Vec<Line> {
+    /// The header and at most `rows` rows from `offset` on. The header mentions the `hidden` rows.
+    fn lines(&self, width: usize, offset: usize, rows: usize, hidden: usize) -> Vec<Line> {
         let first = first_width(&self.columns, width);
-        let mut lines = vec![header(&self.columns, first)];
+        let mut lines = vec![header(&self.columns, first, hidden)];
         if self.rows.is_empty() && rows > 0 {
             lines.push(Line::styled(self.empty, Style::Dim));
         }
@@ -355,14 +355,17 @@ fn first_width(columns: &[Column], width: usize) -> usize {
     width.saturating_sub(others).max(8)
 }
 
-fn header(columns: &[Column], first: usize) -> Line {
-    let (name, _) = columns[0];
+fn header(columns: &[Column], first: usize, hidden_rows: usize) -> Line {
+    let name = match hidden_rows {
+        0 => columns[0].0.to_owned(),
+        _ => format!("{} ({hidden_rows} more)", columns[0].0),
+    };
     let titles = columns[1..].iter().map(|(title, width)| match *title {
         // Left-align the title of this text column, like its cells.
         "STATE" => format!(" {}", pad(title, *width)),
         title => format!(" {}", pad_left(title, *width)),
     });
-    Line::styled(&format!("{}{}", pad(name, first), titles.collect::<String>()), Style::Reverse)
+    Line::styled(&format!("{}{}", pad(&name, first), titles.collect::<String>()), Style::Reverse)
 }
 
 /// Truncates a text that is too long for its column.

@@ -81,6 +81,9 @@ fn top_fits_on_a_small_terminal() {
     for title in ["REQUESTS", "PREFIXES", "USERS AND ADDRESSES", "SLOWEST REQUESTS"] {
         assert!(screen.iter().any(|line| line.starts_with(title)), "{title}: {screen:#?}");
     }
+    let hidden = 40 - screen.iter().filter(|line| line.starts_with("/registry/")).count();
+    assert!(screen.iter().any(|line| line.starts_with(&format!("PREFIXES ({hidden} more) "))), "{screen:#?}");
+    assert!(screen.iter().any(|line| line.starts_with("REQUESTS  ")), "{screen:#?}");
     assert!(screen.iter().any(|line| line.contains("-2.0 kB")));
     assert!(screen.iter().any(|line| line.starts_with("Range /a\\u{1b}[2J")));
     assert!(screen[23].starts_with("q quit"));
