@@ -26,6 +26,8 @@ chroot "$root" dpkg -i /package.deb
 cat >"$root/trial.sh" <<'T'
 set -eEuxo pipefail
 systemctl is-enabled etcd
+test -L /etc/systemd/system/etcd-server.service
+test -L /etc/systemd/system/etcd2.service
 cmp /etc/default/etcd /usr/share/etcd/etcd.env
 systemctl start etcd # returns once it has said that it serves
 etcdctl put a 1
@@ -41,7 +43,7 @@ until [ "$(pid)" != "$killed" ] && [ "$(systemctl is-active etcd)" = active ]; d
 etcdctl get a | grep '^1$'
 # The package again, as an upgrade: the server is another process, and has its data.
 killed=$(pid)
-dpkg -i /package.deb
+dpkg -i /package.deb | grep 'waiting until it serves clients'
 [ "$(pid)" != "$killed" ]
 until etcdctl get a | grep '^1$'; do sleep 0.2; done
 systemctl stop etcd
