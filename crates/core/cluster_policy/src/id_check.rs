@@ -39,10 +39,12 @@ use types::{ClusterId, MemberId};
 
 mod confirmers;
 mod decision;
+mod directory;
 mod witnesses;
 
 pub use confirmers::Confirmers;
 pub use decision::{Confirmation, Decision, Facts, decide, waits_for_all};
+pub use directory::{DirectoryFacts, UnfinishedBootstrap};
 pub use witnesses::Witnesses;
 
 /// The state of a data directory whose member ID has to be confirmed.

@@ -17,6 +17,7 @@ use crate::rejoin::{Affiliation, Standing};
 use crate::removal::{StoredMember, is_place_vacant};
 use crate::replacement::{Limits, Observation, Replacement, ReplacementStep};
 
+mod directory;
 mod first_start;
 mod voting;
 

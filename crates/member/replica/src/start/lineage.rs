@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use cluster_policy::id_check::{LocalData, Participation, UnconfirmedMember, Witnesses};
+use cluster_policy::id_check::{
+    DirectoryFacts, LocalData, Participation, UnconfirmedMember, UnfinishedBootstrap, Witnesses,
+};
 use cluster_policy::lineage::{self, BootstrapRecord, Lineage, LineageIdentity, Origin};
 use consensus::Restored;
 use data_dir::{LineageFiles, StorageError, bootstrap_member_count, members_after};
@@ -53,7 +55,7 @@ pub(crate) fn determine(
         files.save_bootstrap_record(record.clone()).map_err(StorageError::Lineage)?;
     }
 
-    let unconfirmed = facts.unconfirmed_data(config).map(|local| UnconfirmedMember {
+    let unconfirmed = facts.directory(config).unconfirmed_data().map(|local| UnconfirmedMember {
         progress: facts.progress(),
         witnesses: record.as_ref().map(|it| it.witnesses.clone()).unwrap_or_default(),
         ..unconfirmed_member(config, data.id, data.cluster_id, local)
@@ -152,37 +154,25 @@ impl LineageFacts<'_> {
             && own.is_none_or(|own| own.client_urls.is_empty())
     }
 
-    /// Returns the kind of data in the data directory if a peer must confirm this member's ID, and `None`
-    /// otherwise.
-    fn unconfirmed_data(&self, config: &Config) -> Option<LocalData> {
-        if config.force_new_cluster {
-            return None;
-        }
+    fn directory(&self, config: &Config) -> DirectoryFacts {
+        let first_log = bootstrap_member_count(self.restored)
+            .map(|member_count| UnfinishedBootstrap { origin: self.origin(), member_count });
+        let recorded = self
+            .bootstrap_record()
+            .map(|record| UnfinishedBootstrap { origin: record.origin, member_count: record.member_count });
 
-        // A member that is still bootstrapping or joining looks the same as one that has lost its data. Only
-        // its peers know whether its ID was used before, and a cluster of one has no peers to ask.
-        let first_log =
-            bootstrap_member_count(self.restored).map(|member_count| (self.origin(), member_count));
-        let unfinished = self.bootstrap_record().map(|record| (record.origin, record.member_count));
-        if let Some((origin, member_count)) = first_log.or(unfinished) {
-            return match (member_count, origin) {
-                (0, _) => Some(LocalData::Empty),
-                (1, _) => None,
-                (_, Origin::Backup { .. }) => Some(LocalData::Restored),
-                _ => Some(LocalData::New),
-            };
-        }
-
-        // Peer URLs that differ from the recorded ones may mean that this is a copy of another member's
-        // directory.
         let mut members: Vec<_> = self.membership.members().cloned().collect();
         if self.membership.get(self.id).is_none() {
             // After a crash, the addition of this member may be in the log but not yet in the store.
             members = members_after(members, &self.restored.entries);
         }
-        let recorded = members.iter().find(|member| member.id == self.id)?;
-        let has_moved = !has_peer_urls(recorded, &config.initial_advertise_peer_urls);
-        (has_moved && members.len() > 1).then_some(LocalData::UrlsChanged)
+        let own = members.iter().find(|member| member.id == self.id);
+        DirectoryFacts {
+            is_forced: config.force_new_cluster,
+            bootstrap: first_log.or(recorded),
+            member_count: members.len(),
+            has_other_urls: own.is_some_and(|own| !has_peer_urls(own, &config.initial_advertise_peer_urls)),
+        }
     }
 
     fn progress(&self) -> Participation {
@@ -226,7 +216,7 @@ mod tests {
             initial_advertise_peer_urls: vec![Url::parse(&url(id)).unwrap()],
             ..Config::default()
         };
-        assert_eq!(facts.unconfirmed_data(&at(1)), None);
-        assert_eq!(facts.unconfirmed_data(&at(2)), Some(LocalData::UrlsChanged));
+        assert_eq!(facts.directory(&at(1)).unconfirmed_data(), None);
+        assert_eq!(facts.directory(&at(2)).unconfirmed_data(), Some(LocalData::UrlsChanged));
     }
 }
