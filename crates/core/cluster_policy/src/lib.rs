@@ -7,6 +7,7 @@
 //! | [`lineage`], [`meeting`] | which lineage a member has, and what it does when it meets another one |
 //! | [`rejoin`], [`replacement`] | whether a member without data joins, waits or is replaced, and how |
 //! | [`removal`] | whether a member with data was removed, and may move that data aside |
+//! | [`force`] | whether a member may start with `--force-new-cluster` |
 //! | [`promotion`] | when a learner becomes a voter |
 //! | [`state_hash`], [`comparison`] | whether the members have the same data |
 //! | [`comparison_schedule`] | when their contents are compared |
@@ -18,6 +19,7 @@
 pub mod compact_when_full;
 pub mod comparison;
 pub mod comparison_schedule;
+pub mod force;
 pub mod full_disk;
 pub mod id_check;
 pub mod lineage;

@@ -4,7 +4,9 @@ use std::cell::LazyCell;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use cluster_policy::force::{ForcedStart, Objection};
 use cluster_policy::id_check::{LocalData, PeerReport, confirm};
+use cluster_policy::lineage::Lineage;
 use cluster_policy::removal::{StoredMember, is_place_vacant};
 use data_dir::{LineageFiles, LoggedCluster, Storage, removal};
 use disk::{Disk, RealDisk};
@@ -32,7 +34,9 @@ pub fn check(context: &Context) -> LocalBoxFuture<'_, Result<(), Unfit>> {
         }
 
         match LoggedCluster::read(&disk, &dir) {
-            Ok(logged) if is_forced => check_force(context, &logged).await,
+            Ok(logged) if is_forced => {
+                check_force(context, &logged, LineageFiles::new(disk.clone(), &dir).of_store()).await
+            }
             Ok(logged) => check_conversion(context, &logged).await,
             // The start itself will report this error.
             Err(_) => Ok(()),
@@ -100,9 +104,12 @@ pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError
     Ok(removal::move_member_aside(&*disk, &dir, REASON, SystemTime::now())?)
 }
 
-/// Refuses `--force-new-cluster` while the other members have a quorum. A flag that was left in place by
-/// mistake would otherwise remove the healthy members, and lose the writes that this one lacks.
-async fn check_force(context: &Context, logged: &LoggedCluster) -> Result<(), Unfit> {
+/// Asks the other members whether `--force-new-cluster` is a mistake. [`cluster_policy::force`] has the rules.
+async fn check_force(
+    context: &Context,
+    logged: &LoggedCluster,
+    lineage: Option<Lineage>,
+) -> Result<(), Unfit> {
     let query = ReportQuery::before_start(context, STARTING_TIMEOUT, true);
     let mut reports = query.send(&logged.other_peer_urls()).await.reports;
 
@@ -112,20 +119,11 @@ async fn check_force(context: &Context, logged: &LoggedCluster) -> Result<(), Un
         reports.extend(query.send(&logged.other_peer_urls()).await.reports);
     }
 
-    let counts_on_this =
-        |it: &&PeerReport| it.cluster_id == logged.cluster_id && it.owner_of_urls == Some(logged.id);
-    let reports: Vec<&PeerReport> = reports.iter().filter(counts_on_this).collect();
-
-    // Responses from a majority count even if none is up to date, because the members may be electing a
-    // leader just now.
-    let is_quorum = |report: &PeerReport| {
-        let voters = || report.members.iter().filter(|member| !member.is_learner);
-        let responding = voters().filter(|voter| reports.iter().any(|it| it.reporter() == Some(voter.id)));
-        responding.count() > voters().count() / 2
-    };
-    match reports.iter().find(|report| report.is_current || is_quorum(report)) {
+    let member = StoredMember { id: logged.id, cluster_id: logged.cluster_id, lineage };
+    let start = ForcedStart { member, reports: &reports };
+    match start.objection() {
         None => Ok(()),
-        Some(report) => Err(Unfit::ForcedBesideQuorum { url: report.url.clone() }),
+        Some(Objection::Quorum(url)) => Err(Unfit::ForcedBesideQuorum { url: url.to_owned() }),
     }
 }
 
@@ -203,7 +201,7 @@ mod tests {
         }
 
         let logged = LoggedCluster { id: MemberId(1), cluster_id: ClusterId(7), members, is_restored: false };
-        check_force(&context, &logged).await
+        check_force(&context, &logged, None).await
     }
 
     #[tokio::test(start_paused = true)]
