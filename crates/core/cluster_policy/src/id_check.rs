@@ -91,6 +91,25 @@ pub struct UnconfirmedMember {
 }
 
 impl UnconfirmedMember {
+    /// Describes a member that has not taken part in raft with its present directory.
+    pub fn new(
+        id: MemberId,
+        cluster_id: ClusterId,
+        name: &str,
+        peer_urls: Vec<String>,
+        data: LocalData,
+    ) -> Self {
+        UnconfirmedMember {
+            id,
+            cluster_id,
+            name: name.to_owned(),
+            peer_urls,
+            data,
+            progress: Participation::None,
+            witnesses: Witnesses::default(),
+        }
+    }
+
     /// Whether the member's log began with only the entries that add the bootstrap members.
     pub fn is_bootstrap_member(&self) -> bool {
         matches!(self.data, LocalData::New | LocalData::Restored)

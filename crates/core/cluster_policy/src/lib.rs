@@ -5,7 +5,8 @@
 //! |---|---|
 //! | [`id_check`] | whether a member may take part in raft under its ID |
 //! | [`lineage`], [`meeting`] | which lineage a member has, and what it does when it meets another one |
-//! | [`rejoin`], [`replacement`] | whether a member without data joins, waits or is replaced, and how |
+//! | [`joining`] | whether a member without data joins a running cluster, and under which ID |
+//! | [`rejoin`], [`replacement`] | whether a member that has lost its data waits or is replaced, and how |
 //! | [`removal`] | whether a member with data was removed, and may move that data aside |
 //! | [`force`] | whether a member may start with `--force-new-cluster` |
 //! | [`promotion`] | when a learner becomes a voter |
@@ -22,6 +23,7 @@ pub mod comparison_schedule;
 pub mod force;
 pub mod full_disk;
 pub mod id_check;
+pub mod joining;
 pub mod lineage;
 pub mod meeting;
 pub mod promotion;

@@ -20,6 +20,7 @@ use crate::replacement::{Limits, Observation, Replacement, ReplacementStep};
 mod directory;
 mod first_start;
 mod force;
+mod joining;
 mod voting;
 
 const OWN_ID: MemberId = MemberId(1);

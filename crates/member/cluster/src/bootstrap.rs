@@ -23,10 +23,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_policy::id_check::{IdRefusal, LocalData, PeerReport, Reason, confirm, most_current};
-use cluster_policy::lineage::{self, LineageIdentity, Origin};
+use cluster_policy::id_check::{IdRefusal, LocalData, PeerReport, Reason, confirm};
+use cluster_policy::joining::{Admission, Join, JoinFailure, ListDifference, Search, SearchResult};
+use cluster_policy::lineage;
 use cluster_policy::rejoin::Affiliation;
-use cluster_policy::replacement::Stamp;
 use dialer::{Dns, Problem};
 use discovery::srv::{self, SrvError};
 use futures_util::future::LocalBoxFuture;
@@ -36,11 +36,10 @@ use settings::{
     ClusterState, Config, Discovery, InitialCluster, InitialClusterError, Scheme, Url, UrlError, VERSION,
     parse_initial_cluster, show_cluster,
 };
-use state_machine::Member;
 use thiserror::Error;
 use tracing::warn;
+use types::MemberId;
 use types::advice::NO_QUORUM;
-use types::{ClusterId, MemberId};
 
 use crate::id_check::{MISSING_BOOTSTRAP_MEMBER, OTHER_ORIGIN};
 use crate::member_client::MemberClient;
@@ -335,9 +334,8 @@ fn with_possible_members(context: &Context) -> Context {
     context
 }
 
-/// Whether a member with `--join-timeout` should join a running cluster although its flags say "new". That is
-/// so if the cluster was restored, or differs from the one that the flags describe. All pods of a StatefulSet
-/// have the same flags, which no longer describe a cluster that has grown or shrunk.
+/// Whether a member with `--join-timeout` should join a running cluster although its flags say "new". `context`
+/// lists all possible members, and `config` those of `--initial-cluster`.
 ///
 /// Waits as long as a member that does not respond might belong to such a cluster.
 async fn finds_cluster(context: &Context, config: &Config, planned: &Bootstrap) -> bool {
@@ -347,38 +345,42 @@ async fn finds_cluster(context: &Context, config: &Config, planned: &Bootstrap) 
 
     let query = ReportQuery { wants_all: true, ..ReportQuery::before_start(context, RUNNING_TIMEOUT, false) };
     let urls = other_peer_urls(&context.config);
+    let mut listed = Vec::new();
+    let mut unlisted = Vec::new();
+    let to_strings = |urls: &[Url]| Vec::from_iter(urls.iter().map(ToString::to_string));
+    for (name, urls) in &config.initial_cluster {
+        if *name != config.name {
+            listed.push(to_strings(urls));
+        }
+    }
+    for (name, urls) in &context.config.initial_cluster {
+        if !config.initial_cluster.contains_key(name) {
+            unlisted.push(to_strings(urls));
+        }
+    }
+
     let mut reminder = Reminder::new(Instant::now());
     loop {
         let received = query.send(&urls).await;
-        let reports = || received.reports.iter().filter(|it| it.has_replayed != Some(false));
-        let is_restored = |it: &PeerReport| {
-            matches!(it.lineage.and_then(LineageIdentity::origin), Some(Origin::Backup { .. }))
+        let search = Search {
+            id: planned.id,
+            cluster_id: planned.cluster_id,
+            listed: &listed,
+            unlisted: &unlisted,
+            wait_for_all_bootstrap_members: config.wait_for_all_bootstrap_members,
+            reports: &received.reports,
+            without_data: received.without_data(),
         };
-
-        if let Some(report) = reports().find(|it| it.has_served()) {
-            let lacks_id = report.members.iter().all(|member| member.id != planned.id);
-            // A cluster that began with these flags has the same IDs. Join it anyway if the reporting member
-            // is not in `--initial-cluster`, because a bootstrap would never contact that member.
-            let is_unlisted = !other_peer_urls(config).contains(&report.url);
-            return is_restored(report) || lacks_id || is_unlisted || report.cluster_id != planned.cluster_id;
-        }
-
-        // No cluster that has served was found. Bootstrap one, unless there is a reason to wait.
-        let mut responding = received.without_data();
-        responding.extend(reports().map(|it| it.url.clone()));
-        let responds = |(name, urls): (&String, &Vec<Url>)| {
-            *name == config.name || urls.iter().any(|url| responding.contains(url.as_str()))
-        };
-        let possible = context.config.initial_cluster.iter();
-        let silent = possible.filter(|it| !config.initial_cluster.contains_key(it.0) && !responds(*it));
-        let cure = if config.wait_for_all_bootstrap_members && !config.initial_cluster.iter().all(responds) {
-            received.tls_cure().unwrap_or(MISSING_BOOTSTRAP_MEMBER)
-        } else if reports().any(is_restored) {
-            OTHER_ORIGIN
-        } else if has_silent_pod(silent).await {
-            SILENT_POD
-        } else {
-            return false;
+        let cure = match search.result() {
+            SearchResult::Join => return true,
+            SearchResult::WaitForAll => received.tls_cure().unwrap_or(MISSING_BOOTSTRAP_MEMBER),
+            SearchResult::WaitForRestore => OTHER_ORIGIN,
+            SearchResult::Bootstrap { silent_urls } => {
+                if !has_silent_pod(&silent_urls).await {
+                    return false;
+                }
+                SILENT_POD
+            }
         };
 
         context.waiting.set(cure);
@@ -392,10 +394,10 @@ async fn finds_cluster(context: &Context, config: &Config, planned: &Bootstrap) 
     }
 }
 
-/// Whether one of the `silent` members may still have a pod. A pod counts as gone only if DNS does not know
+/// Whether a pod may still exist at one of the `silent_urls`. A pod counts as gone only if DNS does not know
 /// its name. A missing response proves nothing.
-async fn has_silent_pod(silent: impl Iterator<Item = (&String, &Vec<Url>)>) -> bool {
-    for url in silent.flat_map(|(_, urls)| urls) {
+async fn has_silent_pod(silent_urls: &[&String]) -> bool {
+    for url in silent_urls.iter().filter_map(|url| Url::parse(url).ok()) {
         // The final dot stops the resolver from trying the search domains, where a wildcard could match.
         let found = dialer::addresses(&format!("{}.", url.host()), 0).await;
         if !found.is_err_and(|error| error.problem == Problem::NoSuchHost) {
@@ -412,7 +414,8 @@ async fn bootstrap_cluster(context: &Context, planned: Bootstrap) -> Result<Cont
     // part in raft.
     let urls = other_peer_urls(config);
     let received = ReportQuery::before_start(context, STARTING_TIMEOUT, false).send(&urls).await;
-    if let Err(refusal) = confirm_id(config, planned.id, planned.cluster_id, &received.reports) {
+    let member = unconfirmed_member(config, planned.id, planned.cluster_id, LocalData::Empty);
+    if let Err(refusal) = confirm(&member, &received.reports) {
         return Ok(Contact::Rejoin(affiliate_refused(&refusal, urls)));
     }
 
@@ -427,15 +430,6 @@ async fn bootstrap_cluster(context: &Context, planned: Bootstrap) -> Result<Cont
             bootstrap_of(&config)
         }
     }))
-}
-
-fn confirm_id(
-    config: &Config,
-    id: MemberId,
-    cluster: ClusterId,
-    reports: &[PeerReport],
-) -> Result<bool, IdRefusal> {
-    confirm(&unconfirmed_member(config, id, cluster, LocalData::Empty), reports)
 }
 
 /// The peer URLs of the other members in `--initial-cluster`.
@@ -483,7 +477,7 @@ async fn join_cluster(context: &Context) -> Result<Contact, BootstrapError> {
             }
         }
 
-        let error = match join_by_reports(config, &urls, reports) {
+        let error = match join_by_reports(config, &urls, &reports) {
             Ok(contact) => return Ok(contact),
             Err(error) => error,
         };
@@ -499,44 +493,45 @@ async fn join_cluster(context: &Context) -> Result<Contact, BootstrapError> {
     }
 }
 
-/// Decides how this member joins, based on the reports of the members at `urls`.
+/// Turns the reports of the members at `urls` into the way in which this member joins.
 fn join_by_reports(
     config: &Config,
     urls: &[String],
-    mut reports: Vec<PeerReport>,
+    reports: &[PeerReport],
 ) -> Result<Contact, BootstrapError> {
-    if reports.is_empty() {
-        return Err(BootstrapError::NoResponse(urls.join(",")));
+    let join = Join {
+        name: &config.name,
+        peer_urls: config.peer_urls(),
+        has_join_timeout: config.join_timeout.is_some(),
+        listed_count: config.initial_cluster.len(),
+        listed_names: listed_names(&config.initial_cluster, reports),
+        reports,
+    };
+    match join.admission() {
+        Ok(Admission { id, report, reports }) => Ok(Contact::Start(joining(id, &report, &reports))),
+        Err(JoinFailure::Refused(refusal)) => Ok(Contact::Rejoin(affiliate_refused(&refusal, urls.to_vec()))),
+        Err(JoinFailure::NoResponse) => Err(BootstrapError::NoResponse(urls.join(","))),
+        Err(JoinFailure::IdsDiffer(ids)) => Err(BootstrapError::IdsDiffer(ids)),
+        Err(JoinFailure::ListDiffers(difference)) => Err(match difference {
+            ListDifference::Count { listed, running } => BootstrapError::UnequalCount { listed, running },
+            ListDifference::Lacks(urls) => BootstrapError::NoMatch(urls.join(",")),
+            ListDifference::OwnName => InitialClusterError::LocalNameMissing(config.name.clone()).into(),
+        }),
     }
+}
 
-    // A member that has lost its data still has the flags with which it first joined, so they need not match
-    // the current members. Recognize such a member by its name, or by the stamp that a replacement encodes in
-    // its ID. The ID check alone misses a member that has not published its client URLs: in a restored
-    // cluster, or under the ID of an interrupted replacement.
-    let is_returning = |member: &Member| member.name == config.name || Stamp::of(member).is_some();
-    let has_lost_data = |report: &PeerReport, own: &Member| {
-        is_returning(own) || confirm_id(config, own.id, report.cluster_id, &reports).is_err()
-    };
-
-    let current = most_current(&reports);
-    let (id, report) = match find_added_member(config, &current) {
-        Ok(added) => added,
-        Err(mismatch) => match current.iter().find_map(|it| Some((it.at_own_urls()?, it))) {
-            // With `--join-timeout`, the flags were written before the other members were known. So it is
-            // enough that the cluster lists this member's peer URLs.
-            Some((own, report)) if config.join_timeout.is_some() || has_lost_data(report, own) => {
-                (own.id, report)
-            }
-            _ => return Err(mismatch),
-        },
-    };
-
-    // A lagging member that lacks the ID would seem to report its removal.
-    reports.retain(|it| it.members.iter().any(|member| member.id == id));
-    Ok(match confirm_id(config, id, report.cluster_id, &reports) {
-        Ok(_) => Contact::Start(joining(id, report, &reports)),
-        Err(refusal) => Contact::Rejoin(affiliate_refused(&refusal, urls.to_vec())),
-    })
+/// See [`Join::listed_names`]. Reports with another number of members are skipped, because a comparison of
+/// URLs may have to resolve host names.
+fn listed_names(listed: &InitialCluster, reports: &[PeerReport]) -> BTreeMap<Vec<String>, String> {
+    let comparable = reports.iter().filter(|report| report.members.len() == listed.len());
+    let mut names = BTreeMap::new();
+    for member in comparable.flat_map(|report| &report.members) {
+        let urls = peer_urls(member);
+        if let Some((name, _)) = listed.iter().find(|(_, listed)| same_addresses(listed, &urls)) {
+            names.insert(member.peer_urls.clone(), name.clone());
+        }
+    }
+    names
 }
 
 /// Returns the `Bootstrap` with which this member joins the cluster of `report` under `id`.
@@ -560,44 +555,9 @@ async fn check_versions(context: &Context, bootstrap: &Bootstrap) -> Result<(), 
     may_join.then_some(()).ok_or(BootstrapError::Incompatible)
 }
 
-/// Finds this member's ID in the reports. If any report lists this member, the reports that lack it are
-/// ignored as possibly outdated.
-fn find_added_member<'a>(
-    config: &Config,
-    reports: &'a [PeerReport],
-) -> Result<(MemberId, &'a PeerReport), BootstrapError> {
-    let matches = reports.iter().map(|it| Ok((match_members(config, &it.members)?, it)));
-    let (found, mut failures): (Vec<_>, Vec<_>) = matches.partition(Result::is_ok);
-    let mut found: BTreeMap<_, _> = found.into_iter().flatten().collect();
-    if found.len() > 1 {
-        return Err(BootstrapError::IdsDiffer(found.into_keys().collect()));
-    }
-    found.pop_last().map_or_else(|| failures.swap_remove(0), Ok)
-}
-
-/// Matches the members in `--initial-cluster` with those of the running cluster by their peer URLs, and
-/// returns this member's ID.
-fn match_members(config: &Config, members: &[Member]) -> Result<MemberId, BootstrapError> {
-    let listed = &config.initial_cluster;
-    if members.len() != listed.len() {
-        return Err(BootstrapError::UnequalCount { listed: listed.len(), running: members.len() });
-    }
-
-    let mut own = None;
-    for member in members {
-        let urls = peer_urls(member);
-        let found = listed.iter().find(|(_, listed)| same_addresses(listed, &urls));
-        match found {
-            Some((name, _)) if *name == config.name => own = Some(member.id),
-            Some(_) => {}
-            None => return Err(BootstrapError::NoMatch(member.peer_urls.join(","))),
-        }
-    }
-    own.ok_or_else(|| InitialClusterError::LocalNameMissing(config.name.clone()).into())
-}
-
 #[cfg(test)]
 mod tests {
+    use state_machine::Member;
     use state_machine::membership::bootstrap_entries;
 
     use super::*;
@@ -662,32 +622,35 @@ mod tests {
         );
     }
 
+    /// The ID with which `m1` joins a cluster of two, whose members report these lists.
+    fn joining_id(lists: &[&[Member]]) -> Result<MemberId, BootstrapError> {
+        let config = config_of("m1=http://127.0.0.1:1,m2=http://127.0.0.1:2");
+        let report = |members: &&[Member]| PeerReport { members: members.to_vec(), ..PeerReport::default() };
+        match join_by_reports(&config, &[], &Vec::from_iter(lists.iter().map(report)))? {
+            Contact::Start(bootstrap) => Ok(bootstrap.id),
+            Contact::Rejoin(_) => panic!("no member has taken part"),
+        }
+    }
+
     #[test]
     fn bootstrap_finds_the_joining_member_by_its_peer_urls() {
-        let config = config_of("m1=http://127.0.0.1:1,m2=http://127.0.0.1:2");
         let running = [member(7, "http://127.0.0.1:2"), member(9, "http://127.0.0.1:1")];
-        assert_eq!(match_members(&config, &running).unwrap(), MemberId(9));
+        assert_eq!(joining_id(&[&running]).unwrap(), MemberId(9));
 
-        let unequal = match_members(&config, &running[..1]);
-        assert!(matches!(unequal, Err(BootstrapError::UnequalCount { listed: 2, running: 1 })));
+        let unequal = joining_id(&[&running[..1]]);
+        assert!(matches!(unequal, Err(BootstrapError::UnequalCount { listed: 2, running: 1, .. })));
         let strangers = [member(7, "http://127.0.0.1:2"), member(9, "http://127.0.0.1:3")];
-        let unknown = match_members(&config, &strangers);
-        assert!(matches!(unknown, Err(BootstrapError::NoMatch(_))));
+        assert!(matches!(joining_id(&[&strangers]), Err(BootstrapError::NoMatch { .. })));
     }
 
     #[test]
     fn bootstrap_ignores_reports_without_the_joining_member() {
-        let config = config_of("m1=http://127.0.0.1:1,m2=http://127.0.0.1:2");
-        let report =
-            |members: Vec<Member>| PeerReport { cluster_id: ClusterId(5), members, ..PeerReport::default() };
-        let added = |id| report(vec![member(7, "http://127.0.0.1:2"), member(id, "http://127.0.0.1:1")]);
-        let behind = report(vec![member(7, "http://127.0.0.1:2")]);
-        let id = |reports: &[PeerReport]| find_added_member(&config, reports).map(|(id, _)| id);
-        assert_eq!(id(&[behind.clone(), added(9)]).unwrap(), MemberId(9));
-        let differing = id(&[added(8), added(9)]);
+        let added = |id| [member(7, "http://127.0.0.1:2"), member(id, "http://127.0.0.1:1")];
+        let behind = [member(7, "http://127.0.0.1:2")];
+        assert_eq!(joining_id(&[&behind, &added(9)]).unwrap(), MemberId(9));
+        let differing = joining_id(&[&added(8), &added(9)]);
         assert!(
             matches!(differing, Err(BootstrapError::IdsDiffer(ids)) if ids == [MemberId(8), MemberId(9)])
         );
-        assert!(matches!(id(&[behind]), Err(BootstrapError::UnequalCount { .. })));
     }
 }

@@ -80,15 +80,7 @@ pub fn unconfirmed_member(
     cluster_id: ClusterId,
     data: LocalData,
 ) -> UnconfirmedMember {
-    UnconfirmedMember {
-        id,
-        cluster_id,
-        name: config.name.clone(),
-        peer_urls: config.peer_urls(),
-        data,
-        progress: Participation::None,
-        witnesses: Witnesses::default(),
-    }
+    UnconfirmedMember::new(id, cluster_id, &config.name, config.peer_urls(), data)
 }
 
 struct LineageFacts<'a> {
