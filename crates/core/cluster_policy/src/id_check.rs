@@ -12,14 +12,15 @@
 //!   disk. The same rule applies.
 //! * **A backup was restored.** The same rule applies, because a backup has to be restored on all members or
 //!   on none.
-//! * **The data has other peer URLs than the flags**, because the member has moved, or the directory is a
-//!   copy from another member. The ID is refused if a process with this ID runs at the old URLs.
+//! * **The data has other peer URLs than the flags**, because the member has moved, or the directory was
+//!   copied from another member or restored for one. The ID is refused if a process with this ID runs at the
+//!   old URLs. This can coincide with the cases above, and then both rules apply.
 //!
 //! In all other cases, the log has everything that the member has promised, so no confirmation is needed.
 //!
 //! [`decide`] chooses what a running member does after each round of reports, and [`confirm`] checks an ID
 //! against the reports. The driver in crate `cluster` makes two further decisions itself. It keeps calling
-//! [`confirm`] for a moved member that already takes part in raft, and it restarts a stalled bootstrap.
+//! [`check_place`] for a moved member that already takes part in raft, and it restarts a stalled bootstrap.
 //!
 //! Members that have all lost their data would confirm each other. So a bootstrapping member keeps requesting
 //! reports until its lineage has an identity, and until then accepts messages only from members that have
@@ -58,8 +59,19 @@ pub enum LocalData {
     /// A backup was restored for a new cluster. Its log, too, has only the entries that add the bootstrap
     /// members.
     Restored,
-    /// The membership in the data lists this member with other peer URLs than the flags give.
-    UrlsChanged,
+    /// The member has finished its first start with this log. Only its [`Place`] is in doubt.
+    Used,
+}
+
+/// How the flags differ from what the data directory has recorded about its own member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Place {
+    AsRecorded,
+    /// The flags have other peer URLs.
+    Moved,
+    /// The flags have the name and the peer URLs of another member in the directory's list. The value is the
+    /// name of the directory's own member.
+    OfOtherMember(String),
 }
 
 /// How far an earlier process got in bootstrapping a cluster with this log. Other members may report that
@@ -85,13 +97,14 @@ pub struct UnconfirmedMember {
     /// The peer URLs in the flags.
     pub peer_urls: Vec<String>,
     pub data: LocalData,
+    pub place: Place,
     pub progress: Participation,
     /// The processes and lineages that have confirmed the ID to earlier processes with this log.
     pub witnesses: Witnesses,
 }
 
 impl UnconfirmedMember {
-    /// Describes a member that has not taken part in raft with its present directory.
+    /// Describes a member that has not taken part in raft with its present directory, and has not moved.
     pub fn new(
         id: MemberId,
         cluster_id: ClusterId,
@@ -105,6 +118,7 @@ impl UnconfirmedMember {
             name: name.to_owned(),
             peer_urls,
             data,
+            place: Place::AsRecorded,
             progress: Participation::None,
             witnesses: Witnesses::default(),
         }
@@ -113,6 +127,10 @@ impl UnconfirmedMember {
     /// Whether the member's log began with only the entries that add the bootstrap members.
     pub fn is_bootstrap_member(&self) -> bool {
         matches!(self.data, LocalData::New | LocalData::Restored)
+    }
+
+    pub fn has_moved(&self) -> bool {
+        self.place != Place::AsRecorded
     }
 }
 
@@ -161,6 +179,9 @@ pub enum Reason {
     RunsAlready(Box<[String]>, Option<MemberId>),
     /// The member has no data, and has the same flags as the running member with this ID.
     IdIsAlive(MemberId),
+    /// The directory was restored or created for the member with this name, and the flags are those of
+    /// another member.
+    MadeForAnother(String),
 }
 
 /// The error of a member that may not take part in raft. Its text gives the operator the cure.
@@ -175,10 +196,8 @@ pub struct IdRefusal {
 pub fn confirm(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<bool, IdRefusal> {
     let refusal = |reason| IdRefusal { member: Box::new(member.clone()), reason };
 
-    if member.data == LocalData::UrlsChanged {
-        if let Some(duplicate) = reports.iter().find_map(|it| it.find_duplicate(member)) {
-            return Err(refusal(duplicate));
-        }
+    check_place(member, reports)?;
+    if member.data == LocalData::Used {
         // A member that has moved needs no further check. If it was removed, it learns that once it takes
         // part in raft.
         return Ok(reports.iter().any(|it| it.cluster_id == member.cluster_id));
@@ -190,6 +209,20 @@ pub fn confirm(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<boo
         is_confirmed |= report.confirm_first_start(member).map_err(refusal)?;
     }
     Ok(is_confirmed)
+}
+
+/// Refuses a member whose data directory belongs to another process.
+pub fn check_place(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<(), IdRefusal> {
+    let reason = match &member.place {
+        Place::AsRecorded => None,
+        // A directory that has never served is easy to make again, so no report is needed. One that has
+        // served may be the last copy, which an operator has brought to the only machine that is left.
+        Place::OfOtherMember(name) if member.is_bootstrap_member() => {
+            Some(Reason::MadeForAnother(name.clone()))
+        }
+        Place::OfOtherMember(_) | Place::Moved => reports.iter().find_map(|it| it.find_duplicate(member)),
+    };
+    reason.map_or(Ok(()), |reason| Err(IdRefusal { member: Box::new(member.clone()), reason }))
 }
 
 /// Whether `member` is confirmed by all other bootstrap members, or by one member of a cluster that has
@@ -354,6 +387,18 @@ impl fmt::Display for IdRefusal {
                  peer URLs of its own and add it with `etcdctl member add`, which prints the settings to \
                  start it with. If it is to take the place of that member, stop the member first"
             ),
+            Reason::MadeForAnother(other) if self.member.data == LocalData::Restored => write!(
+                f,
+                "the data directory was restored for member {other}, but the flags are those of member \
+                 {name}. Each member needs a restore command of its own. Move the data directory away, and \
+                 restore the same backup again with --name={name} and \
+                 --initial-advertise-peer-urls={own_urls}"
+            ),
+            Reason::MadeForAnother(other) => write!(
+                f,
+                "the data directory was created by member {other}, but the flags are those of member \
+                 {name}. Move the data directory away, and start the member again"
+            ),
             Reason::RunsAlready(urls, owner) => {
                 let cure = match owner {
                     Some(owner) => {
@@ -391,15 +436,8 @@ mod tests {
     const C: MemberId = MemberId(3);
 
     fn unconfirmed(data: LocalData) -> UnconfirmedMember {
-        UnconfirmedMember {
-            id: C,
-            cluster_id: CLUSTER,
-            name: "c".into(),
-            peer_urls: vec!["http://c".into()],
-            data,
-            progress: Participation::None,
-            witnesses: Witnesses::default(),
-        }
+        let place = if data == LocalData::Used { Place::Moved } else { Place::AsRecorded };
+        UnconfirmedMember { place, ..UnconfirmedMember::new(C, CLUSTER, "c", vec!["http://c".into()], data) }
     }
 
     /// A member with this peer URL. `served` is whether it has published client URLs.
@@ -520,8 +558,8 @@ mod tests {
         // The data is that of member 3, which is on record at `http://old`. The flags have `http://c`.
         let moved = report(vec![member(1, "http://a", true), member(3, "http://c", true)]);
         let not_updated = report(vec![member(1, "http://a", true), member(3, "http://old", true)]);
-        assert_eq!(verdict(LocalData::UrlsChanged, &[moved]), Ok(true));
-        assert_eq!(verdict(LocalData::UrlsChanged, std::slice::from_ref(&not_updated)), Ok(true));
+        assert_eq!(verdict(LocalData::Used, &[moved]), Ok(true));
+        assert_eq!(verdict(LocalData::Used, std::slice::from_ref(&not_updated)), Ok(true));
 
         let old = vec!["http://old".to_owned()];
         let exchanged = report(vec![member(3, "http://old", true), member(4, "http://c", true)]);
@@ -532,16 +570,35 @@ mod tests {
         ] {
             let at_old_url =
                 PeerReport { id, url: "http://old".into(), is_at_recorded_url: true, ..exchanged.clone() };
-            assert_eq!(verdict(LocalData::UrlsChanged, &[at_old_url]), expected);
+            assert_eq!(verdict(LocalData::Used, &[at_old_url]), expected);
         }
-        assert_eq!(verdict(LocalData::UrlsChanged, &[exchanged]), Ok(true));
+        assert_eq!(verdict(LocalData::Used, &[exchanged]), Ok(true));
         let at_recorded_url = PeerReport { is_at_recorded_url: true, ..not_updated.clone() };
         let current = PeerReport { is_current: true, ..not_updated };
         assert_eq!(
-            verdict(LocalData::UrlsChanged, &[current, at_recorded_url]),
+            verdict(LocalData::Used, &[current, at_recorded_url]),
             Err(Reason::RunsAlready(old.into(), None)),
             "even if it is not connected to the others"
         );
+    }
+
+    #[test]
+    fn id_check_refuses_a_directory_that_was_restored_for_another_member() {
+        let others = report(vec![member(1, "http://a", false), member(3, "http://old", false)]);
+        let original = PeerReport { url: "http://old".into(), is_at_recorded_url: true, ..others.clone() };
+        let verdict = |data, place: &Place, reports: &[PeerReport]| {
+            let member = UnconfirmedMember { place: place.clone(), ..unconfirmed(data) };
+            confirm(&member, reports).map_err(|refusal| refusal.reason)
+        };
+
+        let of_other = Place::OfOtherMember("old".into());
+        for data in [LocalData::New, LocalData::Restored] {
+            assert_eq!(verdict(data, &of_other, &[]), Err(Reason::MadeForAnother("old".into())));
+            assert_eq!(verdict(data, &Place::Moved, std::slice::from_ref(&others)), Ok(true));
+            let beside_original = verdict(data, &Place::Moved, &[others.clone(), original.clone()]);
+            assert_eq!(beside_original, Err(Reason::RunsAlready(["http://old".into()].into(), None)));
+        }
+        assert_eq!(verdict(LocalData::Used, &of_other, &[others]), Ok(true));
     }
 
     #[test]
@@ -549,10 +606,10 @@ mod tests {
         let at_old_url =
             |members| PeerReport { url: "http://old".into(), is_at_recorded_url: true, ..report(members) };
         let other = at_old_url(vec![member(1, "http://old", true), member(3, "http://c", true)]);
-        assert_eq!(verdict(LocalData::UrlsChanged, &[other]), Ok(true));
+        assert_eq!(verdict(LocalData::Used, &[other]), Ok(true));
         let own = at_old_url(vec![member(1, "http://a", true), member(3, "http://old", true)]);
         assert_eq!(
-            verdict(LocalData::UrlsChanged, &[own]),
+            verdict(LocalData::Used, &[own]),
             Err(Reason::RunsAlready(["http://old".into()].into(), None))
         );
     }

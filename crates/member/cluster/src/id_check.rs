@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::{
     Confirmation, Decision, Facts, IdRefusal, LocalData, Participation, PeerReport, UnconfirmedMember,
-    confirm, decide, waits_for_all,
+    check_place, decide, waits_for_all,
 };
 use cluster_policy::lineage::LineageIdentity;
 use futures_util::future::LocalBoxFuture;
@@ -52,7 +52,7 @@ impl<'a> IdCheck<'a> {
         // that joined during the bootstrap may not have received the entries that add them. A member that has
         // moved may have missed the replacement of all others.
         let urls = match (member.data, member.progress) {
-            (LocalData::Empty, Participation::MayHaveVoted) | (LocalData::UrlsChanged, _) => {
+            (LocalData::Empty, Participation::MayHaveVoted) | (LocalData::Used, _) => {
                 other_peer_urls(&replica.config)
             }
             _ => Vec::new(),
@@ -88,9 +88,9 @@ impl<'a> IdCheck<'a> {
 
             // The data directory may be a copy, and the original member may start later. So keep checking as
             // long as the cluster lists the old URLs.
-            while self.member.data == LocalData::UrlsChanged && is_listed_with_other_urls(replica) {
+            while self.member.has_moved() && is_listed_with_other_urls(replica) {
                 let reports = self.request_reports(RUNNING_TIMEOUT).await.reports;
-                if let Err(refusal) = confirm(&self.member, &reports) {
+                if let Err(refusal) = check_place(&self.member, &reports) {
                     return refusal;
                 }
                 tokio::time::sleep(MOVED_PAUSE).await;
@@ -172,7 +172,7 @@ impl<'a> IdCheck<'a> {
 
     fn cure(&self) -> &'static str {
         match self.member.data {
-            LocalData::UrlsChanged => UNCONFIRMED_URLS,
+            LocalData::Used => UNCONFIRMED_URLS,
             _ if self.waits_for_all() => MISSING_BOOTSTRAP_MEMBER,
             _ => UNCONFIRMED_BOOTSTRAP_MEMBER,
         }
@@ -184,8 +184,7 @@ impl<'a> IdCheck<'a> {
         let (own, others): (Vec<_>, Vec<_>) =
             replica.members().into_iter().partition(|it| it.id == member.id);
         self.urls.extend(others.into_iter().flat_map(|other| other.peer_urls));
-        let has_moved = member.data == LocalData::UrlsChanged;
-        let recorded = own.first().filter(|_| has_moved);
+        let recorded = own.first().filter(|_| member.has_moved());
         let recorded_urls = recorded.map_or(&[][..], |recorded| &recorded.peer_urls);
 
         let query = ReportQuery {
@@ -196,7 +195,9 @@ impl<'a> IdCheck<'a> {
         let urls: Vec<String> = self.urls.iter().chain(recorded_urls).cloned().collect();
         let received = query.send(&urls).await;
 
-        let is_of_same_cluster = |report: &&PeerReport| !has_moved && report.cluster_id == member.cluster_id;
+        let is_first_start = member.data != LocalData::Used;
+        let is_of_same_cluster =
+            |report: &&PeerReport| is_first_start && report.cluster_id == member.cluster_id;
         let listed = received.reports.iter().filter(is_of_same_cluster).flat_map(PeerReport::other_urls);
         self.urls.extend(listed.cloned());
         received

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use cluster_policy::force::{ForcedStart, Objection};
-use cluster_policy::id_check::{LocalData, PeerReport, confirm};
+use cluster_policy::id_check::{LocalData, PeerReport, Place, UnconfirmedMember, confirm};
 use cluster_policy::lineage::Lineage;
 use cluster_policy::removal::{StoredMember, is_place_vacant};
 use data_dir::{LineageFiles, LoggedCluster, Storage, removal};
 use disk::{Disk, RealDisk};
 use futures_util::future::LocalBoxFuture;
-use initial_cluster::has_peer_urls;
-use replica::{StartError, data_dir_of, unconfirmed_member};
+use replica::{StartError, data_dir_of, place_of, unconfirmed_member};
 
 use crate::bootstrap::{JOIN_PAUSE, other_peer_urls};
 use crate::member_client::MemberClient;
@@ -134,17 +133,19 @@ async fn check_conversion(context: &Context, logged: &LoggedCluster) -> Result<(
     let client = MemberClient::new(logged.cluster_id, context.client.clone());
     versions::check_none_is_too_old(&client, &logged.others()).await?;
 
-    let own = logged.members.iter().find(|member| member.id == logged.id);
-    let moved = own.filter(|own| !has_peer_urls(own, &config.initial_advertise_peer_urls));
-    let (data, recorded_urls) = match moved {
-        _ if logged.is_restored => (LocalData::Restored, &[][..]),
-        Some(own) => (LocalData::UrlsChanged, &own.peer_urls[..]),
-        None => return Ok(()),
-    };
+    let place = place_of(config, logged.id, &logged.members);
+    let has_moved = place != Place::AsRecorded;
+    if !has_moved && !logged.is_restored {
+        return Ok(());
+    }
+    let data = if logged.is_restored { LocalData::Restored } else { LocalData::Used };
+    let moved = logged.members.iter().find(|member| has_moved && member.id == logged.id);
+    let recorded_urls = moved.map_or(&[][..], |own| &own.peer_urls);
 
     let urls = [logged.other_peer_urls(), recorded_urls.to_vec()].concat();
     let query = ReportQuery { recorded_urls, ..ReportQuery::before_start(context, STARTING_TIMEOUT, false) };
-    let member = unconfirmed_member(config, logged.id, logged.cluster_id, data);
+    let member =
+        UnconfirmedMember { place, ..unconfirmed_member(config, logged.id, logged.cluster_id, data) };
     match confirm(&member, &query.send(&urls).await.reports) {
         Err(refusal) if logged.members.len() > 1 => Err(Unfit::Id(refusal.into())),
         _ => Ok(()),

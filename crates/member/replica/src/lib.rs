@@ -49,5 +49,5 @@ mod start;
 
 pub use replica::{Leases, Proposals, Proposer, RaftGroup, Reads, Replica, Witness, alarm_request};
 pub use start::{
-    Running, StartError, StartOptions, data_dir_of, start, state_options_of, unconfirmed_member,
+    Running, StartError, StartOptions, data_dir_of, place_of, start, state_options_of, unconfirmed_member,
 };

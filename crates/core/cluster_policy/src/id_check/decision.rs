@@ -84,7 +84,7 @@ pub fn decide<'a>(facts: &Facts<'a>) -> Result<Decision<'a>, IdRefusal> {
     // still replaying its log, because it may not have reached this ID's earlier entries. After a change of
     // peer URLs, those entries do not matter.
     reports.retain(|report| !report.lineage.is_some_and(|other| other.differs_from(facts.identity)));
-    if member.data != LocalData::UrlsChanged {
+    if member.data != LocalData::Used {
         reports.retain(|report| report.has_replayed != Some(false));
     }
 

@@ -43,6 +43,6 @@ impl DirectoryFacts {
 
         // Peer URLs that differ from the recorded ones may mean that this is a copy of another member's
         // directory.
-        (self.has_other_urls && self.member_count > 1).then_some(LocalData::UrlsChanged)
+        (self.has_other_urls && self.member_count > 1).then_some(LocalData::Used)
     }
 }

@@ -47,7 +47,7 @@ fn member_asks_its_peers_exactly_if_its_directory_may_be_wiped_or_copied() {
             Past::Bootstrapped => Some(LocalData::New),
             Past::Restored => Some(LocalData::Restored),
             Past::JoinedBootstrap => Some(LocalData::Empty),
-            Past::Served => facts.has_other_urls.then_some(LocalData::UrlsChanged),
+            Past::Served => facts.has_other_urls.then_some(LocalData::Used),
         };
         assert_eq!(facts.unconfirmed_data(), expected, "{facts:?}");
     });

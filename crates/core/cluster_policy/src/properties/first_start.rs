@@ -43,17 +43,13 @@ impl FirstStart {
         }
 
         UnconfirmedMember {
-            id: OWN_ID,
-            cluster_id: OWN_CLUSTER,
-            name: OWN_NAME.into(),
-            peer_urls: Vec::new(),
-            data: self.data,
             progress: match self.stage {
                 Stage::Confirmed => Participation::None,
                 Stage::Voted | Stage::Published => Participation::MayHaveVoted,
                 Stage::Logged => Participation::Proposed(OWN_PROCESS),
             },
             witnesses,
+            ..UnconfirmedMember::new(OWN_ID, OWN_CLUSTER, OWN_NAME, Vec::new(), self.data)
         }
     }
 }

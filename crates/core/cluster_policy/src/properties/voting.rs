@@ -7,7 +7,7 @@ use types::MemberId;
 
 use super::{Choices, Descent, Listing, OWN_CLUSTER, OWN_ID, OWN_LINEAGE, OWN_NAME, PEER_ID, Peer, for_all};
 use crate::id_check::{
-    Decision, Facts, IdRefusal, LocalData, Participation, PeerReport, UnconfirmedMember, Witnesses, decide,
+    Decision, Facts, IdRefusal, LocalData, Participation, PeerReport, Place, UnconfirmedMember, decide,
 };
 use crate::lineage::{LineageIdentity, Origin};
 
@@ -47,6 +47,7 @@ enum Third {
 #[derive(Debug)]
 struct Case {
     data: LocalData,
+    has_other_urls: bool,
     progress: Participation,
     identity: LineageIdentity,
     stage: Stage,
@@ -59,9 +60,9 @@ struct Case {
 
 impl Case {
     fn choose(choices: &mut Choices) -> Self {
-        let data =
-            choices.one_of(&[LocalData::Empty, LocalData::New, LocalData::Restored, LocalData::UrlsChanged]);
-        let has_moved = data == LocalData::UrlsChanged;
+        let data = choices.one_of(&[LocalData::Empty, LocalData::New, LocalData::Restored, LocalData::Used]);
+        let has_moved = data == LocalData::Used;
+        let has_other_urls = has_moved || data == LocalData::Restored && choices.flag();
         let stage = choices.one_of(&[Stage::Waiting, Stage::Voting, Stage::Published]);
         let listings =
             [Listing::None, Listing::InFlags(OWN_ID), Listing::Voted(OWN_ID), Listing::Served(OWN_ID)];
@@ -69,6 +70,7 @@ impl Case {
         let descent = choices.one_of(&descents);
         Case {
             data,
+            has_other_urls,
             progress: choices.one_of(if has_moved {
                 &[Participation::None]
             } else {
@@ -93,7 +95,7 @@ impl Case {
             } else {
                 &[Contact::None, Contact::HasSent, Contact::Accepted]
             }),
-            third: choices.one_of(if has_moved {
+            third: choices.one_of(if has_other_urls {
                 &[Third::Down, Third::IsTheOriginal]
             } else {
                 &[Third::Down, Third::WaitsWithoutData, Third::Bootstraps, Third::HasServedWithIt]
@@ -136,13 +138,9 @@ impl Case {
 
     fn outcome(&self) -> Outcome {
         let member = UnconfirmedMember {
-            id: OWN_ID,
-            cluster_id: OWN_CLUSTER,
-            name: OWN_NAME.into(),
-            peer_urls: Vec::new(),
-            data: self.data,
+            place: if self.has_other_urls { Place::Moved } else { Place::AsRecorded },
             progress: self.progress,
-            witnesses: Witnesses::default(),
+            ..UnconfirmedMember::new(OWN_ID, OWN_CLUSTER, OWN_NAME, Vec::new(), self.data)
         };
         let peer_if = |contact| BTreeSet::from_iter((self.contact == contact).then_some(PEER_ID));
         let without_data = (self.third == Third::WaitsWithoutData).then(|| THIRD_URL.to_owned());
@@ -160,7 +158,7 @@ impl Case {
     }
 
     fn has_moved(&self) -> bool {
-        self.data == LocalData::UrlsChanged
+        self.data == LocalData::Used
     }
 
     /// No earlier process has used this log, so any earlier votes of this ID are lost.
@@ -255,7 +253,9 @@ const PROPERTIES: &[Property] = &[
     },
     Property {
         name: "a copy does not start beside its original",
-        applies: |it| it.third == Third::IsTheOriginal && it.stage == Stage::Waiting,
+        applies: |it| {
+            it.third == Third::IsTheOriginal && it.stage == Stage::Waiting && !it.has_lineage_from_its_log()
+        },
         holds: |outcome| outcome.is_refused,
     },
     Property {

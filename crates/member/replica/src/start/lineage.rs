@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use cluster_policy::id_check::{
-    DirectoryFacts, LocalData, Participation, UnconfirmedMember, UnfinishedBootstrap, Witnesses,
+    DirectoryFacts, LocalData, Participation, Place, UnconfirmedMember, UnfinishedBootstrap, Witnesses,
 };
 use cluster_policy::lineage::{self, BootstrapRecord, Lineage, LineageIdentity, Origin};
 use consensus::Restored;
 use data_dir::{LineageFiles, StorageError, bootstrap_member_count, members_after};
 use initial_cluster::has_peer_urls;
 use settings::Config;
-use state_machine::Membership;
+use state_machine::{Member, Membership};
 use types::{ClusterId, MemberId, Revision};
 
 use super::data::SharedData;
@@ -55,7 +55,9 @@ pub(crate) fn determine(
         files.save_bootstrap_record(record.clone()).map_err(StorageError::Lineage)?;
     }
 
-    let unconfirmed = facts.directory(config).unconfirmed_data().map(|local| UnconfirmedMember {
+    let (directory, place) = facts.directory(config);
+    let unconfirmed = directory.unconfirmed_data().map(|local| UnconfirmedMember {
+        place,
         progress: facts.progress(),
         witnesses: record.as_ref().map(|it| it.witnesses.clone()).unwrap_or_default(),
         ..unconfirmed_member(config, data.id, data.cluster_id, local)
@@ -81,6 +83,18 @@ pub fn unconfirmed_member(
     data: LocalData,
 ) -> UnconfirmedMember {
     UnconfirmedMember::new(id, cluster_id, &config.name, config.peer_urls(), data)
+}
+
+/// Compares the flags with the `members` that the data directory of member `id` lists. This may resolve host
+/// names.
+pub fn place_of(config: &Config, id: MemberId, members: &[Member]) -> Place {
+    let has_flag_urls = |member: &Member| has_peer_urls(member, &config.initial_advertise_peer_urls);
+    let Some(own) = members.iter().find(|member| member.id == id && !has_flag_urls(member)) else {
+        return Place::AsRecorded;
+    };
+
+    let mut namesakes = members.iter().filter(|member| member.id != id && member.name == config.name);
+    if namesakes.any(has_flag_urls) { Place::OfOtherMember(own.name.clone()) } else { Place::Moved }
 }
 
 struct LineageFacts<'a> {
@@ -146,7 +160,7 @@ impl LineageFacts<'_> {
             && own.is_none_or(|own| own.client_urls.is_empty())
     }
 
-    fn directory(&self, config: &Config) -> DirectoryFacts {
+    fn directory(&self, config: &Config) -> (DirectoryFacts, Place) {
         let first_log = bootstrap_member_count(self.restored)
             .map(|member_count| UnfinishedBootstrap { origin: self.origin(), member_count });
         let recorded = self
@@ -158,13 +172,14 @@ impl LineageFacts<'_> {
             // After a crash, the addition of this member may be in the log but not yet in the store.
             members = members_after(members, &self.restored.entries);
         }
-        let own = members.iter().find(|member| member.id == self.id);
-        DirectoryFacts {
+        let place = place_of(config, self.id, &members);
+        let directory = DirectoryFacts {
             is_forced: config.force_new_cluster,
             bootstrap: first_log.or(recorded),
             member_count: members.len(),
-            has_other_urls: own.is_some_and(|own| !has_peer_urls(own, &config.initial_advertise_peer_urls)),
-        }
+            has_other_urls: place != Place::AsRecorded,
+        };
+        (directory, place)
     }
 
     fn progress(&self) -> Participation {
@@ -182,7 +197,6 @@ impl LineageFacts<'_> {
 #[cfg(test)]
 mod tests {
     use settings::Url;
-    use state_machine::Member;
     use state_machine::membership::bootstrap_entries;
 
     use super::*;
@@ -208,7 +222,7 @@ mod tests {
             initial_advertise_peer_urls: vec![Url::parse(&url(id)).unwrap()],
             ..Config::default()
         };
-        assert_eq!(facts.directory(&at(1)).unconfirmed_data(), None);
-        assert_eq!(facts.directory(&at(2)).unconfirmed_data(), Some(LocalData::UrlsChanged));
+        assert_eq!(facts.directory(&at(1)).0.unconfirmed_data(), None);
+        assert_eq!(facts.directory(&at(2)).0.unconfirmed_data(), Some(LocalData::Used));
     }
 }

@@ -21,7 +21,7 @@ use cluster::{
     Context, bootstrap, corruption, empty_data_dir, lineage, meetings, preflight, rejoin, scale_down,
     versions,
 };
-use cluster_policy::id_check::{IdRefusal, LocalData, PeerReport};
+use cluster_policy::id_check::{IdRefusal, LocalData, PeerReport, Reason};
 use connections::{ClientLoads, ConnectionRuntimes, Port};
 use initial_cluster::Bootstrap;
 use metrics::Metrics;
@@ -494,10 +494,16 @@ fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
         // instead of leaving.
         End::Yielded(_) if is_written => return Ok(Next::Restart),
         End::Yielded(report) => bootstrap::affiliate_reported(&report),
-        End::Refused(refusal, urls) => match refusal.member.data {
-            LocalData::Empty | LocalData::New if !is_written => bootstrap::affiliate_refused(&refusal, urls),
-            _ => return Err(RunError::Bootstrap(refusal.into())),
-        },
+        End::Refused(refusal, urls) => {
+            let is_empty = matches!(refusal.member.data, LocalData::Empty | LocalData::New) && !is_written;
+            match refusal.reason {
+                // In these two cases the directory is wrong, and its ID says nothing about this member.
+                Reason::MadeForAnother(_) => return Err(cluster::Unfit::Id(refusal.into()).into()),
+                Reason::RunsAlready(..) => return Err(RunError::Bootstrap(refusal.into())),
+                _ if is_empty => bootstrap::affiliate_refused(&refusal, urls),
+                _ => return Err(RunError::Bootstrap(refusal.into())),
+            }
+        }
     };
 
     empty_data_dir::leave(replica, &affiliation)?;
