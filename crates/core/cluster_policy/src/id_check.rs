@@ -272,10 +272,11 @@ impl PeerReport {
         self.members.iter().any(has_published)
     }
 
-    /// Returns the ID of the member that is listed with the URL from which this report comes.
+    /// Returns the ID of the member that is listed with the URL from which this report comes. Returns `None`
+    /// if the responding process states another ID, as when a host name leads to the wrong machine.
     pub fn reporter(&self) -> Option<MemberId> {
-        let mut members = self.members.iter();
-        members.find(|it| it.peer_urls.contains(&self.url)).map(|it| it.id)
+        let listed = self.members.iter().find(|it| it.peer_urls.contains(&self.url))?;
+        self.id.is_none_or(|id| id == listed.id).then_some(listed.id)
     }
 
     /// The peer URLs of all listed members except the unconfirmed one.
@@ -490,6 +491,8 @@ mod tests {
         assert!(!is_confirmed(&[]));
         assert!(!is_confirmed(&[first.clone(), first.clone()]));
         assert!(!is_confirmed(&[first.clone(), from("http://b", vec![])]));
+        let misdirected = PeerReport { id: Some(MemberId(1)), ..from("http://b", bootstrap_members(false)) };
+        assert!(!is_confirmed(&[first.clone(), misdirected]), "the name of b leads to a");
         assert!(is_confirmed(&[first, from("http://b", bootstrap_members(false))]));
         assert!(is_confirmed(&[from("http://a", bootstrap_members(true))]));
     }

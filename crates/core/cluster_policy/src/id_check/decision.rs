@@ -69,7 +69,7 @@ pub fn decide<'a>(facts: &Facts<'a>) -> Result<Decision<'a>, IdRefusal> {
     // like votes from before a data loss.
     let is_accepted = |id| facts.takes_part && (!is_bootstrapping || facts.final_confirmers.contains(&id));
     let mut reports: Vec<&PeerReport> = facts.reports.iter().collect();
-    reports.retain(|report| !report.reporter().is_some_and(is_accepted));
+    reports.retain(|report| !report.id.or(report.reporter()).is_some_and(is_accepted));
 
     // One refusal outweighs all confirmations. But once this process has published its client URLs, any
     // member may list them, and they would look like those from before a data loss.
