@@ -1,7 +1,10 @@
 //! Decides whether a member may start with `--force-new-cluster`.
 //!
 //! The flag is meant for one start of one member, after the others were lost. If it is left in place by
-//! mistake, it would remove healthy members, and lose the writes that this member lacks.
+//! mistake, it would remove healthy members, and lose the writes that this member lacks. If it reaches
+//! several members, as a shared variable does, each would become a cluster of its own with the same ID.
+
+use std::collections::BTreeSet;
 
 use crate::id_check::PeerReport;
 use crate::removal::StoredMember;
@@ -10,14 +13,23 @@ use crate::removal::StoredMember;
 #[derive(Debug)]
 pub struct ForcedStart<'a> {
     pub member: StoredMember,
+    /// Whether the flags have other peer URLs than the data directory.
+    pub has_moved: bool,
     pub reports: &'a [PeerReport],
+    /// The URLs of the members that have responded that they are starting with the flag too.
+    pub also_forced: &'a BTreeSet<String>,
 }
 
-/// Why the flag is refused. Each variant has the URL of the member that has shown it.
+/// Why the start must not go on. Each variant has the URL of the member that has shown it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Objection<'a> {
     /// The members that the flag would remove have a quorum.
     Quorum(&'a str),
+    /// The cluster has removed this member, and has a quorum. Usually another member was forced first.
+    Removed(&'a str),
+    AlsoForced(&'a str),
+    /// A member still replays its log, which may end with the removal of this member. Ask it again.
+    Replaying(&'a str),
 }
 
 impl<'a> ForcedStart<'a> {
@@ -25,7 +37,25 @@ impl<'a> ForcedStart<'a> {
         let member = self.member;
         let counts_on_member =
             |it: &PeerReport| it.cluster_id == member.cluster_id && it.owner_of_urls == Some(member.id);
-        self.find_quorum(counts_on_member).map(Objection::Quorum)
+        if let Some(url) = self.find_quorum(counts_on_member) {
+            return Some(Objection::Quorum(url));
+        }
+
+        // A copy of the directory at another address is a clone that the operator wants. Its clients can't
+        // take it for the cluster.
+        if self.has_moved {
+            return None;
+        }
+
+        if let Some(url) = self.find_quorum(|it| member.is_removed_in(it)) {
+            return Some(Objection::Removed(url));
+        }
+        if let Some(url) = self.also_forced.first() {
+            return Some(Objection::AlsoForced(url));
+        }
+        let is_replaying =
+            |it: &&PeerReport| it.cluster_id == member.cluster_id && it.has_replayed == Some(false);
+        self.reports.iter().find(is_replaying).map(|it| Objection::Replaying(&it.url))
     }
 
     /// Returns the URL of a member that has a quorum, considering only the reports that `counts` selects.

@@ -15,12 +15,15 @@ use replica::{StartError, data_dir_of, place_of, unconfirmed_member};
 
 use crate::bootstrap::{JOIN_PAUSE, other_peer_urls};
 use crate::member_client::MemberClient;
-use crate::reports::{ReportQuery, STARTING_TIMEOUT};
+use crate::reports::{ReportError, ReportQuery, STARTING_TIMEOUT};
 use crate::{Context, Unfit, versions};
 
 /// The timeout for finding out whether the cluster has replaced this member. It is short, because it delays
 /// the start if all other members hang.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
+
+const AWAITS_REPLAY: &str = "with --force-new-cluster, this member waits until another one has read its log, \
+    because that member may have been forced first. If you have given up the other members, stop them";
 
 /// Checks a start with `--force-new-cluster`, or from a data directory that etcd has written.
 pub fn check(context: &Context) -> LocalBoxFuture<'_, Result<(), Unfit>> {
@@ -109,20 +112,37 @@ async fn check_force(
     logged: &LoggedCluster,
     lineage: Option<Lineage>,
 ) -> Result<(), Unfit> {
-    let query = ReportQuery::before_start(context, STARTING_TIMEOUT, true);
-    let mut reports = query.send(&logged.other_peer_urls()).await.reports;
-
-    // Members without a quorum take seconds to respond. One that has started meanwhile may complete it.
-    if !reports.is_empty() {
-        let query = ReportQuery::before_start(context, STARTING_TIMEOUT, false);
-        reports.extend(query.send(&logged.other_peer_urls()).await.reports);
-    }
-
     let member = StoredMember { id: logged.id, cluster_id: logged.cluster_id, lineage };
-    let start = ForcedStart { member, reports: &reports };
-    match start.objection() {
-        None => Ok(()),
-        Some(Objection::Quorum(url)) => Err(Unfit::ForcedBesideQuorum { url: url.to_owned() }),
+    let has_moved = place_of(&context.config, logged.id, &logged.members) != Place::AsRecorded;
+    let urls = logged.other_peer_urls();
+    loop {
+        let mut received = ReportQuery::before_start(context, STARTING_TIMEOUT, true).send(&urls).await;
+
+        // Members without a quorum take seconds to respond. One that has started meanwhile may complete it.
+        if !received.reports.is_empty() {
+            let later = ReportQuery::before_start(context, STARTING_TIMEOUT, false).send(&urls).await;
+            received.reports.extend(later.reports);
+            received.failures.extend(later.failures);
+        }
+
+        let also_forced = received.urls_with(&ReportError::Forcing);
+        let start = ForcedStart { member, has_moved, reports: &received.reports, also_forced: &also_forced };
+        match start.objection() {
+            None => return Ok(()),
+            Some(Objection::Quorum(url)) => return Err(Unfit::ForcedBesideQuorum { url: url.to_owned() }),
+            Some(Objection::Removed(url)) => return Err(Unfit::ForcedAfterRemoval { url: url.to_owned() }),
+            Some(Objection::AlsoForced(url)) => return Err(Unfit::ForcedTwice { url: url.to_owned() }),
+            Some(Objection::Replaying(url)) => {
+                if context.waiting.set(AWAITS_REPLAY) {
+                    tracing::info!(
+                        "remote-peer-url" = url,
+                        reason = AWAITS_REPLAY,
+                        "waiting for another member"
+                    );
+                }
+            }
+        }
+        tokio::time::sleep(JOIN_PAUSE).await;
     }
 }
 

@@ -31,6 +31,10 @@ use crate::versions::DOWNGRADE_ENABLED;
 /// A member without data responds to every request with status 503 and this body while it waits.
 pub const NO_DATA: &str = "this member has no data, and waits for its cluster";
 
+/// A member with `--force-new-cluster` responds to every request with status 503 and this body while it asks
+/// the others.
+pub const FORCING: &str = "this member is starting with --force-new-cluster";
+
 /// A request to this path returns the `Contacts` of a member. etcd members respond with 404.
 pub const CONTACTS_PATH: &str = "/keelson/contacts";
 
@@ -96,6 +100,8 @@ pub struct Reports {
 pub enum ReportError {
     #[error("{NO_DATA}")]
     NoData,
+    #[error("{FORCING}")]
+    Forcing,
     #[error(transparent)]
     Other(#[from] RequestError),
 }
@@ -103,7 +109,7 @@ pub enum ReportError {
 impl ReportError {
     pub(crate) fn tls_cure(&self) -> Option<&'static str> {
         match self {
-            Self::NoData => None,
+            Self::NoData | Self::Forcing => None,
             Self::Other(error) => error.tls_mismatch.map(settings::PeerMismatch::cure),
         }
     }
@@ -118,8 +124,12 @@ impl From<String> for ReportError {
 impl Reports {
     /// The URLs of the members that have responded with [`NO_DATA`].
     pub(crate) fn without_data(&self) -> BTreeSet<String> {
-        let waiting = self.failures.iter().filter(|(_, error)| *error == ReportError::NoData);
-        waiting.map(|(url, _)| url.clone()).collect()
+        self.urls_with(&ReportError::NoData)
+    }
+
+    pub(crate) fn urls_with(&self, error: &ReportError) -> BTreeSet<String> {
+        let failed = self.failures.iter().filter(|(_, other)| other == error);
+        failed.map(|(url, _)| url.clone()).collect()
     }
 
     /// The cure if a member gave no report because of TLS.
@@ -255,6 +265,9 @@ pub fn contacts(replica: &Replica) -> Response<Bytes> {
 fn read_members(response: &Response<Bytes>) -> Result<(ClusterId, Vec<Member>), ReportError> {
     if response.body() == NO_DATA {
         return Err(ReportError::NoData);
+    }
+    if response.body() == FORCING {
+        return Err(ReportError::Forcing);
     }
     if response.status() != StatusCode::OK {
         return Err(format!("unexpected status {}", response.status()).into());

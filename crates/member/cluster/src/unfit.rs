@@ -15,6 +15,21 @@ pub enum Unfit {
     )]
     ForcedBesideQuorum { url: String },
     #[error(
+        "--force-new-cluster would create a second cluster: the cluster at {url} has removed this member, \
+         and has a quorum; nothing was changed. The flag is meant for one member only. Remove the flag, and \
+         keep this member's data directory until you have checked that the cluster has your keys. To bring \
+         this member back, run `etcdctl member add` against that cluster, move the data directory away, and \
+         start the member with the printed settings. To keep this member's data instead, stop that cluster \
+         first"
+    )]
+    ForcedAfterRemoval { url: String },
+    #[error(
+        "--force-new-cluster is also set for the member at {url}, so each would become a cluster of its \
+         own; nothing was changed. Remove the flag from all members, and start them again. If the cluster \
+         has lost its quorum for good, set the flag on one member only"
+    )]
+    ForcedTwice { url: String },
+    #[error(
         "member {id} runs etcd {version}, which cannot read this member's log entries; upgrade all members \
          to {} first, or stop the older members until they are replaced",
         state_machine::OLDEST.major_minor()

@@ -1,10 +1,12 @@
 //! Starts one of three members with `--force-new-cluster`, beside the other two in every state.
 
+use std::collections::BTreeSet;
+
 use state_machine::Member;
 use types::{ClusterId, MemberId};
 
 use super::{Descent, OWN_CLUSTER, OWN_ID, OWN_LINEAGE, for_all};
-use crate::force::ForcedStart;
+use crate::force::{ForcedStart, Objection};
 use crate::id_check::PeerReport;
 use crate::removal::StoredMember;
 
@@ -17,6 +19,14 @@ enum Other {
     WithQuorum,
     /// An unrelated cluster has taken over the address.
     OtherCluster,
+    /// It is starting with the flag too.
+    Forcing,
+    /// It has started with the flag, and has not applied the removals yet.
+    Replaying,
+    /// It has started with the flag, and is a cluster of one.
+    Forced,
+    /// It is a cluster of one with the same cluster ID, but from a backup.
+    Restored,
 }
 
 fn report(position: usize, state: Other, is_clone: bool) -> Option<PeerReport> {
@@ -34,8 +44,13 @@ fn report(position: usize, state: Other, is_clone: bool) -> Option<PeerReport> {
         is_current: true,
         ..PeerReport::default()
     };
+    let alone =
+        PeerReport { members: vec![report.members[position].clone()], owner_of_urls: None, ..report.clone() };
     match state {
-        Other::Down => None,
+        Other::Down | Other::Forcing => None,
+        Other::Replaying => Some(PeerReport { is_current: false, has_replayed: Some(false), ..report }),
+        Other::Forced => Some(alone),
+        Other::Restored => Some(PeerReport { lineage: Descent::Restored.identity(), ..alone }),
         Other::WithoutLeader => Some(PeerReport { is_current: false, ..report }),
         Other::WithQuorum => Some(report),
         Other::OtherCluster => Some(PeerReport { cluster_id: ClusterId(11), ..report }),
@@ -44,7 +59,16 @@ fn report(position: usize, state: Other, is_clone: bool) -> Option<PeerReport> {
 
 #[test]
 fn force_new_cluster_is_refused_exactly_if_its_cluster_goes_on_without_it() {
-    let states = [Other::Down, Other::WithoutLeader, Other::WithQuorum, Other::OtherCluster];
+    let states = [
+        Other::Down,
+        Other::WithoutLeader,
+        Other::WithQuorum,
+        Other::OtherCluster,
+        Other::Forcing,
+        Other::Replaying,
+        Other::Forced,
+        Other::Restored,
+    ];
     for_all(|choices| {
         let others = [choices.one_of(&states), choices.one_of(&states)];
         // A copy of the directory is started at another address, on purpose.
@@ -52,9 +76,18 @@ fn force_new_cluster_is_refused_exactly_if_its_cluster_goes_on_without_it() {
 
         let reports = Vec::from_iter((1..).zip(others).filter_map(|(at, state)| report(at, state, is_clone)));
         let member = StoredMember { id: OWN_ID, cluster_id: OWN_CLUSTER, lineage: Some(OWN_LINEAGE) };
-        let objection = ForcedStart { member, reports: &reports }.objection();
+        let forcing = (1..).zip(others).filter(|(_, state)| *state == Other::Forcing);
+        let also_forced = BTreeSet::from_iter(forcing.map(|(at, _)| URLS[at].to_owned()));
+        let start = ForcedStart { member, has_moved: is_clone, reports: &reports, also_forced: &also_forced };
 
-        let goes_on = others.contains(&Other::WithQuorum) || others == [Other::WithoutLeader; 2];
-        assert_eq!(objection.is_some(), goes_on && !is_clone, "{others:?}, clone: {is_clone}");
+        let is_leaderless = |it: &Other| matches!(it, Other::WithoutLeader | Other::Replaying);
+        let goes_on = others.iter().all(is_leaderless)
+            || [Other::WithQuorum, Other::Forcing, Other::Forced].iter().any(|it| others.contains(it));
+        let is_right = match start.objection() {
+            None => is_clone || !goes_on && !others.contains(&Other::Replaying),
+            Some(Objection::Replaying(_)) => !is_clone && !goes_on && others.contains(&Other::Replaying),
+            Some(_) => !is_clone && goes_on,
+        };
+        assert!(is_right, "{:?} beside {others:?}, clone: {is_clone}", start.objection());
     });
 }

@@ -15,7 +15,7 @@ use call_middleware::{audit, first_user};
 use cluster::id_check::{IdCheck, wait_for_stalled_bootstrap};
 use cluster::lost_files::{self, Stop};
 use cluster::refetch::{self, FetchStore};
-use cluster::reports::{NO_DATA, STARTING_TIMEOUT};
+use cluster::reports::{FORCING, NO_DATA, STARTING_TIMEOUT};
 use cluster::waiting::{CATCHING_UP, OPENING, Waiting};
 use cluster::{
     Context, bootstrap, corruption, empty_data_dir, lineage, meetings, preflight, rejoin, scale_down,
@@ -206,7 +206,14 @@ async fn respond_while_waiting(
 ) -> Infallible {
     tokio::time::sleep(LONG_WAIT).await;
     listeners.refuse_clients();
-    let endpoints = shell.early.with_only(if has_data { OPENING } else { NO_DATA });
+    let reason = if !has_data {
+        NO_DATA
+    } else if shell.context.config.force_new_cluster {
+        FORCING
+    } else {
+        OPENING
+    };
+    let endpoints = shell.early.with_only(reason);
     ports.serve_peers(&mut listeners.clone(), &Router::early(endpoints));
     pending().await
 }
