@@ -34,7 +34,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::lineage::LineageIdentity;
+use crate::lineage::{LineageIdentity, Origin};
 use state_machine::Member;
 use types::{ClusterId, MemberId};
 
@@ -279,6 +279,34 @@ impl PeerReport {
         self.id.is_none_or(|id| id == listed.id).then_some(listed.id)
     }
 
+    /// Whether this report shows that the cluster exists already which a new member is about to bootstrap with
+    /// `bootstrap_members`. That happens if an operator extends `--initial-cluster` instead of adding members.
+    pub fn shows_existing_cluster(&self, member: &UnconfirmedMember, bootstrap_members: &[Member]) -> bool {
+        if member.data != LocalData::New || self.cluster_id == member.cluster_id || !self.has_served() {
+            return false;
+        }
+
+        // Any other name or URL shows that an unrelated server has the address. DNS gives no names.
+        let Some(reporter) = self.reporter().and_then(|id| self.find(id)) else {
+            return false;
+        };
+        let is_reporter = |it: &Member| {
+            it.peer_urls.contains(&self.url) && (it.name.is_empty() || it.name == reporter.name)
+        };
+
+        // A new token is how an operator asks for a new cluster. Tokens are never sent, but member IDs are
+        // computed from them. A restore has a token of its own, which the flags need not have, so a restored
+        // cluster counts unless this member is one of its machines.
+        let has_same_token = bootstrap_members.iter().any(|it| self.find(it.id).is_some());
+        let is_extended_restore = self.is_restored() && self.owner_of_urls.is_none();
+        bootstrap_members.iter().any(is_reporter) && (has_same_token || is_extended_restore)
+    }
+
+    /// Whether the lineage of the reporting member began with a backup.
+    pub fn is_restored(&self) -> bool {
+        matches!(self.lineage.and_then(LineageIdentity::origin), Some(Origin::Backup { .. }))
+    }
+
     /// The peer URLs of all listed members except the unconfirmed one.
     pub fn other_urls(&self) -> impl Iterator<Item = &String> {
         let others = self.members.iter().filter(|it| Some(it.id) != self.owner_of_urls);
@@ -430,7 +458,7 @@ impl std::error::Error for IdRefusal {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lineage::{Lineage, Origin};
+    use crate::lineage::Lineage;
 
     const CLUSTER: ClusterId = ClusterId(0xc);
     /// The unconfirmed member, with the peer URL `http://c`.

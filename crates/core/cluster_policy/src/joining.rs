@@ -6,7 +6,6 @@ use state_machine::Member;
 use types::{ClusterId, MemberId};
 
 use crate::id_check::{IdRefusal, LocalData, PeerReport, UnconfirmedMember, confirm, most_current};
-use crate::lineage::{LineageIdentity, Origin};
 use crate::replacement::Stamp;
 
 /// One round of responses to a member that has `--join-timeout`, and whose flags say "new".
@@ -44,16 +43,13 @@ pub enum SearchResult<'a> {
 impl<'a> Search<'a> {
     pub fn result(&self) -> SearchResult<'a> {
         let reports = || self.reports.iter().filter(|it| it.has_replayed != Some(false));
-        let is_restored = |it: &PeerReport| {
-            matches!(it.lineage.and_then(LineageIdentity::origin), Some(Origin::Backup { .. }))
-        };
 
         if let Some(report) = reports().find(|it| it.has_served()) {
             let has_other_ids = report.cluster_id != self.cluster_id || report.find(self.id).is_none();
             // A cluster that began with these flags has the same IDs. Join it anyway if the reporting member
             // is not in `--initial-cluster`, because a bootstrap would never contact that member.
             let is_unlisted = !self.listed.iter().any(|urls| urls.contains(&report.url));
-            return if is_restored(report) || has_other_ids || is_unlisted {
+            return if report.is_restored() || has_other_ids || is_unlisted {
                 SearchResult::Join
             } else {
                 SearchResult::Bootstrap { silent_urls: Vec::new() }
@@ -65,7 +61,7 @@ impl<'a> Search<'a> {
         let is_silent = |urls: &[String]| !urls.iter().any(responds);
         if self.wait_for_all_bootstrap_members && self.listed.iter().any(|urls| is_silent(urls)) {
             SearchResult::WaitForAll
-        } else if reports().any(is_restored) {
+        } else if reports().any(PeerReport::is_restored) {
             SearchResult::WaitForRestore
         } else {
             let silent_urls = self.unlisted.iter().filter(|urls| is_silent(urls)).flatten().collect();

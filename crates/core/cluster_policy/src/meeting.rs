@@ -146,7 +146,10 @@ impl Called<'_> {
         // If several members bootstrap with another cluster token, that is deliberate. Such a member yields
         // only if an operator has added it to the other cluster.
         let is_added = !report.has_taken_part(listed) && Stamp::of(listed).is_none();
-        report.is_current && (self.is_sole_voter || is_added)
+        // A cluster that has added a voter may have no quorum until that voter runs. So no quorum is needed if
+        // the ID of another bootstrap member shows that the token is the same after all.
+        let shares_a_member = self.members.iter().any(|id| report.find(*id).is_some());
+        is_added && (report.is_current || shares_a_member) || self.is_sole_voter && report.is_current
     }
 
     /// Tokens are never sent, but both kinds of IDs are computed from them.
@@ -233,6 +236,14 @@ mod tests {
         assert_eq!(SEVERAL.reaction(&report(10, 1, "a", true), true, false), Report);
         assert_eq!(SOLE.reaction(&report(11, 1, "", false), false, true), Report);
         assert_eq!(SOLE.reaction(&PeerReport::default(), true, true), Report);
+    }
+
+    #[test]
+    fn meeting_makes_a_bootstrap_member_yield_to_the_listed_member_that_has_added_it() {
+        let mut report = report(11, 2, "", false);
+        assert_eq!(SEVERAL.reaction(&report, true, true), Report);
+        report.members.push(Member { id: MemberId(3), ..Member::default() });
+        assert_eq!(SEVERAL.reaction(&report, true, true), Yield);
     }
 
     #[test]

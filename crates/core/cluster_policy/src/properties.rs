@@ -18,6 +18,7 @@ use crate::removal::{StoredMember, is_place_vacant};
 use crate::replacement::{Limits, Observation, Replacement, ReplacementStep};
 
 mod directory;
+mod existing_cluster;
 mod first_start;
 mod force;
 mod joining;

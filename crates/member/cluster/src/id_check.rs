@@ -8,9 +8,9 @@ use cluster_policy::id_check::{
     Confirmation, Decision, Facts, IdRefusal, LocalData, Participation, PeerReport, UnconfirmedMember,
     check_place, decide, waits_for_all,
 };
-use cluster_policy::lineage::LineageIdentity;
 use futures_util::future::LocalBoxFuture;
 use replica::Replica;
+use state_machine::Member;
 use types::MemberId;
 
 use crate::bootstrap::{is_listed_with_other_urls, other_peer_urls};
@@ -22,7 +22,15 @@ use crate::waiting::{CATCHING_UP, Reminder, Waiting};
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// The pause between rounds for a member that has moved to other peer URLs, and already takes part in raft.
 const MOVED_PAUSE: Duration = Duration::from_secs(1);
+/// If the member of an existing cluster stops responding, its last report counts for this long. The change
+/// that has started the new members usually restarts the old one too.
+const RESTART_ALLOWANCE: Duration = Duration::from_secs(15);
 
+const CLUSTER_EXISTS: &str = "a member of --initial-cluster belongs to a cluster that has served, so this \
+    member does not begin a second, empty one. To join that cluster, stop this member, move its data \
+    directory away, run `etcdctl member add` against the cluster, and start this member with the printed \
+    settings. If the cluster lists this member already, run `etcdctl member replace NAME` instead of adding \
+    it. If you have given up that cluster, stop its members";
 const UNCONFIRMED_BOOTSTRAP_MEMBER: &str = "no other member has confirmed the ID of this one; start the \
     other members, and open the peer ports between them. The log shows the error for each address";
 pub(crate) const MISSING_BOOTSTRAP_MEMBER: &str = "with --wait-for-all-bootstrap-members, a new cluster \
@@ -44,6 +52,8 @@ pub struct IdCheck<'a> {
     /// The peer URLs of the other members. URLs from reports are added, because the cluster may have grown
     /// before this bootstrap member first started.
     urls: BTreeSet<String>,
+    /// The last report that [shows an existing cluster](PeerReport::shows_existing_cluster), and its time.
+    existing_cluster: Option<(PeerReport, Instant)>,
 }
 
 impl<'a> IdCheck<'a> {
@@ -57,7 +67,7 @@ impl<'a> IdCheck<'a> {
             }
             _ => Vec::new(),
         };
-        IdCheck { replica, waiting, member, urls: urls.into_iter().collect() }
+        IdCheck { replica, waiting, member, urls: urls.into_iter().collect(), existing_cluster: None }
     }
 
     pub fn urls(&self) -> Vec<String> {
@@ -81,7 +91,7 @@ impl<'a> IdCheck<'a> {
                 }
                 if !replica.peers.takes_part() && reminder.is_due(Instant::now()) {
                     let received = self.request_reports(RUNNING_TIMEOUT).await;
-                    log_delay(&self.member, replica.lineages.identity(), &received, self.cure());
+                    self.log_delay(&received);
                 }
                 tokio::time::sleep(ROUND_PAUSE).await;
             }
@@ -103,24 +113,43 @@ impl<'a> IdCheck<'a> {
     pub async fn run_once(&mut self, timeout: Duration) -> Result<(), IdRefusal> {
         // The senders are read first, because only a report that follows a raft message is final.
         let senders = self.replica.lineages.confirmers().senders();
-        let received = self.request_reports(timeout).await;
+        let mut received = self.request_reports(timeout).await;
+        let members = self.replica.members();
+        self.remember_existing_cluster(&members, &mut received);
 
         // This member may learn its lineage during the calls, so it decides again after them.
-        let mut decision = self.decide(&senders, &received)?;
+        let mut decision = self.decide(&members, &senders, &received)?;
         if !decision.urls_to_call.is_empty() {
             for url in &decision.urls_to_call {
                 self.replica.peers.transport().introduce(url, STARTING_TIMEOUT).await;
             }
-            decision = self.decide(&senders, &received)?;
+            decision = self.decide(&members, &senders, &received)?;
         }
 
         self.carry_out(decision, received.tls_cure()).await;
         Ok(())
     }
 
+    /// Keeps the report that shows an existing cluster, and adds it to later rounds while its sender is silent.
+    fn remember_existing_cluster(&mut self, members: &[Member], received: &mut Reports) {
+        if let Some(report) =
+            received.reports.iter().find(|it| it.shows_existing_cluster(&self.member, members))
+        {
+            self.existing_cluster = Some((report.clone(), Instant::now()));
+        } else if let Some((report, at)) = self.existing_cluster.take() {
+            let has_responded = received.reports.iter().any(|it| it.url == report.url)
+                || received.without_data().contains(&report.url);
+            if !has_responded && at.elapsed() < RESTART_ALLOWANCE {
+                received.reports.push(report.clone());
+                self.existing_cluster = Some((report, at));
+            }
+        }
+    }
+
     /// Reads the member's state after the reports, so that it covers every vote and publication in them.
     fn decide<'r>(
         &'r self,
+        members: &'r [Member],
         senders: &BTreeSet<MemberId>,
         received: &'r Reports,
     ) -> Result<Decision<'r>, IdRefusal> {
@@ -128,6 +157,7 @@ impl<'a> IdCheck<'a> {
         let final_confirmers = replica.lineages.confirmers().finals();
         decide(&Facts {
             member: &self.member,
+            members,
             identity: replica.lineages.identity(),
             takes_part: replica.peers.takes_part(),
             may_have_published: replica.may_have_published(),
@@ -173,8 +203,42 @@ impl<'a> IdCheck<'a> {
     fn cure(&self) -> &'static str {
         match self.member.data {
             LocalData::Used => UNCONFIRMED_URLS,
+            _ if self.existing_cluster.is_some() => CLUSTER_EXISTS,
             _ if self.waits_for_all() => MISSING_BOOTSTRAP_MEMBER,
             _ => UNCONFIRMED_BOOTSTRAP_MEMBER,
+        }
+    }
+
+    /// Logs why this member is not confirmed yet.
+    fn log_delay(&self, received: &Reports) {
+        let member = &self.member;
+        let own = self.replica.lineages.identity();
+
+        if let Some((report, _)) = &self.existing_cluster {
+            tracing::error!(
+                "remote-peer-url" = report.url,
+                "remote-peer-cluster-id" = %report.cluster_id,
+                cure = CLUSTER_EXISTS,
+                "the cluster exists already, and this member was not added to it"
+            );
+        } else if let Some(other) = received.reports.iter().find(|it| it.cluster_id != member.cluster_id) {
+            tracing::error!(
+                "local-member-id" = %member.id,
+                "cluster-id" = %member.cluster_id,
+                "remote-peer-url" = other.url,
+                "remote-peer-cluster-id" = %other.cluster_id,
+                cure = cure_for_strangers(own, other.lineage),
+                "the data directory of this member belongs to another cluster than the other members"
+            );
+        } else {
+            let mut lineages = received.reports.iter().filter_map(|report| report.lineage);
+            let has_other_origin = lineages.any(|other| other.is_bootstrapping() && other.differs_from(own));
+            tracing::warn!(
+                "local-member-id" = %member.id,
+                error = received.describe_failures(),
+                cure = if has_other_origin { OTHER_ORIGIN } else { received.tls_cure().unwrap_or(self.cure()) },
+                "waiting for another member to confirm this member's ID"
+            );
         }
     }
 
@@ -222,28 +286,4 @@ pub fn wait_for_stalled_bootstrap(replica: &Replica) -> LocalBoxFuture<'_, ()> {
         }
         std::future::pending().await
     })
-}
-
-/// Logs why this member is not confirmed yet.
-fn log_delay(member: &UnconfirmedMember, own: LineageIdentity, received: &Reports, cure: &str) {
-    let mut lineages = received.reports.iter().filter_map(|report| report.lineage);
-    let has_other_origin = lineages.any(|other| other.is_bootstrapping() && other.differs_from(own));
-    let is_other = |report: &&PeerReport| report.cluster_id != member.cluster_id;
-
-    match received.reports.iter().find(is_other) {
-        Some(other) => tracing::error!(
-            "local-member-id" = %member.id,
-            "cluster-id" = %member.cluster_id,
-            "remote-peer-url" = other.url,
-            "remote-peer-cluster-id" = %other.cluster_id,
-            cure = cure_for_strangers(own, other.lineage),
-            "the data directory of this member belongs to another cluster than the other members"
-        ),
-        None => tracing::warn!(
-            "local-member-id" = %member.id,
-            error = received.describe_failures(),
-            cure = if has_other_origin { OTHER_ORIGIN } else { received.tls_cure().unwrap_or(cure) },
-            "waiting for another member to confirm this member's ID"
-        ),
-    }
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::slice;
 
+use state_machine::Member;
 use types::MemberId;
 
 use super::{
@@ -15,6 +16,8 @@ use crate::lineage::LineageIdentity;
 #[derive(Debug)]
 pub struct Facts<'a> {
     pub member: &'a UnconfirmedMember,
+    /// The members in this member's log.
+    pub members: &'a [Member],
     pub identity: LineageIdentity,
     /// Whether the member takes part in raft already.
     pub takes_part: bool,
@@ -98,11 +101,17 @@ pub fn decide<'a>(facts: &Facts<'a>) -> Result<Decision<'a>, IdRefusal> {
         }
     }
 
-    let may_take_part = if waits_for_all(member, facts.wait_for_all_bootstrap_members, facts.takes_part) {
+    let is_confirmed = if waits_for_all(member, facts.wait_for_all_bootstrap_members, facts.takes_part) {
         is_confirmed_by_all(member, &copies(&reports), &facts.without_data)
     } else {
         confirm(member, &copies(&reports)) == Ok(true)
     };
+
+    // New members confirm each other, and would serve an empty store beside the cluster that they were meant
+    // to join. Once they have served, keeping one more member out would only cost them its vote.
+    let cluster_exists = facts.reports.iter().any(|it| it.shows_existing_cluster(member, facts.members));
+    let own_has_served = confirmations.iter().any(|it| it.report.has_served());
+    let may_take_part = is_confirmed && (!cluster_exists || own_has_served);
     Ok(Decision { makes_all_final: facts.may_have_published, urls_to_call, confirmations, may_take_part })
 }
 

@@ -146,6 +146,7 @@ impl Case {
         let without_data = (self.third == Third::WaitsWithoutData).then(|| THIRD_URL.to_owned());
         Outcome::of(decide(&Facts {
             member: &member,
+            members: &[],
             identity: self.identity,
             takes_part: self.stage != Stage::Waiting,
             may_have_published: self.stage == Stage::Published,
