@@ -101,8 +101,12 @@ pub enum JoinFailure {
     NoResponse,
     /// The members list different IDs at this member's peer URLs.
     IdsDiffer(Vec<MemberId>),
-    /// `--initial-cluster` does not list the members of the cluster.
-    ListDiffers(ListDifference),
+    /// `--initial-cluster` does not list the members of the cluster. `was_added` is whether the cluster has a
+    /// member at this member's peer URLs.
+    ListDiffers {
+        difference: ListDifference,
+        was_added: bool,
+    },
     /// The ID at this member's peer URLs has taken part in raft.
     Refused(IdRefusal),
 }
@@ -174,7 +178,13 @@ impl Join<'_> {
         if found.len() > 1 {
             return Err(JoinFailure::IdsDiffer(found.into_keys().collect()));
         }
-        found.pop_last().ok_or(first_difference.map_or(JoinFailure::NoResponse, JoinFailure::ListDiffers))
+        found.pop_last().ok_or(match first_difference {
+            Some(difference) => {
+                let was_added = reports.iter().any(|it| it.owner_of_urls.is_some());
+                JoinFailure::ListDiffers { difference, was_added }
+            }
+            None => JoinFailure::NoResponse,
+        })
     }
 
     /// Matches the members in `--initial-cluster` with those of the running cluster by their peer URLs, and

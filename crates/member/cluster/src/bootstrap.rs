@@ -87,14 +87,18 @@ pub enum BootstrapError {
     NoOtherMember,
     #[error(
         "error validating peerURLs: member count is unequal: --initial-cluster lists {listed}, the cluster \
-         has {running}; list the members that `etcdctl member list` shows, and start it again"
+         has {running}; {cure}"
     )]
-    UnequalCount { listed: usize, running: usize },
+    UnequalCount { listed: usize, running: usize, cure: String },
     #[error(
-        "error validating peerURLs: no match found for existing member ({0}) in --initial-cluster; list the \
-         members that `etcdctl member list` shows, and start it again"
+        "error validating peerURLs: no match found for existing member ({urls}) in --initial-cluster; {cure}"
     )]
-    NoMatch(String),
+    NoMatch { urls: String, cure: String },
+    #[error(
+        "{0}; --initial-cluster must list this member under its --name. If the cluster does not have this \
+         member yet, run `etcdctl member add`, which prints the settings to start it with"
+    )]
+    NotInList(InitialClusterError),
     #[error(transparent)]
     Affiliation(#[from] affiliation::FileError),
     #[error(transparent)]
@@ -122,7 +126,7 @@ impl BootstrapError {
                  members. If none of them has data, run `etcdctl docs \
                  docs/incidents/runbooks.md#the-majority-is-lost` for the recovery steps",
             ),
-            Self::UnequalCount { .. } | Self::NoMatch(_) => {
+            Self::UnequalCount { .. } | Self::NoMatch { .. } => {
                 Some("this member has no data, and waits to be added to the cluster")
             }
             Self::IdsDiffer(_) => {
@@ -170,7 +174,11 @@ pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, Bootstra
         }
         let context = &context;
         let config = &*context.config;
-        config.check_initial_cluster()?;
+        let joins = config.initial_cluster_state == ClusterState::Existing;
+        config.check_initial_cluster().map_err(|error| match error {
+            InitialClusterError::LocalNameMissing(_) if joins => BootstrapError::NotInList(error),
+            _ => error.into(),
+        })?;
 
         // A cluster that an earlier process has learned of comes before the flags, which might bootstrap a
         // second one. The loop repeats only if the cluster to rejoin turns out to be gone.
@@ -512,12 +520,31 @@ fn join_by_reports(
         Err(JoinFailure::Refused(refusal)) => Ok(Contact::Rejoin(affiliate_refused(&refusal, urls.to_vec()))),
         Err(JoinFailure::NoResponse) => Err(BootstrapError::NoResponse(urls.join(","))),
         Err(JoinFailure::IdsDiffer(ids)) => Err(BootstrapError::IdsDiffer(ids)),
-        Err(JoinFailure::ListDiffers(difference)) => Err(match difference {
-            ListDifference::Count { listed, running } => BootstrapError::UnequalCount { listed, running },
-            ListDifference::Lacks(urls) => BootstrapError::NoMatch(urls.join(",")),
-            ListDifference::OwnName => InitialClusterError::LocalNameMissing(config.name.clone()).into(),
-        }),
+        Err(JoinFailure::ListDiffers { difference, was_added }) => {
+            let cure = cure_for_list(config, was_added);
+            Err(match difference {
+                ListDifference::Count { listed, running } => {
+                    BootstrapError::UnequalCount { listed, running, cure }
+                }
+                ListDifference::Lacks(urls) => BootstrapError::NoMatch { urls: urls.join(","), cure },
+                ListDifference::OwnName => {
+                    BootstrapError::NotInList(InitialClusterError::LocalNameMissing(config.name.clone()))
+                }
+            })
+        }
     }
+}
+
+fn cure_for_list(config: &Config, was_added: bool) -> String {
+    if was_added {
+        return "list the members that `etcdctl member list` shows, and start it again".to_owned();
+    }
+    format!(
+        "the cluster has no member at this member's peer URLs. If --initial-advertise-peer-urls is right, run \
+         `etcdctl member add {} --peer-urls={}`, and start this member with the printed settings",
+        config.name,
+        config.peer_urls().join(",")
+    )
 }
 
 /// See [`Join::listed_names`]. Reports with another number of members are skipped, because a comparison of
@@ -641,6 +668,15 @@ mod tests {
         assert!(matches!(unequal, Err(BootstrapError::UnequalCount { listed: 2, running: 1, .. })));
         let strangers = [member(7, "http://127.0.0.1:2"), member(9, "http://127.0.0.1:3")];
         assert!(matches!(joining_id(&[&strangers]), Err(BootstrapError::NoMatch { .. })));
+    }
+
+    #[test]
+    fn bootstrap_names_member_add_if_the_cluster_lacks_the_joining_member() {
+        let others = [member(7, "http://127.0.0.1:2"), member(9, "http://127.0.0.1:3")];
+        for running in [&others[..1], &others] {
+            let error = joining_id(&[running]).unwrap_err().to_string();
+            assert!(error.contains("`etcdctl member add m1 --peer-urls=http://127.0.0.1:1`"), "{error}");
+        }
     }
 
     #[test]

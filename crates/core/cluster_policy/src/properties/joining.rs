@@ -84,7 +84,8 @@ fn member_joins_only_under_an_unused_id_that_the_cluster_lists_at_its_urls() {
                 listed_id == Some(admission.id) && peer.listing.used_id().is_none() && !has_wrong_list
             }
             Err(JoinFailure::Refused(refusal)) => peer.listing.used_id() == Some(refusal.member.id),
-            Err(JoinFailure::ListDiffers(_)) => has_wrong_list || peer.listing == Listing::None,
+            Err(JoinFailure::ListDiffers { was_added: true, .. }) => has_wrong_list,
+            Err(JoinFailure::ListDiffers { was_added: false, .. }) => peer.listing == Listing::None,
             Err(JoinFailure::NoResponse | JoinFailure::IdsDiffer(_)) => false,
         };
         assert!(is_right, "{admission:?} after {join:?}");
