@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use parking_lot::Mutex;
 use types::{ClusterId, MemberId};
 
@@ -141,6 +142,27 @@ pub(crate) fn check(
         );
     }
     result
+}
+
+/// Logs it if the member at `url` has refused a request because it has another cluster ID. Tools search for
+/// the level and the message, which are etcd's.
+pub(crate) fn log_cluster_mismatch(
+    config: &Config,
+    url: &str,
+    response: &Response<Bytes>,
+    logged: &LoggedRefusals,
+) {
+    let is_mismatch = response.body().trim_ascii_end() == CLUSTER_MISMATCH.as_bytes();
+    if is_mismatch && logged.is_due(url, CLUSTER_MISMATCH, Instant::now()) {
+        tracing::error!(
+            "remote-peer-url" = url,
+            "remote-peer-cluster-id" = text(response.headers(), CLUSTER_ID),
+            "local-member-cluster-id" = %config.cluster_id,
+            cure = "the two members began with different --initial-cluster or --initial-cluster-token, or \
+                    the address now belongs to another cluster. Run `etcdctl doctor` with the endpoints of both",
+            "request sent was ignored due to cluster ID mismatch"
+        );
+    }
 }
 
 /// Parses a member ID in etcd's format, which is hexadecimal.

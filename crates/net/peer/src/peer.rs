@@ -376,6 +376,14 @@ impl Peer {
         let url = self.url().ok_or("the peer has no URL")?;
         let request = self.request("/raft", "application/protobuf", body);
         let response = self.shared.client.call(&url, request, POST_TIMEOUT, RESPONSE_BYTES_MAX).await;
+        if let Ok(response) = &response {
+            handshake::log_cluster_mismatch(
+                &self.shared.config,
+                &url,
+                response,
+                &self.shared.logged_refusals,
+            );
+        }
         let result =
             response.map_err(|error| error.to_string()).and_then(|response| self.check_response(&response));
         match &result {

@@ -25,6 +25,9 @@ const EAGER_BYTES_MAX: usize = 64 << 10;
 /// join at the same time. At the limit, one member is forgotten until its next request.
 const MAX_REMOTES: usize = 64;
 
+/// The longest text that is read from the refusal of an introduction.
+const REFUSAL_BYTES_MAX: usize = 1024;
+
 /// Sends messages to other members and receives theirs. See the documentation of the crate.
 pub struct Transport {
     pub(crate) shared: Arc<Shared>,
@@ -165,7 +168,9 @@ impl Transport {
     /// [`Incoming::other_cluster`] on the receiver.
     pub async fn introduce(&self, url: &str, timeout: Duration) {
         let request = post_request("/raft", self.shared.headers(), Bytes::new());
-        let _refused = self.call(url, request, timeout, 0).await;
+        if let Ok(refusal) = self.call(url, request, timeout, REFUSAL_BYTES_MAX).await {
+            handshake::log_cluster_mismatch(&self.shared.config, url, &refusal, &self.shared.logged_refusals);
+        }
     }
 
     /// Ends all tasks and streams. No member can be added afterwards.
