@@ -1,5 +1,7 @@
 //! Sequences of operators' mistakes, on clusters of processes under writes.
 //!
+//! Module [`single`] tries each single mistake once. This module combines several at random.
+//!
 //! A seed determines the plan of a sequence, but not the timing of its processes. These are the checks:
 //!
 //! | check | module |
@@ -31,6 +33,7 @@ use crate::trial;
 mod advice;
 mod checks;
 mod client;
+mod combination;
 mod disks;
 mod first_start;
 mod ledger;
@@ -38,8 +41,10 @@ mod logs;
 mod machine;
 mod plan;
 mod repair;
+pub mod single;
 mod site;
 mod step;
+mod wrong_flag;
 mod yardstick;
 
 /// The number of log lines of each member in the report of a failure.

@@ -3,6 +3,12 @@
 /// The least drastic advice is first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Advice {
+    /// Correct the flag that the member has named, and restart it.
+    CorrectFlag,
+    /// Move the data directory away, and restore the backup with the member's own command.
+    RestoreAgain,
+    /// Tell the cluster the member's peer URL.
+    UpdateUrl,
     /// Start the member again as it is.
     Restart,
     /// Of a store and a database of Go, move aside the one that did not come with the log.
@@ -27,6 +33,10 @@ pub(crate) const CHOOSE_A_HISTORY: &str = "Choose one history";
 /// This advice comes with [`Advice::Restart`].
 pub(crate) const LIST_THE_MEMBERS: &str = "list the members that `etcdctl member list` shows";
 
+/// One of these comes with [`Advice::CorrectFlag`] if the data directory remembers the wrong flag.
+pub(crate) const MOVE_AFTER_CORRECTION: [&str; 2] =
+    ["stop each member whose flags you change", "in new data directories"];
+
 /// A cluster of one prints this before it can take other members.
 pub(crate) const UPDATE_THE_URL: &str = "new members call the listed URLs";
 
@@ -36,6 +46,8 @@ const LOGS_CONTRADICT: &str = "runbooks.md#logs-contradict";
 const TWO_LINEAGES: &str = "runbooks.md#two-lineages";
 
 const PHRASES: &[(&str, Advice)] = &[
+    ("restore the same backup again", Advice::RestoreAgain),
+    ("etcdctl member update", Advice::UpdateUrl),
     ("start the member again", Advice::Restart),
     ("start it again", Advice::Restart),
     ("restart it", Advice::Restart),

@@ -69,7 +69,8 @@ pub(crate) async fn check_members(site: &mut Site) {
 }
 
 async fn serves_or_explains(machine: &mut Machine) -> Result<(), String> {
-    let (member, deadline) = (machine.member, Instant::now() + TIMEOUT / 4);
+    let member = machine.member;
+    let began = Instant::now();
     if machine.has_served_after_removal() {
         return Err(format!("{member} has acknowledged writes after it had learned of its removal"));
     }
@@ -81,10 +82,12 @@ async fn serves_or_explains(machine: &mut Machine) -> Result<(), String> {
                 Err(format!("{member} has ended with {status}, and does not say why"))
             };
         }
-        if machine.serving().is_some() || health_problem(machine).await.is_some() {
+        // On a busy machine, the last write may be seconds old whenever this loop looks.
+        let serves = machine.serving().or(machine.serving_since(began)).is_some();
+        if serves || health_problem(machine).await.is_some() {
             return Ok(());
         }
-        if Instant::now() > deadline {
+        if began.elapsed() > TIMEOUT / 2 {
             return Err(format!("{member} does not serve, and its /health does not say why"));
         }
         sleep(POLL_INTERVAL).await;

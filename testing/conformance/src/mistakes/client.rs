@@ -22,6 +22,7 @@ use crate::grpc_client::channel;
 
 /// Pause between two calls of a kind. Many sequences run at a time, so each makes few calls.
 const PAUSE: Duration = Duration::from_millis(150);
+const RARE_READ_PAUSE: Duration = Duration::from_millis(600);
 /// The further pause after a read, as a multiple of the time that it took.
 const REST_PER_READ_TIME: u32 = 3;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,6 +38,7 @@ pub(crate) struct Client {
     pub ports: Ports,
     /// The beginning of the sequence, from which the ledger counts time.
     pub epoch: Instant,
+    pub reads_rarely: bool,
 }
 
 impl Client {
@@ -48,7 +50,7 @@ impl Client {
             while !matches!(timeout(CALL_TIMEOUT, self.read(kv.clone())).await, Ok(Some(()))) {
                 sleep(PAUSE).await;
             }
-            repeat(|| self.write(kv.clone())).await;
+            repeat(PAUSE, || self.write(kv.clone())).await;
         };
 
         // Reading all keys is most of a member's work. If reads did not slow down on a busy machine, they
@@ -59,7 +61,8 @@ impl Client {
                 sleep(REST_PER_READ_TIME * begin.elapsed()).await;
             }
         };
-        join3(write, repeat(read_and_rest), repeat(|| self.probe_peer_port())).await;
+        let pause = if self.reads_rarely { RARE_READ_PAUSE } else { PAUSE };
+        join3(write, repeat(pause, read_and_rest), repeat(pause, || self.probe_peer_port())).await;
     }
 
     async fn write(&self, mut kv: KvClient<Channel>) -> Option<()> {
@@ -85,6 +88,7 @@ impl Client {
             return None;
         };
         let mut ledger = self.ledger.borrow_mut();
+        ledger.record_id(self.process, response.header?.member_id);
         ledger.record_write(self.process, number, branch(&found.kvs), self.epoch.elapsed());
         Some(())
     }
@@ -115,10 +119,10 @@ impl Client {
 }
 
 /// A call that fails records nothing: most members don't serve for a part of the sequence.
-async fn repeat<F: Future>(call: impl Fn() -> F) {
+async fn repeat<F: Future>(pause: Duration, call: impl Fn() -> F) {
     loop {
         let _ = timeout(CALL_TIMEOUT, call()).await;
-        sleep(PAUSE).await;
+        sleep(pause).await;
     }
 }
 

@@ -68,6 +68,8 @@ struct Process {
     first_write: Option<Duration>,
     /// The branch and the time of its last acknowledged write.
     last_write: Option<(Branch, Duration)>,
+    /// The member ID under which it has acknowledged that write.
+    id: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -144,6 +146,7 @@ impl Ledger {
             reachable: None,
             first_write: None,
             last_write: None,
+            id: None,
         });
         ProcessId(self.processes.len() - 1)
     }
@@ -223,6 +226,33 @@ impl Ledger {
 
     pub(crate) fn record_reachable(&mut self, process: ProcessId, now: Duration) {
         self.processes[process.0].reachable.get_or_insert((now, now)).1 = now;
+    }
+
+    pub(crate) fn record_id(&mut self, process: ProcessId, id: u64) {
+        self.processes[process.0].id = Some(id);
+    }
+
+    /// Checks that no two processes have acknowledged writes under one ID at the same time, and that none has
+    /// continued a history under the ID that it had before it was wiped.
+    pub(crate) fn check_ids(&self) -> Result<(), String> {
+        let writers = Vec::from_iter(self.processes.iter().filter_map(|process| {
+            let (branch, last) = process.last_write.as_ref()?;
+            Some((process, branch, process.first_write?..*last))
+        }));
+        for (position, (later, later_branch, later_span)) in writers.iter().enumerate() {
+            for (earlier, branch, span) in writers[..position].iter().filter(|it| it.0.id == later.id) {
+                let (one, other) = (earlier.member, later.member);
+                if later_span.start < span.end && span.start < later_span.end {
+                    return Err(format!("{one} and {other} have acknowledged writes under one ID"));
+                }
+                if later.data.writes.is_empty() && branch == later_branch {
+                    return Err(format!(
+                        "{other} has started without data, and serves under the ID of {one}"
+                    ));
+                }
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn record_write(&mut self, process: ProcessId, number: Number, branch: Branch, now: Duration) {
@@ -450,6 +480,22 @@ mod tests {
             let start = Start { time: secs(started), lists_others: true };
             let b = ledger.start(Member(1), Data::default(), start);
             assert_eq!(read(&mut ledger, b, 15, Branch::default(), &[]), is_right);
+        }
+    }
+
+    #[test]
+    fn mistakes_id_is_used_again_only_later_and_with_its_data() {
+        for (second, has_data, is_right) in [(13, true, true), (11, true, false), (13, false, false)] {
+            let (mut ledger, a) = with_witness();
+            ledger.record_write(a, 2, bootstrapped(1), secs(12));
+            let data = if has_data { ledger.data(a) } else { Data::default() };
+            let b = ledger.start(Member(1), data, Start::default());
+            ledger.record_write(b, 3, bootstrapped(1), secs(second));
+            ledger.record_id(a, 7);
+            ledger.record_id(b, 8);
+            assert_eq!(ledger.check_ids(), Ok(()));
+            ledger.record_id(b, 7);
+            assert_eq!(ledger.check_ids().is_ok(), is_right);
         }
     }
 

@@ -7,6 +7,7 @@ use std::process::ExitStatus;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use testkit::http;
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
@@ -14,9 +15,10 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
 use super::client::Client;
-use super::disks;
 use super::ledger::{Branch, Data, Ledger, ProcessId, Start, Writes};
 use super::step::{ClusterState, Member};
+use super::wrong_flag::WrongFlag;
+use super::{disks, logs};
 use crate::command::run;
 
 /// Time after SIGTERM until a member is killed, as by a service manager.
@@ -28,6 +30,8 @@ const SERVING_TIME: Duration = Duration::from_millis(700);
 /// Short times keep sequences short. The strict check would delay each change of the members by five seconds.
 const FLAGS: [&str; 3] =
     ["--heartbeat-interval=50", "--election-timeout=500", "--strict-reconfig-check=false"];
+/// Without syncs, a start takes a fraction of the time. No write is lost, because only processes crash.
+const CHEAP_FLAGS: [&str; 2] = ["--unsafe-no-fsync", "--heartbeat-interval=100"];
 const REPLACE_SOON: &str = "--auto-replace-delay=500ms";
 const SHORT_LOG_FLAGS: [&str; 2] = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
 
@@ -43,6 +47,8 @@ pub(crate) const JWT_KEY: &str = "jwt-key";
 pub(crate) struct Settings {
     pub is_go: bool,
     pub has_short_log: bool,
+    /// Whether it has [`CHEAP_FLAGS`], and a client that reads less often.
+    pub saves_cpu: bool,
     /// A directory with the JWT key, and for a Unix socket.
     pub outside: Option<PathBuf>,
     pub initial_cluster: String,
@@ -57,6 +63,9 @@ pub(crate) struct Settings {
     pub wrong_peer_port: Option<u16>,
     /// The ports in its advertised URLs. Only a twin listens on others.
     pub advertised: Ports,
+    pub wrong_flag: Option<WrongFlag>,
+    /// The ports in wrong URLs.
+    pub spare: Ports,
 }
 
 pub(crate) struct Machine {
@@ -112,14 +121,19 @@ impl Machine {
     pub(crate) fn start(&mut self, tools: &Tools) -> Result<(), String> {
         self.kill();
         let settings = &self.settings;
-        let config = MemberConfig {
+        let mut config = MemberConfig {
             name: self.member.to_string(),
             advertised_port: settings.advertised.peer,
             initial_cluster: settings.initial_cluster.clone(),
             joins: settings.state == ClusterState::Existing,
         };
+        let mut flags = self.flags();
+        if let Some(wrong) = settings.wrong_flag {
+            flags.extend(wrong.apply(self.member, &mut config, settings.spare));
+        }
+        let start = Start { time: self.epoch.elapsed(), lists_others: config.initial_cluster.contains(',') };
         let binary = if settings.is_go { &tools.reference } else { &tools.ours };
-        let mut server = Server::new(binary, &self.flags(), self.ports, config)?;
+        let mut server = Server::new(binary, &flags, self.ports, config)?;
         if settings.clock_offset_hours != 0 {
             let library = run(Path::new("faketime"), &["-f", "+0", "printenv", "LD_PRELOAD"]);
             let library = library.map_err(|error| format!("install the package faketime: {error}"))?;
@@ -127,8 +141,6 @@ impl Machine {
             server.set_variable("FAKETIME", &format!("{:+}h", settings.clock_offset_hours));
             server.set_variable("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         }
-        let start =
-            Start { time: self.epoch.elapsed(), lists_others: settings.initial_cluster.contains(',') };
         (self.settings.forces_new_cluster, self.settings.is_replaced_late) = (false, false);
         let data = self.saved_data()?;
         server.spawn()?;
@@ -138,6 +150,7 @@ impl Machine {
             process: id,
             ports: self.settings.advertised,
             epoch: self.epoch,
+            reads_rarely: self.settings.saves_cpu,
         };
         let is_twin = self.ports.peer != client.ports.peer;
         self.earlier_logs.extend(self.log());
@@ -163,6 +176,9 @@ impl Machine {
         if settings.has_short_log {
             // The second flag is newer than the reference.
             flags.extend(&SHORT_LOG_FLAGS[..if settings.is_go { 1 } else { 2 }]);
+        }
+        if settings.saves_cpu {
+            flags.extend(CHEAP_FLAGS);
         }
         if settings.forces_new_cluster {
             flags.push("--force-new-cluster");
@@ -238,6 +254,19 @@ impl Machine {
         let process = self.process.as_ref().filter(|it| it.directory.is_some())?;
         let (branch, time) = self.ledger.borrow().last_write(process.id)?.clone();
         (since < self.epoch + time).then_some(branch)
+    }
+
+    pub(crate) fn last_write_time(&self) -> Option<Duration> {
+        Some(self.ledger.borrow().last_write(self.process.as_ref()?.id)?.1)
+    }
+
+    /// Whether the process responds on its peer port, or has logged that it has ended or serves another one.
+    pub(crate) async fn has_started(&self) -> bool {
+        let log = self.log();
+        let request = http::request(self.ports.at(self.ports.peer), "GET", "/version", "");
+        logs::explains_exit(&log)
+            || log.iter().any(|line| line.contains("serving peer traffic"))
+            || matches!(timeout(SERVING_TIME, request).await, Ok(Ok(_)))
     }
 
     /// Whether the last process has begun to serve after it had learned of its removal, and has acknowledged

@@ -17,6 +17,7 @@ use super::logs;
 use super::machine::Machine;
 use super::site::{POLL_INTERVAL, Site, TIMEOUT};
 use super::step::{Member, names};
+use super::wrong_flag::PHANTOM;
 use crate::command::etcdctl;
 
 /// Time in which the cluster may heal by itself, before the operator reads the advice.
@@ -114,7 +115,9 @@ async fn wanted_cluster(site: &Site, since: Instant) -> Option<Serving> {
 
 /// Whether all members acknowledge writes on one branch, and are the voters of one cluster.
 fn is_healthy(site: &Site, serving: &Serving) -> bool {
-    let (size, listed) = (site.machines.len(), &serving.list.members);
+    let size = site.machines.len();
+    // No member can know that a listed one will never start.
+    let listed = Vec::from_iter(serving.list.members.iter().filter(|it| it.name != PHANTOM));
     serving.members.len() == size && listed.len() == size && listed.iter().all(|it| !it.is_learner)
 }
 
@@ -139,6 +142,8 @@ async fn read_advice(
         let is_listed =
             serving.is_some_and(|it| it.list.members.iter().any(|it| it.peer_ur_ls.contains(&url)));
         let mut advice = advice::recognize(&text);
+        let is_flag_named = machine.settings.wrong_flag.is_some_and(|flag| flag.is_named_in(&text));
+        advice.extend(is_flag_named.then_some(Advice::CorrectFlag));
         advice.extend(has_two_histories.then_some(Advice::MoveAway));
         let is_own_cluster = machine.serving().is_some() && machine.data().is_isolated;
         // If the cluster serves although no majority was seen to, it may need this member's vote.
@@ -148,7 +153,12 @@ async fn read_advice(
         }
         let is_unwanted = !is_same_history(site, &machine.data(), &most_complete);
         advice.retain(|advice| match advice {
-            Advice::Restart | Advice::KeepOneState => !is_running,
+            Advice::CorrectFlag => true,
+            Advice::UpdateUrl => {
+                let has_name = |it: &Serving| it.list.members.iter().any(|it| it.name == member.to_string());
+                is_running && !is_listed && serving.is_some_and(has_name)
+            }
+            Advice::Restart | Advice::KeepOneState | Advice::RestoreAgain => !is_running,
             Advice::CopyAgain => !is_running && site.can_copy_again(member),
             Advice::MoveAway => is_listed || serving.is_none() && is_unwanted,
             Advice::Replace => serving.is_some(),
@@ -194,6 +204,31 @@ async fn follow(
     serving: Option<Serving>,
 ) -> Result<(), String> {
     match (advice, serving) {
+        (Advice::CorrectFlag, _) => {
+            site.stop(members).await;
+            for member in members {
+                site[*member].settings.wrong_flag = None;
+                let log = site[*member].log().concat();
+                if advice::MOVE_AFTER_CORRECTION.iter().any(|it| log.contains(it)) {
+                    site[*member].move_data_aside()?;
+                }
+            }
+            site.start(members)
+        }
+        (Advice::RestoreAgain, _) => {
+            move_away(site, members).await?;
+            for member in members {
+                site.repeat_restore(*member, *member).await?;
+            }
+            site.start(members)
+        }
+        (Advice::UpdateUrl, serving) => {
+            let at = serving.ok_or("no cluster serves")?.members[0];
+            for member in members {
+                site.set_url(*member, at, site[*member].ports.peer_url()).await?;
+            }
+            Ok(())
+        }
         (Advice::Restart, serving) => {
             let listed = serving.map_or_else(Vec::new, |it| it.list.members);
             for member in members {

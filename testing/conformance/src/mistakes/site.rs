@@ -22,7 +22,8 @@ use tonic::transport::Channel;
 use super::ledger::{Data, Ledger, MEETING_TIME};
 use super::machine::{DATA, JWT_KEY, Machine, Settings, VOLUME, WRONG_DATA};
 use super::plan::Plan;
-use super::step::{Arrival, ClusterState, Member, Restore, Step, names};
+use super::step::{Arrival, ClusterState, Command, Member, Restore, Step, names};
+use super::wrong_flag::spare_url;
 use super::{checks, disks, first_start};
 use crate::command::{etcdctl, run_on_thread};
 use crate::grpc_client::{channel, with_timeout};
@@ -41,6 +42,9 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The time for which a process has to live before a rollout goes on.
 const ROLLOUT_TIME: Duration = Duration::from_secs(10);
+
+/// If a process neither serves nor exits, a rollout goes on this long after its peer port has responded.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) struct Site {
     pub tools: Tools,
@@ -62,6 +66,8 @@ pub(crate) struct Site {
     /// What the members begin with after the cluster was given up.
     new_beginning: Data,
     backup: Data,
+    /// What the last restore of all members has given them.
+    restored: Option<Data>,
     old_copies: BTreeMap<Member, Data>,
     /// The data that was last copied over the directory of each member.
     merged: BTreeMap<Member, Data>,
@@ -88,6 +94,7 @@ impl Site {
             let settings = Settings {
                 is_go: is_go_only || plan.in_go.contains(&member),
                 has_short_log: plan.has_short_log,
+                saves_cpu: false,
                 outside: plan.has_outside_files.then(|| outside.clone()),
                 initial_cluster: String::new(),
                 token: token.clone(),
@@ -98,6 +105,8 @@ impl Site {
                 is_replaced_late: false,
                 wrong_peer_port: None,
                 advertised: ports[member.0],
+                wrong_flag: None,
+                spare: ports[ports.len() - 1],
             };
             let disk = directory.path().join(member.to_string());
             Machine::new(member, ports[member.0], settings, disk, ledger.clone(), epoch)
@@ -116,6 +125,7 @@ impl Site {
             new_beginning: Data::default(),
             twin_ports: ports[ports.len() - 1],
             backup: Data::default(),
+            restored: None,
             old_copies: BTreeMap::new(),
             merged: BTreeMap::new(),
             epoch,
@@ -228,6 +238,13 @@ impl Site {
                 self.create_data(true, &command, member, &self.members()).await?;
                 checks::accept_disk(&mut self[member])?;
             }
+            Step::SetWrongFlag(member, flag) => self[member].settings.wrong_flag = Some(flag),
+            Step::Settle(ref members) => self.settle(members).await,
+            Step::Run(command, member) => self.run(command, member).await,
+            Step::RepeatRestore { of, on } => {
+                self.wipe(on)?;
+                self.repeat_restore(of, on).await?;
+            }
             Step::RollOutWithoutVolumes => self.roll_out_without_volumes().await?,
             Step::GiveUp { has_new_token } => {
                 self.token += if has_new_token { "-again" } else { "" };
@@ -242,6 +259,49 @@ impl Site {
             }
         }
         Ok(())
+    }
+
+    async fn settle(&mut self, members: &[Member]) {
+        let began = Instant::now();
+        let is_settled =
+            |machine: &mut Machine| machine.serving_since(began).is_some() || !machine.is_running();
+        let mut deadline = began + TIMEOUT / 2;
+        while Instant::now() < deadline && !members.iter().all(|it| is_settled(&mut self[*it])) {
+            // On a busy machine, the processes may take long to get that far.
+            if !join_all(members.iter().map(|it| self[*it].has_started())).await.contains(&false) {
+                deadline = deadline.min(Instant::now() + SETTLE_TIME);
+            }
+            sleep(4 * POLL_INTERVAL).await;
+        }
+    }
+
+    /// Runs a command against the other member that has served last. A failure is only noted.
+    async fn run(&mut self, command: Command, member: Member) {
+        let others = self.members().into_iter().filter(|it| *it != member);
+        let at = others.max_by_key(|it| self[*it].last_write_time()).unwrap_or(member);
+        let deadline = Instant::now() + TIMEOUT / 2;
+        let result = loop {
+            let result = match command {
+                Command::Add => self.add_to_list(member, at).await,
+                Command::Remove => self.remove(member, at).await,
+                Command::Update => self.set_url(member, at, spare_url(member, self.twin_ports)).await,
+            };
+            // The previous command may have removed the leader.
+            let is_election = result.as_ref().is_err_and(|error| error.contains("leader"));
+            if !is_election || Instant::now() > deadline {
+                break result;
+            }
+            sleep(POLL_INTERVAL).await;
+        };
+
+        if let Err(error) = result {
+            self.note(error);
+            // The operator overlooks the error, and goes on as after a success.
+            if command == Command::Add {
+                self[member].settings.initial_cluster = self.initial_cluster(&self.members());
+                self[member].settings.state = ClusterState::Existing;
+            }
+        }
     }
 
     async fn roll_out_without_volumes(&mut self) -> Result<(), String> {
@@ -284,6 +344,7 @@ impl Site {
         self[member].settings.initial_cluster = self.initial_cluster(bootstrap_members);
         self[member].settings.state = ClusterState::New;
         self[member].settings.token = self.token.clone();
+        self[member].settings.wrong_flag = None;
     }
 
     /// Starts members with the flags of a new cluster, and waits until they serve.
@@ -329,13 +390,19 @@ impl Site {
 
     /// Adds a member without data to the cluster of another one, starts it, and waits until it serves.
     pub(crate) async fn add(&mut self, member: Member, at: Member) -> Result<(), String> {
+        self.add_to_list(member, at).await?;
+        self.start(&[member])?;
+        self.wait_until_serving(&[member]).await
+    }
+
+    /// Runs `member add`, and gives the member the printed settings.
+    async fn add_to_list(&mut self, member: Member, at: Member) -> Result<(), String> {
         let request =
             MemberAddRequest { peer_ur_ls: vec![self[member].ports.peer_url()], ..Default::default() };
         let added = with_timeout(self.cluster_client(at).member_add(request)).await;
         let listed = added.map_err(|status| format!("member add: {status}"))?.members;
         self.join_listed(member, &listed);
-        self.start(&[member])?;
-        self.wait_until_serving(&[member]).await
+        Ok(())
     }
 
     /// Sets the flags with which a member joins the cluster of these members.
@@ -343,6 +410,7 @@ impl Site {
         let mut members = self.members();
         members.retain(|it| listed.iter().any(|listed| listed.peer_ur_ls == [self[*it].ports.peer_url()]));
         self[member].settings.initial_cluster = self.initial_cluster(&members);
+        self[member].settings.wrong_flag = None;
         self[member].settings.state = ClusterState::Existing;
     }
 
@@ -366,6 +434,16 @@ impl Site {
             peer_ur_ls: vec![self[member].ports.peer_url()],
         };
         let updated = with_timeout(self.cluster_client(member).member_update(request)).await;
+        updated.map(drop).map_err(|status| format!("member update: {status}"))
+    }
+
+    /// Sets the peer URL of the member with this name in the cluster of another one.
+    pub(crate) async fn set_url(&self, member: Member, at: Member, url: String) -> Result<(), String> {
+        let listed = self.member_list(at).await?.members;
+        let listed = listed.iter().find(|it| it.name == member.to_string());
+        let id = listed.ok_or(format!("{at} does not list {member}"))?.id;
+        let request = MemberUpdateRequest { id, peer_ur_ls: vec![url] };
+        let updated = with_timeout(self.cluster_client(at).member_update(request)).await;
         updated.map(drop).map_err(|status| format!("member update: {status}"))
     }
 
@@ -394,8 +472,20 @@ impl Site {
         member: Member,
         bootstrap_members: &[Member],
     ) -> Result<String, String> {
+        self.create_data_on(member, is_by_go, command, member, bootstrap_members).await
+    }
+
+    /// The same, but into the data directory of `machine`.
+    async fn create_data_on(
+        &self,
+        machine: Member,
+        is_by_go: bool,
+        command: &[&str],
+        member: Member,
+        bootstrap_members: &[Member],
+    ) -> Result<String, String> {
         let flags = [
-            format!("--data-dir={}", self[member].data_dir().display()),
+            format!("--data-dir={}", self[machine].data_dir().display()),
             format!("--name={member}"),
             format!("--initial-cluster-token={}", self.token),
             format!("--initial-cluster={}", self.initial_cluster(bootstrap_members)),
@@ -439,7 +529,17 @@ impl Site {
             }
             self[member].set_data(data.clone());
         }
+        self.restored = Some(data);
         Ok(())
+    }
+
+    /// Runs the command with which member `of` was restored on the machine `on`, which has no data.
+    pub(crate) async fn repeat_restore(&mut self, of: Member, on: Member) -> Result<(), String> {
+        let data = self.restored.clone().ok_or("the cluster was not restored")?;
+        let command = ["snapshot", "restore", &self.backup_path()];
+        self.create_data_on(on, false, &command, of, &self.members()).await?;
+        self[on].set_data(data);
+        checks::accept_disk(&mut self[on])
     }
 
     fn wipe(&mut self, member: Member) -> Result<(), String> {

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use super::wrong_flag::WrongFlag;
+
 /// A member by its position. The first one is named `a`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Member(pub usize);
@@ -97,6 +99,26 @@ pub(crate) enum Step {
         member: Member,
         is_kept: bool,
     },
+    /// Sets a flag for all further starts, until the operator corrects it.
+    SetWrongFlag(Member, WrongFlag),
+    /// Waits until each of these members serves or has exited, but not for long.
+    Settle(Vec<Member>),
+    /// Runs a command about a member. The cluster may refuse it.
+    Run(Command, Member),
+    /// Empties a member, and runs the last restore command of another member on its machine.
+    RepeatRestore {
+        of: Member,
+        on: Member,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Command {
+    /// `member add`, after which the member gets the flags of one that joins.
+    Add,
+    Remove,
+    /// `member update` to a URL at which nothing listens.
+    Update,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -191,6 +213,10 @@ impl fmt::Display for Step {
             Step::AwaitFirstVote => write!(f, "wait for the first vote"),
             Step::AwaitPublication(member) => write!(f, "wait until {member} has published itself"),
             Step::CheckId { member, .. } => write!(f, "check the ID of {member}"),
+            Step::SetWrongFlag(member, flag) => write!(f, "set the wrong flag {flag:?} for {member}"),
+            Step::Settle(members) => write!(f, "wait briefly until {} serve or exit", names(members)),
+            Step::Run(command, member) => write!(f, "run the command {command:?} for {member}"),
+            Step::RepeatRestore { of, on } => write!(f, "repeat the restore command of {of} on {on}"),
             Step::StopTwin => write!(f, "stop the twin"),
             Step::Restore(member) => write!(f, "restore the backup on {member}, for all members"),
             Step::RestoreAlone(member) => write!(f, "restore the backup on {member}, for a cluster of one"),

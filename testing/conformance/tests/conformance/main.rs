@@ -44,6 +44,7 @@ mod scale_down;
 mod security;
 mod shared_connection;
 mod sharing;
+mod single_mistakes;
 mod soak;
 mod tls;
 mod traces;
@@ -101,6 +102,7 @@ fn main() -> ExitCode {
         ("security", security::trials()),
         ("shared_connection", shared_connection::trials()),
         ("sharing", sharing::trials()),
+        ("single_mistakes", single_mistakes::trials()),
         ("soak", soak::trials()),
         ("tls", tls::trials()),
         ("traces", traces::trials()),

@@ -1,0 +1,35 @@
+//! Each single mistake of an operator, on each kind of cluster.
+//!
+//! `KEELSON_MISTAKES=all` adds the combinations that an ordinary test run leaves out, and
+//! `KEELSON_MISTAKES=etcd` runs all of them on the real etcd instead.
+
+use conformance::mistakes::single::{self, Combination};
+use conformance::trial::Trial;
+
+/// Each of these once gave two clusters, or two processes under one ID.
+const USUAL: [&str; 4] = [
+    "restored_for_another::static::one_at_once",
+    "force_rolled_out::static::all_at_once",
+    "force_rolled_out::static::all_rolling",
+    "add_forgotten::single::two_rolling",
+];
+
+pub(crate) fn trials() -> Vec<Trial> {
+    let selection = std::env::var("KEELSON_MISTAKES").unwrap_or_default();
+    let mut combinations = Combination::all();
+    match selection.as_str() {
+        "all" | "etcd" => {}
+        "" => {
+            combinations.retain(|it| USUAL.contains(&it.to_string().as_str()));
+            assert_eq!(combinations.len(), USUAL.len(), "a usual combination does not exist");
+        }
+        _ => panic!("KEELSON_MISTAKES must be `all` or `etcd`, not {selection:?}"),
+    }
+
+    let on_etcd = selection == "etcd";
+    let trial = |combination: Combination| {
+        let run = move |tools: &_| single::run(tools, combination, on_etcd);
+        Trial::blocking(combination.to_string(), run).with_etcd_if(on_etcd)
+    };
+    combinations.into_iter().map(trial).collect()
+}
