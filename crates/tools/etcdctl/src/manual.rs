@@ -6,6 +6,8 @@
 
 pub mod render;
 pub mod search;
+mod symptoms;
+mod terms;
 
 use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag, TagEnd};
 
@@ -54,6 +56,27 @@ pub fn page(name: &str) -> Option<&'static Page> {
 /// Shortens a path such as `docs/operating/tls.md` to `operating/tls`.
 pub fn topic(path: &str) -> &str {
     path.trim_start_matches("docs/").trim_end_matches(".md")
+}
+
+/// Converts the target of a link on the page at `path` to a reference that is valid on any page.
+fn resolve(path: &str, target: &str) -> String {
+    if target.contains("://") {
+        return target.to_owned();
+    }
+
+    let (file, anchor) = target.split_at(target.find('#').unwrap_or(target.len()));
+    let mut parts: Vec<&str> = path.split('/').collect();
+    if !file.is_empty() {
+        parts.pop();
+        for part in file.split('/') {
+            if part == ".." {
+                parts.pop();
+            } else {
+                parts.push(part);
+            }
+        }
+    }
+    format!("{}{anchor}", topic(&parts.join("/")))
 }
 
 fn parser(markdown: &str) -> Parser<'_> {

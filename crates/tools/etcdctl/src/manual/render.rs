@@ -8,7 +8,7 @@ use std::mem;
 use cli::terminal::{display_width, pad};
 use pulldown_cmark::{CodeBlockKind, Event, HeadingLevel, Tag, TagEnd};
 
-use super::{Page, parser, topic};
+use super::{Page, parser, resolve};
 
 /// Stands for a space at which a line must not be wrapped. A Markdown parser never returns this character.
 const UNBREAKABLE_SPACE: &str = "\0";
@@ -209,27 +209,6 @@ impl Renderer {
 
 fn columns(text: &str) -> usize {
     display_width(&text.replace(UNBREAKABLE_SPACE, " "))
-}
-
-/// Converts the target of a link on the page at `path` to a reference that is valid on any page.
-fn resolve(path: &str, target: &str) -> String {
-    if target.contains("://") {
-        return target.to_owned();
-    }
-
-    let (file, anchor) = target.split_at(target.find('#').unwrap_or(target.len()));
-    let mut parts: Vec<&str> = path.split('/').collect();
-    if !file.is_empty() {
-        parts.pop();
-        for part in file.split('/') {
-            if part == ".." {
-                parts.pop();
-            } else {
-                parts.push(part);
-            }
-        }
-    }
-    format!("{}{anchor}", topic(&parts.join("/")))
 }
 
 #[cfg(test)]

@@ -1,134 +1,208 @@
-//! Finds the sections of the manual that best match a few words.
+//! Finds the sections of the manual that best answer a question.
 //!
-//! Sections are ranked by BM25: a rare word counts more than a common one, and a short section ranks above a
-//! long one that mentions the word as often. A match in the heading counts extra, and so does containing
-//! several of the words.
+//! The text of a section is scored by BM25: a rare word counts more than a common one, and a short section
+//! ranks above a long one that mentions the word as often. A match in one of the section's *titles* counts
+//! extra. The titles are its heading, and the [`symptoms`] that link to it. Finally, guides and runbooks are
+//! preferred to the reference.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::symptoms::{self, symptoms};
+use super::terms::{synonyms, terms};
 use super::{Page, Section};
 
-/// Further words of a query are ignored, because each word takes a pass over the whole manual.
+/// Further words of a query are ignored, because each word takes a pass over all sections.
 const WORDS_MAX: usize = 32;
+
+/// A shorter word must match exactly, so that "add" does not find "address".
+const PREFIX_LEN_MIN: usize = 5;
 
 /// BM25's usual parameters: how quickly repetitions stop counting, and how much a section's length matters.
 const SATURATION: f64 = 1.2;
 const LENGTH_WEIGHT: f64 = 0.75;
 
-/// A word in the heading counts this many times as much as the best possible match in the text.
-const HEADING_WEIGHT: f64 = 1.0;
+/// A word in a title counts up to this many times as much as the best possible match in the text.
+const TITLE_WEIGHT: f64 = 2.0;
+
+/// A synonym counts this much, relative to the word that was typed.
+const SYNONYM_WEIGHT: f64 = 0.7;
 
 /// The factor for a section that contains the query verbatim, as it does when the query is an error message.
 const PHRASE_FACTOR: f64 = 2.0;
 
-/// The factor for pages that describe the design or past releases, which seldom answer a user's question.
-const BACKGROUND_FACTOR: f64 = 0.4;
-const BACKGROUND: [&str; 4] = ["docs/internals/", "docs/formats/", "ARCHITECTURE", "CHANGELOG"];
+/// The factor for each further section of one page, so that one page does not fill the top of the list.
+const REPETITION_FACTOR: f64 = 0.75;
 
-/// Words of a question that say nothing about its subject.
-const STOP_WORDS: &[&str] =
-    &["a", "an", "are", "do", "how", "i", "is", "my", "of", "our", "the", "to", "want", "we", "what", "why"];
-
-/// Everyday words, each with the word that the manual uses instead.
-const SYNONYMS: &[(&str, &str)] = &[
-    ("servers", "member"),
-    ("node", "member"),
-    ("nodes", "member"),
-    ("dead", "lost"),
-    ("died", "lost"),
-    ("gone", "lost"),
-    ("forgot", "lost"),
-    ("reboot", "restart"),
-    ("certs", "certificate"),
-    ("ssl", "tls"),
+/// The factors for pages that are less likely than a guide or a runbook to answer a question.
+const PAGE_FACTORS: [(&str, f64); 7] = [
+    ("docs/developing/", 0.9),
+    ("docs/reference/", 0.65),
+    // This page matches many words, but only leads to the answers.
+    (symptoms::PATH, 0.4),
+    ("docs/internals/", 0.4),
+    ("docs/formats/", 0.4),
+    ("ARCHITECTURE", 0.4),
+    ("CHANGELOG", 0.4),
 ];
 
-pub struct Match<'a> {
+/// The guides for one platform, each with the words that name the platform. These guides repeat the general
+/// tasks, so they are preferred only if the query names their platform.
+const PLATFORMS: [(&str, &str); 6] = [
+    ("operating/docker", "docker compose swarm container bitnami image"),
+    ("operating/kubernetes", "kubernetes k8s helm pod pvc argo"),
+    ("operating/takeover", "bitnami apisix milvus mayastor"),
+    ("operating/kubeadm", "kubeadm"),
+    ("operating/zeabur", "zeabur"),
+    ("operating/patroni", "patroni postgres postgresql spilo"),
+];
+const NAMED_PLATFORM_FACTOR: f64 = 1.3;
+const OTHER_PLATFORM_FACTOR: f64 = 0.6;
+
+/// The factor for a translated page if the query is in English.
+const TRANSLATION_FACTOR: f64 = 0.3;
+
+pub struct Index<'a> {
+    entries: Vec<Entry<'a>>,
+    average_len: f64,
+}
+
+pub struct Entry<'a> {
     pub page: &'a Page,
     pub section: Section,
-    score: f64,
-    matched_words: u32,
+    /// The terms of the section's text and of its page's title.
+    text: Counts,
+    titles: Vec<Counts>,
 }
 
-/// Returns the sections that contain any word of the query, with the best match first.
-pub fn search<'a>(pages: &'a [Page], query: &str) -> Vec<Match<'a>> {
-    let query = query.to_lowercase();
-    let mut matches = Vec::new();
-    for page in pages {
-        matches.extend(page.sections().into_iter().map(|section| Match {
-            page,
-            section,
-            score: 0.0,
-            matched_words: 0,
-        }));
-    }
-    let texts: Vec<String> = matches.iter().map(|it| it.section.text.to_lowercase()).collect();
-    let average_len = texts.iter().map(String::len).sum::<usize>() as f64 / texts.len() as f64;
+/// How often each term occurs in a text.
+struct Counts {
+    by_term: BTreeMap<String, usize>,
+    len: usize,
+}
 
-    let words = query.split(|it: char| !it.is_alphanumeric());
-    let words = words.filter(|word| !word.is_empty() && !STOP_WORDS.contains(word));
-    for stem in words.take(WORDS_MAX).map(manuals_word).map(stem) {
-        let counts: Vec<usize> = texts.iter().map(|text| occurrences(text, stem)).collect();
-        let containing = counts.iter().filter(|count| **count > 0).count();
-        let rarity = ((texts.len() + 1) as f64 / (containing as f64 + 0.5)).ln();
+/// A word of the query: its own term and its synonyms, each with the score of a perfect match.
+struct Word(Vec<(String, f64)>);
 
-        for (found, count) in matches.iter_mut().zip(counts) {
-            found.matched_words += u32::from(count > 0);
-            let relative_len = found.section.text.len() as f64 / average_len;
-            let damping = SATURATION * (1.0 - LENGTH_WEIGHT + LENGTH_WEIGHT * relative_len);
-            found.score += rarity * count as f64 / (count as f64 + damping);
-            if occurrences(&found.section.heading.to_lowercase(), stem) > 0 {
-                found.score += rarity * HEADING_WEIGHT;
+impl<'a> Index<'a> {
+    pub fn new(pages: &'a [Page]) -> Self {
+        let symptoms =
+            pages.iter().find(|page| page.path == symptoms::PATH).map(symptoms).unwrap_or_default();
+        let mut entries = Vec::new();
+        for page in pages {
+            for section in page.sections() {
+                let reference = page.reference(&section);
+                let linking = symptoms.iter().filter(|symptom| symptom.references.contains(&reference));
+                let mut titles = vec![Counts::of(&section.heading)];
+                titles.extend(linking.map(|symptom| Counts::of(&symptom.description)));
+                let text = Counts::of(&format!("{} {}", page.title, section.text));
+                entries.push(Entry { page, section, text, titles });
             }
         }
+        let average_len = entries.iter().map(|it| it.text.len).sum::<usize>() as f64 / entries.len() as f64;
+        Self { entries, average_len }
     }
 
-    for (found, text) in matches.iter_mut().zip(&texts) {
-        found.score *= f64::from(found.matched_words);
-        if text.contains(&query) {
-            found.score *= PHRASE_FACTOR;
+    /// Returns the sections that match any word of the query, with the best match first.
+    pub fn search(&self, query: &str) -> Vec<&Entry<'a>> {
+        let query = query.to_lowercase();
+        let typed: BTreeSet<String> = terms(&query).into_iter().take(WORDS_MAX).collect();
+        let words: Vec<Word> = typed.iter().map(|term| self.word(term)).collect();
+
+        let mut scored = Vec::new();
+        for entry in &self.entries {
+            let mut score = self.text_score(&entry.text, &words) + TITLE_WEIGHT * title_score(entry, &words);
+            score *= page_factor(entry.page, &query, &typed);
+            if score > 0.0 {
+                let is_verbatim = entry.section.text.to_lowercase().contains(&query);
+                scored.push((entry, if is_verbatim { score * PHRASE_FACTOR } else { score }));
+            }
         }
-        let is_other_language = query.is_ascii() && found.page.path.starts_with("docs/zh-TW/");
-        if is_other_language || BACKGROUND.iter().any(|start| found.page.path.starts_with(start)) {
-            found.score *= BACKGROUND_FACTOR;
+        scored.sort_by(|a, b| b.1.total_cmp(&a.1));
+
+        let mut factors = BTreeMap::new();
+        for (entry, score) in &mut scored {
+            let factor = factors.entry(entry.page.path).or_insert(1.0);
+            *score *= *factor;
+            *factor *= REPETITION_FACTOR;
         }
+        scored.sort_by(|a, b| b.1.total_cmp(&a.1));
+        scored.into_iter().map(|(entry, _)| entry).collect()
     }
-    matches.retain(|found| found.score > 0.0);
-    matches.sort_by(|a, b| b.score.total_cmp(&a.score));
-    matches
+
+    fn word(&self, term: &str) -> Word {
+        let rarity = self.rarity(term);
+        let mut forms = vec![(term.to_owned(), rarity)];
+        for synonym in synonyms(term) {
+            // A rare synonym must not outweigh the word that was typed.
+            let weight = SYNONYM_WEIGHT * self.rarity(&synonym).min(rarity);
+            forms.push((synonym, weight));
+        }
+        Word(forms)
+    }
+
+    fn rarity(&self, term: &str) -> f64 {
+        let containing = self.entries.iter().filter(|entry| entry.text.count(term) > 0).count();
+        ((self.entries.len() + 1) as f64 / (containing as f64 + 0.5)).ln()
+    }
+
+    fn text_score(&self, text: &Counts, words: &[Word]) -> f64 {
+        let relative_len = text.len as f64 / self.average_len;
+        let damping = SATURATION * (1.0 - LENGTH_WEIGHT + LENGTH_WEIGHT * relative_len);
+        words.iter().map(|word| word.score(text, |count| count / (count + damping))).sum()
+    }
 }
 
-fn manuals_word(word: &str) -> &str {
-    SYNONYMS.iter().find(|(everyday, _)| *everyday == word).map_or(word, |(_, used)| used)
+/// Scores the title that matches best. A title counts more the more of it the query covers, so that one
+/// chance word in a long title counts little.
+fn title_score(entry: &Entry, words: &[Word]) -> f64 {
+    let score = |title: &Counts| {
+        let scores = words.iter().map(|word| word.score(title, |count| count.min(1.0)));
+        let matched: Vec<f64> = scores.filter(|score| *score > 0.0).collect();
+        let coverage = (matched.len() as f64 / title.len.max(1) as f64).min(1.0);
+        matched.iter().sum::<f64>() * coverage.sqrt()
+    };
+    entry.titles.iter().map(score).fold(0.0, f64::max)
 }
 
-/// Removes a common English ending, so that "rotate" also finds "rotating" and "rotation".
-fn stem(word: &str) -> &str {
-    const STEM_MIN: usize = 4;
-    let mut stems = ["ing", "ion", "es", "ed", "e", "s"].into_iter().filter_map(|it| word.strip_suffix(it));
-    stems.find(|stem| stem.len() >= STEM_MIN && !stem.ends_with('e')).unwrap_or(word)
+fn page_factor(page: &Page, query: &str, typed: &BTreeSet<String>) -> f64 {
+    if let Some((_, names)) = PLATFORMS.iter().find(|(topic, _)| *topic == page.topic()) {
+        let is_named = terms(names).iter().any(|name| typed.contains(name));
+        return if is_named { NAMED_PLATFORM_FACTOR } else { OTHER_PLATFORM_FACTOR };
+    }
+    if query.is_ascii() && page.path.starts_with("docs/zh-TW/") {
+        return TRANSLATION_FACTOR;
+    }
+    PAGE_FACTORS.iter().find(|(start, _)| page.path.starts_with(start)).map_or(1.0, |(_, factor)| *factor)
 }
 
-/// Counts the words of `text` that begin with `stem`. Chinese has no spaces, so it matches anywhere.
-fn occurrences(text: &str, stem: &str) -> usize {
-    let begins_word = |at: usize| !text[..at].ends_with(|it: char| it.is_ascii_alphanumeric());
-    text.match_indices(stem).filter(|(at, _)| begins_word(*at)).count()
+impl Word {
+    /// Scores the form that matches best. `strength` maps its number of occurrences to the range from 0 to 1.
+    fn score(&self, counts: &Counts, strength: impl Fn(f64) -> f64) -> f64 {
+        self.0.iter().map(|(term, weight)| weight * strength(counts.count(term) as f64)).fold(0.0, f64::max)
+    }
+}
+
+impl Counts {
+    fn of(text: &str) -> Self {
+        let terms = terms(text);
+        let len = terms.len();
+        let mut by_term = BTreeMap::new();
+        for term in terms {
+            *by_term.entry(term).or_default() += 1;
+        }
+        Self { by_term, len }
+    }
+
+    /// Also counts the terms that begin with this one, so that "defrag" finds "defragmentation", and a single
+    /// Chinese character finds its pairs.
+    fn count(&self, term: &str) -> usize {
+        if term.is_ascii() && term.len() < PREFIX_LEN_MIN {
+            return self.by_term.get(term).copied().unwrap_or(0);
+        }
+        let following = self.by_term.range(term.to_owned()..);
+        following.take_while(|(found, _)| found.starts_with(term)).map(|(_, count)| count).sum()
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn docs_search_prefers_headings_and_ignores_hidden_blocks() {
-        let markdown = "# TLS\n\nYou can rotate a certificate.\n\n## Rotating certificates\n\nCopy them.\n\n\
-                        ## 更換憑證\n\n<!-- test\nrotate hidden\n-->\n";
-        let pages = [Page { group: "", title: "", path: "docs/a.md", markdown }];
-        let headings = |query| Vec::from_iter(search(&pages, query).into_iter().map(|it| it.section.heading));
-
-        assert_eq!(headings("How do I rotate my certificates?"), ["Rotating certificates", "TLS"]);
-        assert_eq!(headings("SSL"), ["TLS"]);
-        assert_eq!(headings("憑證"), ["更換憑證"]);
-        for query in ["hidden", "otate", "", "?"] {
-            assert!(headings(query).is_empty(), "{query}");
-        }
-    }
-}
+mod tests;
