@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::SystemTime;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Map};
+use futures_util::future::BoxFuture;
 use http::header::{DATE, HeaderValue, UPGRADE};
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -27,7 +27,7 @@ use crate::http2_connection::Http2Connection;
 use crate::limits::Limits;
 use crate::network_body::NetworkBody;
 use crate::request_body::{RequestBody, Uploads};
-use crate::service::{ResponseBody, ResponseFuture, Service};
+use crate::service::{ResponseBody, Service};
 use crate::socket::AnySocket;
 
 /// The last tenth of the first-request timeout is reserved for closing the connection gracefully.
@@ -41,7 +41,7 @@ pub fn serve_connection<'a>(
     limits: &'a Limits,
     guard: ConnectionGuard,
 ) -> BoxFuture<'a, ()> {
-    Box::pin(serve(socket, client, service, limits, guard))
+    Box::pin(serve(socket, client, service, limits, guard, SystemTime::now))
 }
 
 async fn serve(
@@ -50,6 +50,7 @@ async fn serve(
     service: Box<dyn Service>,
     limits: &Limits,
     mut guard: ConnectionGuard,
+    clock: fn() -> SystemTime,
 ) {
     let may_stay_unused = client.may_stay_unused || limits.allows_unused_connections;
     let timeout = if may_stay_unused { limits.request_head_timeout } else { limits.first_request_timeout };
@@ -103,6 +104,7 @@ async fn serve(
         has_request: Arc::default(),
         guard,
         half_close: HalfClose::default(),
+        clock,
     };
     socket.begin_http1(read, service.half_close.clone());
     let served = serve_http1(socket, service, limits, deadline);
@@ -191,8 +193,6 @@ fn log_revoked(address: Option<ClientAddress>) {
     tracing::info!("remote-addr" = from, "closed a connection: its certificate is revoked");
 }
 
-type HyperResult = Result<Response<ResponseBody>, Infallible>;
-
 /// Adapts a `Service` to hyper for one HTTP/1 connection. Sets `has_request`, and adds the client's details
 /// to each request.
 struct ConnectionService {
@@ -202,12 +202,14 @@ struct ConnectionService {
     has_request: Arc<AtomicBool>,
     guard: ConnectionGuard,
     half_close: HalfClose,
+    /// The source of the `Date` header.
+    clock: fn() -> SystemTime,
 }
 
 impl hyper::service::Service<Request<Incoming>> for ConnectionService {
     type Response = Response<ResponseBody>;
     type Error = Infallible;
-    type Future = Map<ResponseFuture, fn(Response<ResponseBody>) -> HyperResult>;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         self.has_request.store(true, Relaxed);
@@ -221,15 +223,68 @@ impl hyper::service::Service<Request<Incoming>> for ConnectionService {
         }
         let may_pause = self.service.may_pause(request.uri().path());
         let timed = |body| RequestBody::new(NetworkBody::Hyper(body), &self.uploads, may_pause);
-        self.service.respond(request.map(timed)).map(with_date)
+        let clock = self.clock;
+        self.service.respond(request.map(timed)).map(move |response| Ok(with_date(response, clock()))).boxed()
     }
 }
 
 /// Sets the `Date` header, from which `etcdctl doctor` reads a member's clock. hyper would use a cached date,
 /// which stands still after the clock has been set back.
-fn with_date(mut response: Response<ResponseBody>) -> HyperResult {
-    if let Ok(now) = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())) {
+fn with_date(mut response: Response<ResponseBody>, now: SystemTime) -> Response<ResponseBody> {
+    if let Ok(now) = HeaderValue::try_from(httpdate::fmt_http_date(now)) {
         response.headers_mut().entry(DATE).or_insert(now);
     }
-    Ok(response)
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicU64;
+    use std::time::{Duration, UNIX_EPOCH};
+
+    use bytes::Bytes;
+    use tokio::io::{AsyncReadExt, duplex};
+
+    use super::*;
+    use crate::limits::Keepalive;
+    use crate::service::ResponseFuture;
+
+    struct EmptyResponses;
+
+    impl Service for EmptyResponses {
+        fn for_connection(&self) -> Box<dyn Service> {
+            Box::new(EmptyResponses)
+        }
+
+        fn may_pause(&self, _path: &str) -> bool {
+            false
+        }
+
+        fn respond(&self, _request: Request<RequestBody>) -> ResponseFuture {
+            Box::pin(async { Response::new(ResponseBody::http(Bytes::new())) })
+        }
+    }
+
+    #[tokio::test]
+    async fn date_header_follows_a_clock_that_is_set_back() {
+        static UNIX_SECS: AtomicU64 = AtomicU64::new(0);
+        let clock = || UNIX_EPOCH + Duration::from_secs(UNIX_SECS.load(Relaxed));
+        let limits = Limits::new(1, Keepalive::default());
+
+        for (unix_secs, date) in [
+            (1_000_003_600, "Sun, 09 Sep 2001 02:46:40 GMT"),
+            (1_000_000_000, "Sun, 09 Sep 2001 01:46:40 GMT"),
+        ] {
+            UNIX_SECS.store(unix_secs, Relaxed);
+            let (mut client, socket) = duplex(1024);
+            client.write_all(b"GET / HTTP/1.1\r\nHost: member\r\nConnection: close\r\n\r\n").await.unwrap();
+            let service = Box::new(EmptyResponses);
+            serve(Box::new(socket), Client::default(), service, &limits, ConnectionGuard::default(), clock)
+                .await;
+
+            let mut response = String::new();
+            client.read_to_string(&mut response).await.unwrap();
+            assert!(response.contains(&format!("Date: {date}\r\n")), "{response}");
+        }
+    }
 }
