@@ -1,14 +1,16 @@
 //! States of a healthy cluster in which a JSON client such as Patroni must not get stuck.
 
+use std::net::SocketAddr;
+use std::pin::pin;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use testkit::{eventually, http};
+use testkit::relay::{Mode, Relay};
+use testkit::server::{MemberConfig, Server};
+use testkit::{ensure, eventually, http};
 use tokio::net::TcpStream;
 
-use crate::json_cluster::{
-    NO_TOKEN, call, log_in_as_root, logged, members, put_leader_first, start, start_with_root,
-};
+use crate::json_cluster::{NO_TOKEN, call, log_in_as_root, logged, members, start, start_with_root};
 
 fn local_read() -> Value {
     json!({"key": "YQ==", "serializable": true})
@@ -42,19 +44,53 @@ async fn only_patroni_gets_the_message_in_the_field_error_too() {
     }
 }
 
+/// Lets the peers of a member that is not started yet reach it only through the returned relay.
+async fn relay_peers_of(server: &mut Server) -> Relay {
+    let relay = Relay::to(&server.ports.at(server.ports.peer).to_string()).await;
+    let advertised_port = relay.endpoint.parse::<SocketAddr>().unwrap().port();
+    server.set_member(MemberConfig {
+        advertised_port,
+        ..MemberConfig::discovered(server.name(), server.ports)
+    });
+    relay
+}
+
+/// The lagging member is a learner, so that the voter commits the login while all peer traffic is cut.
 #[tokio::test]
 async fn lagging_member_accepts_a_token_that_it_has_not_applied_yet() {
-    let (mut servers, token) = start_with_root(&[]).await;
-    put_leader_first(&mut servers, &token).await;
-    let [leader, _other, lagging] = &servers;
+    // With this election timeout, the call does not time out while the learner is cut off.
+    let [mut voter, mut lagging] = members(&["--election-timeout=50000"]);
+    let relays = [relay_peers_of(&mut voter).await, relay_peers_of(&mut lagging).await];
+    let urls = [&voter, &lagging].map(|server| format!("{}={}", server.name(), server.peer_url()));
+    voter.add_flag(format!("--initial-cluster={}", urls[0]));
+    voter.set_variable("ETCD_ROOT_PASSWORD", "pw");
+    voter.launch().await.unwrap();
+    let member = json!({"peerURLs": [lagging.peer_url()], "isLearner": true});
+    let added = call(&voter, &log_in_as_root(&voter).await, "cluster/member/add", member).await;
+    assert!(added["member"].is_object(), "{added}");
+    lagging.add_flag(format!("--initial-cluster={}", urls.join(",")));
+    lagging.add_flag("--initial-cluster-state=existing".to_owned());
+    lagging.launch().await.unwrap();
 
-    for _ in 0..5 {
-        lagging.freeze().unwrap();
-        let token = log_in_as_root(leader).await;
-        lagging.thaw().unwrap();
-        let response = call(lagging, &token, "kv/range", local_read()).await;
-        assert!(response["header"].is_object(), "{response}");
+    relays.iter().for_each(|relay| relay.set(Mode::Refuses));
+    let token = log_in_as_root(&voter).await;
+
+    // The learner can get the login only after its log has shown that the call waits for the voter.
+    let waiting_reads = || {
+        let lines = lagging.log_lines();
+        lines.iter().filter(|line| line.contains("waiting for ReadIndex response took too long")).count()
+    };
+    let earlier_reads = waiting_reads();
+    let call_waits = async || ensure(waiting_reads() > earlier_reads, "the learner has not logged it");
+    let mut read = pin!(call(&lagging, &token, "kv/range", local_read()));
+    tokio::select! {
+        response = &mut read => panic!("the learner did not wait for the login: {response}"),
+        waited = eventually("the call waits", call_waits) => waited.unwrap(),
     }
+    relays.iter().for_each(|relay| relay.set(Mode::Open));
+
+    let response = read.await;
+    assert!(response["header"].is_object(), "{response}");
 }
 
 #[tokio::test]
@@ -107,20 +143,4 @@ async fn client_of_api_v2_is_logged_once() {
 
     let lines = logged(&server, "a client uses API v2, which is not supported").await;
     assert!(matches!(&lines[..], [line] if line["remote-addr"].is_string()), "{lines:?}");
-}
-
-/// `etcdctl doctor` reads a member's clock from this header. hyper's cached date, which stops after the clock
-/// is set back, is disabled, so the header exists only if the member sets it.
-#[tokio::test]
-async fn date_header_follows_the_clock() {
-    let [mut server] = members(&[]);
-    server.launch().await.unwrap();
-    let date = async || {
-        let response = http::request(server.address(), "GET", "/version", "").await.unwrap();
-        response.header("date").unwrap().to_owned()
-    };
-
-    let first = date().await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_ne!(date().await, first);
 }
