@@ -174,26 +174,32 @@ fn requires_client_certificates(config: &Config) -> bool {
     config.client_tls.settings.requires_certificate && urls.any(|url| url.scheme().is_tls())
 }
 
-const PROTECT_PEER_PORT: &str = "set KEELSON_TLS_SECRET on all members, or give them certificates with \
-    --peer-client-cert-auth and --peer-trusted-ca-file. In a running cluster, first make all members \
-    listen on both http and https. Then change each peer URL with `etcdctl member update`. Only then \
-    remove http from --listen-peer-urls";
+/// How a running cluster changes its peer ports to TLS without losing its quorum.
+const SWITCH_PEERS_TO_TLS: &str = "first make all members listen on both http and https. Then change each \
+    peer URL with `etcdctl member update`. Only then remove http from --listen-peer-urls";
+
+fn cure_for_open_peer_port() -> String {
+    format!(
+        "set KEELSON_TLS_SECRET on all members, or give them certificates with --peer-client-cert-auth and \
+         --peer-trusted-ca-file. In a running cluster, {SWITCH_PEERS_TO_TLS}"
+    )
+}
 
 /// Warns if other machines can bypass client certificates by posing as a member on an unprotected peer port,
 /// or if the TLS secret does not protect that port.
 pub fn warn_about_open_peer_port(config: &Config) {
-    if let Some(url) = open_peer_url(config).filter(|_| config.peer_tls.derived.is_some()) {
+    let Some(url) = open_peer_url(config) else { return };
+    if config.peer_tls.derived.is_some() {
         tracing::warn!(
             "peer-url" = url.as_str(),
-            cure = "first make all members listen on both http and https. Then change each peer URL with \
-                    `etcdctl member update`. Only then remove http from --listen-peer-urls",
+            cure = SWITCH_PEERS_TO_TLS,
             "a TLS secret is set, but the peer port still accepts callers without TLS"
         );
     }
-    if let Some(url) = open_peer_url(config).filter(|_| requires_client_certificates(config)) {
+    if requires_client_certificates(config) {
         tracing::warn!(
             "peer-url" = url.as_str(),
-            cure = PROTECT_PEER_PORT,
+            cure = cure_for_open_peer_port(),
             "clients need a certificate, but whoever reaches the peer port can read all data without one"
         );
     }
@@ -204,7 +210,7 @@ pub fn warn_about_peer_port_beside_users(config: &Config) {
     if let Some(url) = open_peer_url(config).filter(|_| !requires_client_certificates(config)) {
         tracing::warn!(
             "peer-url" = url.as_str(),
-            cure = PROTECT_PEER_PORT,
+            cure = cure_for_open_peer_port(),
             "clients need a password, but the peer port gives all data to callers without one"
         );
     }
@@ -369,11 +375,19 @@ mod tests {
             let mut config = config("https://0.0.0.0:2379", clients);
             config.listen_peer_urls = Url::parse_list(url).unwrap();
             config.peer_tls.settings.requires_certificate = members;
-            assert_eq!(
-                open_peer_url(&config).is_some() && requires_client_certificates(&config),
-                is_open,
-                "{url} {clients} {members}"
-            );
+            assert_eq!(bypasses_protection(&config, false), is_open, "{url} {clients} {members}");
         }
+    }
+
+    #[test]
+    fn open_peer_port_is_noticed_if_there_are_users_or_a_tls_secret() {
+        let mut config = config("http://0.0.0.0:2379", false);
+        config.listen_peer_urls = Url::parse_list("http://10.0.0.1:2380").unwrap();
+        assert!(!bypasses_protection(&config, false));
+        assert!(bypasses_protection(&config, true));
+
+        let secrets = tls::Secrets::parse(&tls::generate_secret().unwrap()).unwrap();
+        config.peer_tls.derived = Some(tls::Derived::issue(&secrets, tls::Port::Peer, &[]).unwrap().into());
+        assert!(bypasses_protection(&config, false));
     }
 }
