@@ -14,6 +14,7 @@ use raft_node::{Input, Payload, Proposal};
 use sim_bucket::MemoryBucket;
 use sim_disk::SimDisk;
 use store::SyncError;
+use write_order::LogWrite;
 
 use crate::Mutant;
 use crate::check::history::History;
@@ -25,11 +26,12 @@ use crate::counts::Counts;
 use crate::faults::End;
 use crate::network::Network;
 use crate::plan::{Fault, Plan};
-use crate::process::{Process, ProcessError, Start, Work, Write, description, failed, unless_retried};
+use crate::process::{Process, ProcessError, Start, Work, description, failed, unless_retried};
 use crate::rng::Rng;
 use crate::trace::{Note, Trace};
 use crate::transfer::{self, Arrival};
 
+mod drivers;
 mod events;
 mod loops;
 mod maintenance;
@@ -474,7 +476,7 @@ impl Cluster {
                 }
             }
             if let Some(append) = effects.append {
-                process.writes.push_back(Write::Append(append));
+                process.writes.push_back(LogWrite::Append(append));
             }
             for (from, error) in effects.ignored {
                 assert!(!error.is_divergence(), "{id} refuses a message of {from}: {error}");

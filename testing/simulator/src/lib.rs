@@ -12,10 +12,27 @@
 //!             └─ faults, sizes, delays        └─► hosts: raft, wal, apply, store, watch ─► checkers
 //! ```
 //!
-//! The production code runs behind its usual interfaces: [`raft_node`] with inputs and effects, [`data_dir`],
-//! [`wal`] and [`store`] on a [`sim_disk::SimDisk`], [`state_machine`] and [`mvcc`] in the apply loop,
-//! [`watch`] after it, and [`state_transfer`] and [`snapshot_db`] for snapshots that are sent to a follower.
-//! Only the threads, queues and sockets of the server are replaced.
+//! # What is the server's code
+//!
+//! * [`raft_node`] decides what to send, append and apply.
+//! * [`write_order`] orders the steps of the log loop and of the apply loop.
+//! * [`data_dir`], [`wal`] and [`store`] keep their files on a [`sim_disk::SimDisk`], and recover from them.
+//! * [`state_machine`] and [`mvcc`] apply the entries, and [`watch`] delivers their events.
+//! * [`state_transfer`] and [`snapshot_db`] make and load snapshots, and [`archive`] writes to a bucket.
+//! * [`cluster_policy`] decides on replacements, promotions and quota alarms.
+//!
+//! # What is not simulated
+//!
+//! Nothing of the crates `replica`, `cluster`, `peer` and `server` runs here, and no request handler does.
+//!
+//! * The simulator has its own code in place of the threads and queues, and of the rest of the loops: the
+//!   raft loop's driver, which passes effects to the other loops; the sizes of group commits and of batches;
+//!   the sync, watch and maintenance loops; and the steps around saving and installing a snapshot.
+//! * A turn of a loop is never interrupted, except by a failing disk, so races between threads do not occur.
+//! * The steps of a start other than opening the data, the ID check, lineages, authentication, the comparison
+//!   of contents, the admission of requests, TLS and the protocols on the ports are left out.
+//!
+//! # Checks
 //!
 //! The checkers ([`check`]) share no code with what they check. They check every step, and compare all data
 //! whenever the cluster has recovered from its faults.

@@ -1,7 +1,7 @@
 //! The process of one member: what it opens at the start, and the state of its loops.
 //!
 //! In the real server each loop has a thread. Here a loop is a queue and a flag, and the cluster calls it at
-//! the scheduled time. The loops call production code.
+//! the scheduled time. The crate's header says which parts of the loops are the server's own code.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::ErrorKind;
@@ -12,13 +12,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use cluster_policy::lineage;
 use cluster_policy::quota::RoomTimer;
-use consensus::Append;
 use data_dir::{DataDir, InstallError, Installer, LineageFiles, LoadedState, StateOptions, Storage};
 use initial_cluster::Bootstrap;
 use lease::Lessor;
 use mvcc::{Change, Cursor, Head, Mvcc};
 use parking_lot::Mutex;
-use proto::raftpb::{ConfState, Entry, Snapshot, SnapshotMetadata};
+use proto::raftpb::{ConfState, Entry, Snapshot};
 use raft_node::{RaftNode, ReadId};
 use sim_disk::SimDisk;
 use state_machine::Machine;
@@ -27,6 +26,7 @@ use store::Store;
 use types::{ClusterId, MemberId};
 use wal::{Preparer, SnapDir, Wal};
 use watch::{HeaderFields, Hub, Opener};
+use write_order::LogWrite;
 
 use crate::archiver::Archiver;
 use crate::check::log::Mirror;
@@ -96,14 +96,6 @@ pub(crate) fn failed<E: std::fmt::Debug>(what: &'static str) -> impl Fn(E) -> Pr
     move |error| ProcessError::Other(format!("{what}: {error:?}"))
 }
 
-/// A task for the log loop.
-pub(crate) enum Write {
-    /// Write this append, and report it as persisted.
-    Append(Append),
-    /// Record a durable snapshot, and remove what is not needed any more.
-    Snapshot(SnapshotMetadata),
-}
-
 /// A task for the apply loop.
 pub(crate) enum Work {
     Apply(Entry),
@@ -152,9 +144,9 @@ pub(crate) struct Process {
     pub preparer: Preparer,
     pub snaps: SnapDir,
     /// The queue of the log loop.
-    pub writes: VecDeque<Write>,
+    pub writes: VecDeque<LogWrite>,
     /// The current write of the log loop.
-    pub writing: Option<Vec<Write>>,
+    pub writing: Option<Vec<LogWrite>>,
     /// The log with all appends that were handed out.
     pub log: Mirror,
     pub data: Data,

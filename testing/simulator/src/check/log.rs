@@ -98,6 +98,16 @@ impl Mirror {
         }
     }
 
+    /// Whether a member with this durable log may acknowledge an append that is not synced. That is so if the
+    /// append changes only the commit index, which the member can learn again.
+    pub fn may_lose(&self, unsynced: &Written) -> bool {
+        let durable = self.hard_state;
+        let keeps_vote = |state: HardState| state.term == durable.term && state.vote == durable.vote;
+        unsynced.snapshot.is_none()
+            && unsynced.entries.is_empty()
+            && unsynced.hard_state.is_none_or(keeps_vote)
+    }
+
     /// Checks a log that was read after a crash: it has everything that was synced, and nothing that was
     /// never written. `unsynced` are the appends that were in progress, `bootstrapped` is the number of
     /// bootstrap entries.

@@ -1,19 +1,20 @@
 //! The loops of a process beside raft: they write the log, apply entries and deliver watch events.
 
-use mvcc::{Cursor, Wait};
-use proto::raftpb::{Snapshot, SnapshotMetadata};
-use proto::walpb;
+use consensus::Append;
+use mvcc::Wait;
+use proto::raftpb::Snapshot;
 use raft_node::Input;
 use state_machine::{Effect, Outcome};
 use watch::{Event as WatchEvent, MissedEvents};
+use write_order::{LogWrite, complete_batch, write_group};
 
+use super::drivers::{AppliedRequest, Completion, LogGroup};
 use super::{Cluster, Task};
 use crate::Mutant;
 use crate::check::log::Written;
 use crate::check::model::EntryResult;
 use crate::check::storage::check_index;
-use crate::clients::Response;
-use crate::process::{Chore, News, Process, ProcessError, Work, Write, failed};
+use crate::process::{Chore, News, Process, ProcessError, Work, failed};
 use crate::transfer;
 
 /// A follower needs one snapshot to catch up. Others may have been on their way when the faults ended.
@@ -23,7 +24,7 @@ impl Cluster {
     /// Starts the log loop and the apply loop, if they have work.
     pub(super) fn start_loops(&mut self, id: u64, process: &mut Process) {
         if process.writing.is_none() && !process.writes.is_empty() {
-            let writes: Vec<Write> = process.writes.drain(..).collect();
+            let writes: Vec<LogWrite> = process.writes.drain(..).collect();
             if self.mutant == Some(Mutant::EarlyAcknowledgement) {
                 self.acknowledge_early(process, &writes);
             }
@@ -42,12 +43,8 @@ impl Cluster {
     }
 
     /// The mutant that sends messages and reports appends as persisted before they are on disk.
-    pub(super) fn acknowledge_early(&mut self, process: &mut Process, writes: &[Write]) {
-        let appends = writes.iter().filter_map(|write| match write {
-            Write::Append(append) => Some(append),
-            _ => None,
-        });
-        for append in appends {
+    fn acknowledge_early(&mut self, process: &mut Process, writes: &[LogWrite]) {
+        for append in appends(writes) {
             append.send_after.iter().for_each(|message| self.send(message.clone()));
             self.step(process, Input::Persisted(append.number));
         }
@@ -55,43 +52,10 @@ impl Cluster {
 
     /// The log loop: one write and one sync for everything that was queued.
     pub(super) fn written(&mut self, id: u64, process: &mut Process) -> Result<(), ProcessError> {
-        let (mut persisted, mut recorded, mut promises) = (None, None, Vec::new());
-        for write in process.writing.take().unwrap_or_default() {
-            match write {
-                Write::Append(append) => {
-                    if let Some(snapshot) = &append.snapshot {
-                        let saved = process.snaps.save(snapshot);
-                        saved.map_err(failed("saving a snapshot"))?;
-                        process.wal.save_snapshot(&marker(&transfer::metadata(snapshot)));
-                    }
-                    process.wal.append(&append.entries, append.hard_state.as_ref());
-                    self.host(id).unsynced.push(Written::from(&append));
-                    persisted = Some(append.number);
-                    promises.extend(append.send_after);
-                }
-                Write::Snapshot(metadata) => {
-                    process.wal.save_snapshot(&marker(&metadata));
-                    recorded = Some(metadata);
-                }
-            }
-        }
-        if process.wal.sync().map_err(failed("writing the log"))?.durable {
-            let host = self.host(id);
-            for written in std::mem::take(&mut host.unsynced) {
-                host.synced.write(&written);
-            }
-        }
-        if self.mutant != Some(Mutant::EarlyAcknowledgement) {
-            promises.into_iter().for_each(|message| self.send(message));
-            if let Some(number) = persisted {
-                if self.rng.one_in(8) {
-                    self.step(process, Input::Gather(true));
-                    let wait_us = self.rng.below(3000);
-                    self.task(wait_us, id, process.number, Task::Input(Input::Gather(false)));
-                }
-                self.step(process, Input::Persisted(number));
-            }
-        }
+        let writes = process.writing.take().unwrap_or_default();
+        let unwritten = appends(&writes).map(Written::from).collect();
+        let mut group = LogGroup { cluster: self, id, process, unwritten };
+        let recorded = write_group(&mut group, writes).map_err(failed("writing the log"))?;
         if let Some(snapshot) = recorded {
             let released = process.wal.release_to(snapshot.index);
             released.map_err(failed("releasing the log"))?;
@@ -148,8 +112,9 @@ impl Cluster {
 
     pub(super) fn apply_batch(&mut self, id: u64, process: &mut Process) -> Result<(), ProcessError> {
         let mut left = self.rng.within(1, 20);
-        let (mut conf_changes, mut responses) = (Vec::new(), Vec::new());
-        let (mut last, mut compacted) = (None, false);
+        let mut effects = Vec::new();
+        let mut requests = Vec::new();
+        let mut last = None;
         while left > 0 && matches!(process.work.front(), Some(Work::Apply(_))) {
             let Some(Work::Apply(entry)) = process.work.pop_front() else {
                 break;
@@ -157,8 +122,8 @@ impl Cluster {
             left -= 1;
             let now_ms = process.now_ms(self.now);
             let data = &mut process.data;
-            assert_eq!(entry.index, data.applied + 1, "{id} applies entries in order");
-            data.applied = entry.index;
+            let previous = last.map_or(data.applied, |(index, _)| index);
+            assert_eq!(entry.index, previous + 1, "{id} applies entries in order");
             let applied = data.machine.apply(&mut data.head, &data.lessor, &entry, now_ms);
             // The server first waits for the repair. Here no time passes within an entry.
             let applied = applied.map_err(|error| {
@@ -178,64 +143,40 @@ impl Cluster {
                     entry.index
                 );
             }
-            match applied.effect {
-                Effect::ConfChange(change) => {
-                    data.conf_state = consensus::apply_conf_change(&data.conf_state, &change)
-                        .map_err(failed("changing the configuration"))?;
-                    conf_changes.push((entry.index, change));
-                }
-                Effect::Compaction(_) => compacted = true,
-                _ => {}
+            if let Effect::ConfChange(change) = &applied.effect {
+                data.conf_state = consensus::apply_conf_change(&data.conf_state, change)
+                    .map_err(failed("changing the configuration"))?;
             }
             self.log.applied(id, entry.index, &data.conf_state);
-            if process.pending.remove(&applied.request_id).is_some() {
-                responses.push((
-                    applied.request_id,
-                    Response::Wrote { index: entry.index, result, revision: applied.revision },
-                ));
-            }
+            effects.push((entry.index, applied.effect));
+            requests.push(AppliedRequest {
+                id: applied.request_id,
+                index: entry.index,
+                result,
+                revision: applied.revision,
+            });
             last = Some((entry.index, entry.term));
         }
         let Some((index, term)) = last else { return Ok(()) };
         process.installs_in_a_row = 0;
-        self.publish(id, process, index, term);
-        if compacted {
-            let compacted = process.data.mvcc.compacted();
-            process.feed.push_back(News::Compacted(compacted));
-            process.chores.push_back(Chore::Compact(Cursor::default()));
-        }
+
+        let batch = process.data.head.seal(index, term, Some(process.data.conf_state.clone()));
+        let revision = batch.commit.revision;
+        complete_batch(&mut Completion { cluster: self, id, process, revision, requests }, batch, effects);
+
         if index >= process.snapshot_index + self.plan.snapshot_count {
             process.snapshot_index = index;
             process.chores.push_back(Chore::RaftSnapshot);
         }
-        for (op, response) in responses {
-            self.reply(op, response);
-        }
-        self.step(process, Input::Applied { index, conf_changes });
         Ok(())
-    }
-
-    pub(super) fn publish(&mut self, id: u64, process: &mut Process, index: u64, term: u64) {
-        let data = &mut process.data;
-        let batch = data.head.seal(index, term, Some(data.conf_state.clone()));
-        let (revision, compacted) = (batch.commit.revision, batch.commit.compact_revision);
-        let changes = batch.changes.clone();
-        data.store.append(batch);
-        data.mvcc.publish(revision, compacted);
-        if !changes.is_empty() {
-            process.feed.push_back(News::Published(revision, changes));
-            let wait = self.rng.within(10, 2000);
-            self.task(wait, id, process.number, Task::Hub);
-        }
-        if !std::mem::replace(&mut process.is_dirty, true) {
-            let wait = self.rng.within(5_000, 60_000);
-            self.task(wait, id, process.number, Task::Sync);
-        }
     }
 }
 
-fn marker(metadata: &SnapshotMetadata) -> walpb::Snapshot {
-    walpb::Snapshot { index: metadata.index, term: metadata.term, conf_state: metadata.conf_state.clone() }
+fn appends(writes: &[LogWrite]) -> impl Iterator<Item = &Append> {
+    writes.iter().filter_map(|write| match write {
+        LogWrite::Append(append) => Some(append),
+        LogWrite::Snapshot(_) => None,
+    })
 }
 
 fn entry_result<E>(outcome: &Result<Outcome, E>) -> EntryResult {

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use raft_node::Input;
 use snapshot_db::v2store;
+use write_order::LogWrite;
 
 use super::{Cluster, Task};
 use crate::check::storage::Backup;
-use crate::process::{Chore, Process, ProcessError, Write, failed, unless_retried};
+use crate::process::{Chore, Process, ProcessError, failed, unless_retried};
 use crate::transfer;
 
 /// A step takes no time.
@@ -99,7 +100,7 @@ impl Cluster {
         self.note("raft snapshot", id, [metadata.index, metadata.term, 0]);
         self.counts.raft_snapshots += 1;
         process.snaps.save(&snapshot).map_err(failed("saving a snapshot"))?;
-        process.writes.push_back(Write::Snapshot(metadata.clone()));
+        process.writes.push_back(LogWrite::Snapshot(metadata.clone()));
         self.step(process, Input::SnapshotDone(metadata));
         Ok(())
     }

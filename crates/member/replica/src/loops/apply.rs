@@ -1,13 +1,15 @@
 //! The apply loop: owns the state machine, and creates new revisions.
 //!
-//! It applies all queued entries as one batch, appends the batch to the store in memory, publishes the new
-//! revision, and only then returns the results. It does no I/O except to read values for transactions.
+//! It applies all queued entries as one batch. [`write_order::complete_batch`] then appends the batch to the
+//! store in memory, publishes the new revision, and only then returns the results. The loop does no I/O
+//! except to read values for transactions.
 //!
 //! The loop has a thread, but waking that thread costs as much as applying ten entries. So the log thread,
 //! which learns of commits first, applies short batches itself. Entries stay in order, because a thread takes
 //! them from the queue only while it holds the lock on the [`Applier`].
 
 mod applier;
+mod completion;
 mod entry_metrics;
 mod member_log;
 mod publish;

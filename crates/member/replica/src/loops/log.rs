@@ -1,19 +1,17 @@
 //! The log loop: owns the raft log on disk (WAL).
 //!
-//! The loop writes all queued appends with one write and one fdatasync, and reports them to the raft loop.
-//! Messages that depend on an append are sent only after the sync.
-//!
-//! A snapshot from the leader arrives as part of an append. The loop writes the snapshot's file first, then
-//! its WAL record, then the rest of the append. The record is what puts the snapshot into effect.
+//! The loop passes all queued writes to [`write_order::write_group`], which syncs them together and decides
+//! when they are acknowledged. Afterwards, the loop removes the files that a snapshot has made obsolete.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metrics::Metrics;
-use proto::{raftpb, walpb};
+use proto::raftpb;
 use tracing::warn;
 use types::go;
-use wal::{SnapDir, SnapFile, Wal, WriteError};
+use wal::{SnapDir, SnapFile, Synced, Wal};
+use write_order::{LogDriver, LogError, write_group};
 
 use super::Failure;
 use super::apply::ApplyLoop;
@@ -44,22 +42,12 @@ pub(crate) struct LogLoop {
     pub snaps: SnapDir,
     /// Whether a snapshot from the leader was written since old log files were last removed.
     pub has_received_snapshot: bool,
+    /// When the current or the last sync began.
+    pub sync_began: Instant,
     /// Applies short batches on the log thread.
     pub apply: Arc<ApplyLoop>,
     pub maintenance: Arc<Queue<MaintenanceTask>>,
     pub failure: Failure,
-}
-
-/// The remaining work for a group of writes once they are durable.
-#[derive(Default)]
-struct AfterSync {
-    /// The messages that depend on the appends, such as votes and acknowledgements.
-    messages: Vec<raftpb::Message>,
-    /// The sequence number of the last append.
-    last_append: Option<u64>,
-    has_entries: bool,
-    /// The last snapshot that this member has taken itself.
-    snapshot: Option<raftpb::SnapshotMetadata>,
 }
 
 /// A scheduled removal of the snapshot files that are older than `snapshot`.
@@ -105,26 +93,11 @@ impl LogLoop {
             }
 
             // All writes that have queued up share one sync.
-            let mut after_sync = AfterSync::default();
-            for write in writes.drain(..) {
-                if let Err(error) = self.add(write, &mut after_sync) {
-                    self.failure.report("cannot write the leader's snapshot", error);
-                    return self.queue.close();
-                }
-            }
             let sequence_before = self.wal.last_sequence();
-            let started = Instant::now();
-            if let Err(error) = self.sync(started) {
-                self.failure.report("cannot write the raft log", error);
-                return self.queue.close();
-            }
-
-            // Only now may other members and raft rely on the writes.
-            self.replica.peers.send(after_sync.messages);
-            if let Some(number) = after_sync.last_append {
-                self.replica.raft.persisted(number, after_sync.has_entries);
-                self.apply.apply_here();
-            }
+            let recorded = match write_group(&mut self, writes.drain(..)) {
+                Ok(recorded) => recorded,
+                Err(error) => return self.fail(error),
+            };
 
             // When the log has taken the prepared segment, request the next one, but only once.
             if self.replica.log_preparer.is_ready() {
@@ -134,76 +107,29 @@ impl LogLoop {
                 self.maintenance.push_unbounded(MaintenanceTask::PrepareLog);
             }
 
-            if self.wal.last_sequence() != sequence_before || after_sync.snapshot.is_some() {
-                space_check_at = started;
+            if self.wal.last_sequence() != sequence_before || recorded.is_some() {
+                space_check_at = self.sync_began;
             }
 
             // A further snapshot does not postpone the purge, or frequent snapshots would prevent it.
-            if let Some(snapshot) = after_sync.snapshot {
+            if let Some(snapshot) = recorded {
                 self.remove_old_segments(&snapshot);
-                let due = purge.map_or(started + PURGE_DELAY, |purge| purge.due);
+                let due = purge.map_or(self.sync_began + PURGE_DELAY, |purge| purge.due);
                 purge = Some(Purge { due, snapshot });
             }
         }
 
-        if let Err(error) = self.sync(Instant::now()) {
-            self.failure.report("cannot write the raft log", error);
+        if let Err(error) = write_group(&mut self, []) {
+            self.fail(error);
         }
     }
 
-    /// Adds a write to the log's buffer. Fails only if the file of a snapshot from the leader can't be
-    /// written.
-    fn add(&mut self, write: LogWrite, after_sync: &mut AfterSync) -> std::io::Result<()> {
-        match write {
-            LogWrite::Append(append) => {
-                if let Some(snapshot) = &append.snapshot {
-                    failpoint::hit("raftBeforeSaveSnap");
-                    save_snapshot(&self.snaps, snapshot, &self.replica.metrics)?;
-                    failpoint::hit("raftAfterSaveSnap");
-                    self.has_received_snapshot = true;
-                }
-                if let Some(metadata) = append.snapshot.and_then(|snapshot| snapshot.metadata) {
-                    failpoint::hit("raftBeforeWALSaveSnaphot");
-                    self.record_snapshot(&metadata);
-                }
-
-                after_sync.has_entries |= !append.entries.is_empty();
-                self.wal.append(&append.entries, append.hard_state.as_ref());
-                after_sync.last_append = Some(append.number);
-                after_sync.messages.extend(append.send_after);
-            }
-            LogWrite::Snapshot(metadata) => {
-                self.record_snapshot(&metadata);
-                after_sync.snapshot = Some(metadata);
-            }
+    fn fail(&self, error: LogError) {
+        match error {
+            LogError::Snapshot(error) => self.failure.report("cannot write the leader's snapshot", error),
+            LogError::Wal(error) => self.failure.report("cannot write the raft log", error),
         }
-        Ok(())
-    }
-
-    fn sync(&mut self, started: Instant) -> Result<(), WriteError> {
-        failpoint::hit("raftBeforeSave");
-        failpoint::hit("walBeforeSync");
-        let synced = self.wal.sync()?;
-        failpoint::hit("walAfterSync");
-        failpoint::hit("raftAfterSave");
-
-        let took = started.elapsed();
-        self.replica.status.loop_times.add_fsync(took);
-        self.replica.status.add_logged_bytes(synced.bytes);
-
-        let metrics = &self.replica.metrics;
-        metrics.disk_wal_write_bytes_total.add(synced.bytes as i64);
-        // One system call writes and syncs most appends, so `took` serves as both the write and the fsync
-        // duration.
-        if synced.bytes > 0 {
-            metrics.disk_wal_write_duration_seconds.observe_duration(took);
-        }
-        if synced.durable {
-            metrics.disk_wal_fsync_duration_seconds.observe_duration(took);
-            metrics.log_syncs.observe(took);
-            warn_of_slow_disk(took);
-        }
-        Ok(())
+        self.queue.close();
     }
 
     /// Removes the log segments that `snapshot` makes unnecessary. The snapshot's WAL record must be durable,
@@ -254,14 +180,48 @@ impl LogLoop {
             warn!(%error, "failed to remove old snapshot files");
         }
     }
+}
 
-    /// Adds a WAL record for a snapshot whose file is saved.
-    fn record_snapshot(&mut self, snapshot: &raftpb::SnapshotMetadata) {
-        self.wal.save_snapshot(&walpb::Snapshot {
-            index: snapshot.index,
-            term: snapshot.term,
-            conf_state: snapshot.conf_state.clone(),
-        });
+impl LogDriver for LogLoop {
+    fn wal(&mut self) -> &mut Wal {
+        &mut self.wal
+    }
+
+    fn save_snapshot_file(&mut self, snapshot: &raftpb::Snapshot) -> std::io::Result<()> {
+        self.has_received_snapshot = true;
+        save_snapshot(&self.snaps, snapshot, &self.replica.metrics)
+    }
+
+    fn sync_begins(&mut self) {
+        self.sync_began = Instant::now();
+    }
+
+    fn sync_ended(&mut self, synced: Synced) {
+        let took = self.sync_began.elapsed();
+        self.replica.status.loop_times.add_fsync(took);
+        self.replica.status.add_logged_bytes(synced.bytes);
+
+        let metrics = &self.replica.metrics;
+        metrics.disk_wal_write_bytes_total.add(synced.bytes as i64);
+        // One system call writes and syncs most appends, so `took` serves as both the write and the fsync
+        // duration.
+        if synced.bytes > 0 {
+            metrics.disk_wal_write_duration_seconds.observe_duration(took);
+        }
+        if synced.durable {
+            metrics.disk_wal_fsync_duration_seconds.observe_duration(took);
+            metrics.log_syncs.observe(took);
+            warn_of_slow_disk(took);
+        }
+    }
+
+    fn send(&mut self, messages: Vec<raftpb::Message>) {
+        self.replica.peers.send(messages);
+    }
+
+    fn report_persisted(&mut self, number: u64, has_entries: bool) {
+        self.replica.raft.persisted(number, has_entries);
+        self.apply.apply_here();
     }
 }
 

@@ -2,20 +2,12 @@
 
 use std::sync::Arc;
 
-use consensus::Append;
 use proto::raftpb::{self, Entry, Snapshot};
 use types::Index;
 
 use crate::shared_status::Replicated;
 
-/// An item in the log loop's queue.
-pub(crate) enum LogWrite {
-    /// Write this append to the WAL, and then report it to the raft loop as durable.
-    Append(Append),
-    /// This member has saved a raft snapshot. Record the snapshot in the WAL, and then remove the files that
-    /// it makes obsolete.
-    Snapshot(raftpb::SnapshotMetadata),
-}
+pub(crate) use write_order::LogWrite;
 
 /// An item in the apply loop's queue.
 pub(crate) enum Committed {

@@ -95,6 +95,7 @@ pub(crate) fn run(
         wal: data.wal,
         snaps: data.snaps,
         has_received_snapshot: false,
+        sync_began: Instant::now(),
         apply: apply.clone(),
         maintenance: channels.maintenance.clone(),
         failure: channels.failure.clone(),

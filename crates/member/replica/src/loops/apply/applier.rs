@@ -14,13 +14,13 @@ use parking_lot::Mutex;
 use proto::raftpb::{ConfState, Entry, EntryType, Snapshot, SnapshotMetadata};
 use raft_node::Input;
 use state_machine::{Applied, Effect, Machine, Outcome};
-use types::{ErrorKind, Index, Term, go};
+use types::{Index, Term, go};
 
+use super::completion::{Completion, RequestResult};
 use crate::comparisons::{Digest, Requested};
 use crate::loops::Failure;
 use crate::loops::sync::SyncSignals;
 use crate::loops::work::{Committed, MaintenanceTask};
-use crate::pending::{Done, RequestId};
 use crate::queue::Queue;
 use crate::replica::Replica;
 use crate::start::SMALL_LOG_SEGMENT_BYTES;
@@ -48,8 +48,7 @@ pub(super) enum ApplyError {
 struct AppliedBatch {
     /// The number of entries.
     count: usize,
-    /// The ID, outcome and revision of each request.
-    results: Vec<(RequestId, Result<Outcome, ErrorKind>, i64)>,
+    results: Vec<RequestResult>,
     digests: Vec<(Index, u64)>,
     effects: Vec<(Index, Effect)>,
     /// Whether the last entry requests a comparison of the members' contents.
@@ -185,50 +184,10 @@ impl Applier {
         }
 
         assert!(last.index <= self.replica.status.raft().committed, "only committed entries become visible");
-        self.publish(last.index, last.term);
-        if entries[0].index <= self.replica.status.backlog_index.load(Ordering::Relaxed) {
-            self.replica.end_backlog();
-        }
-        self.replica.comparisons.add_applied(&digests);
-
-        let conf_changes: Vec<_> = effects
-            .iter()
-            .filter_map(|(index, effect)| match effect {
-                Effect::ConfChange(change) => Some((*index, change.clone())),
-                _ => None,
-            })
-            .collect();
-        // Report these effects to the raft loop promptly: lease requests and membership changes wait for
-        // them.
-        let is_awaited = |effect: &Effect| matches!(effect, Effect::FirstOfTerm | Effect::ConfChange(_));
-        let is_urgent = effects.iter().any(|(_, effect)| is_awaited(effect));
-
-        for (_, effect) in effects {
-            self.notify_loops(effect);
-        }
-        // The index is published after the effects, so that a reader that sees it also sees the members and
-        // alarms as of that entry.
-        self.replica.status.set_applied(last.index);
-
-        // Return the results before raft learns that the entries are applied. Once raft sees a new leader's
-        // first entry applied, it reports all earlier proposals without a result as lost.
-        let returned_at = Instant::now();
-        let done = |outcome, revision| Done { outcome, revision, returned_at };
-        let results = results
-            .into_iter()
-            .map(|(id, outcome, revision)| (id, outcome.map(|outcome| done(outcome, revision))));
-        self.replica.pending.complete(results);
-
-        self.report_store_bytes();
-
-        // The index and the membership changes go in one command, because raft must never count an entry as
-        // applied while it still has the earlier configuration.
-        let applied = Input::Applied { index: last.index, conf_changes };
-        if is_urgent {
-            self.replica.raft.send_via_clock(applied.into())
-        } else {
-            self.replica.raft.send_later(applied.into())
-        }
+        let batch = self.head.seal(last.index, last.term, Some(self.conf_state.clone()));
+        self.count_changes(&batch.changes);
+        let mut completion = Completion { applier: self, first_index: entries[0].index, digests, results };
+        write_order::complete_batch(&mut completion, batch, effects);
 
         if is_compared {
             self.request_comparison(last.index);
@@ -330,7 +289,7 @@ impl Applier {
         });
     }
 
-    fn report_store_bytes(&mut self) {
+    pub(super) fn report_store_bytes(&mut self) {
         let bytes = self.replica.store.size();
         if bytes.abs_diff(self.reported_store_bytes) >= STORE_BYTES_STEP {
             self.reported_store_bytes = bytes;

@@ -1,10 +1,9 @@
-//! Publishes what was applied: new revisions, users and roles, and the state of the cluster.
+//! Publishes what was applied besides revisions: users and roles, and the state of the cluster.
 
 use auth::{TokenEffect, Tokens};
 use logging::Limit;
 use proto::etcdserverpb::AlarmType;
 use state_machine::Effect;
-use types::{Index, Term};
 
 use super::{Applier, member_log, version_log};
 use crate::loops::raft::Input;
@@ -13,30 +12,6 @@ use crate::loops::work::MaintenanceTask;
 use crate::shared_status::Replicated;
 
 impl Applier {
-    /// Completes the batch and makes it visible: first in the store, then to readers, then to watchers.
-    pub(super) fn publish(&mut self, index: Index, term: Term) {
-        let batch = self.head.seal(index, term, Some(self.conf_state.clone()));
-        let revision = batch.commit.revision;
-        let compacted = batch.commit.compact_revision;
-        let changes = batch.changes.clone();
-        self.count_changes(&changes);
-
-        // The store must have a revision before readers may request it. Watchers come last, because a new
-        // stream reads the changes that it has missed from the store.
-        failpoint::hit("beforeWritebackBuf");
-        let backlog = self.replica.store.append(batch);
-        failpoint::hit("afterWritebackBuf");
-        self.head.mvcc().publish(revision, compacted);
-        if let Some(quotas) = &self.replica.prefix_quotas {
-            quotas.add_changes(&changes);
-        }
-        if !changes.is_empty() {
-            self.replica.watches.publish(revision, changes);
-        }
-
-        self.sync.appended(backlog);
-    }
-
     /// Publishes a change of users, roles or tokens. This must happen before later changes are published, or
     /// a user could read data that was written after the permission for it was revoked. Tokens are updated
     /// first, so that no token is valid at a later auth revision than the one that ended it.
