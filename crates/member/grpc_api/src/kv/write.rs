@@ -35,12 +35,16 @@ const TIMED_BYTES_MIN: u64 = 2 << 10;
 impl KvCall<'_> {
     pub(crate) async fn write<W: Write>(self, request: W) -> Result<Reserved<W::Response>, Status> {
         let Kv { replica, access, admission, .. } = self.kv;
+
+        // The checks that etcd has too come first and in etcd's order, so that a request with several faults
+        // gets the same error. All later steps depend on the user.
         let mut span = self.admit(&request).await?;
         let identity = self.identify().await?;
         if replica.status.auth_enabled() && request.is_disputed(access, &identity) {
             return Err(status(ErrorKind::PermissionDenied));
         }
 
+        // This check may wait for the leader, so it runs while the write holds nothing that others need.
         if let Some(quotas) = &replica.prefix_quotas
             && request.has_put(&|put| prefix_quota::refusal(quotas, put).is_some())
         {
@@ -48,12 +52,17 @@ impl KvCall<'_> {
             Box::pin(self.check_prefix_quotas(quotas.clone(), request.to_txn(), &identity)).await?;
         }
 
+        // An entry in the log must be applied whatever it costs, so its memory is checked and reserved now.
+        // What can never fit is refused first, instead of after a wait for memory. `_admitted` keeps the
+        // request's changes counted until they are applied.
         let requester = || self.requester(&identity, W::KIND);
         let bytes = request.response_bytes(access, &identity);
         self.check_fit(&request, bytes).await?;
         let _admitted = self.check_changes(&request, &identity).await?;
         let reservation = self.reserve(requester, bytes).await?;
 
+        // The turn comes last. It is a place among the writes in progress, and a write that held one while it
+        // waited for memory would keep other writes from being proposed.
         let cost = request.cost();
         let frees_space = cost == 0;
         let queued_at = (cost >= TIMED_BYTES_MIN).then(Instant::now);
