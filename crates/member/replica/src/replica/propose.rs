@@ -151,21 +151,19 @@ impl Proposals {
         proposer: Proposer<'a>,
         request: R,
     ) -> impl Future<Output = ProposalResult> + Send + use<'a, R> {
-        let remote = match proposer {
-            Proposer::User { remote, .. } => remote,
-            Proposer::Member | Proposer::Leader(_) => None,
-        };
-
         // `--max-request-bytes` applies only to clients. A member that could not publish itself would never
         // become ready.
-        let (identity, bytes_max, only_in, witness, on_slow) = match proposer {
-            Proposer::Member => (Principal::default(), usize::MAX, None, None, IGNORE_SLOW),
-            Proposer::Leader(term) => (self.status.root(), usize::MAX, Some(term), None, IGNORE_SLOW),
-            Proposer::User { identity, witness, on_slow, .. } => {
-                (identity, self.config.max_request_bytes, None, witness, on_slow)
+        let (identity, options) = match proposer {
+            Proposer::Member => (Principal::default(), ProposalOptions::OF_MEMBER),
+            Proposer::Leader(term) => {
+                (self.status.root(), ProposalOptions { only_in: Some(term), ..ProposalOptions::OF_MEMBER })
+            }
+            Proposer::User { identity, remote, witness, on_slow } => {
+                let bytes_max = self.config.max_request_bytes;
+                (identity, ProposalOptions { remote, bytes_max, only_in: None, witness, on_slow })
             }
         };
-        self.submit_and_wait(self.encode(identity, request, bytes_max), only_in, remote, on_slow, witness)
+        self.submit_and_wait(self.encode(identity, request), options)
     }
 
     /// Proposes a membership change, and waits until this member has applied it.
@@ -258,30 +256,22 @@ impl Proposals {
 
     /// Encodes a request for the log. Only the encoded form is held while waiting: `InternalRaftRequest` has
     /// a field for every kind of request, and each nested future would contain it twice.
-    fn encode(&self, identity: Principal, request: impl Proposable, bytes_max: usize) -> Proposal {
+    fn encode(&self, identity: Principal, request: impl Proposable) -> Proposal {
         let id = self.ids.next();
         let header = RequestHeader { id, username: identity.user, auth_revision: identity.revision };
         Proposal {
             id,
             kind: request.kind(),
             urgent: !request.adds_data(),
-            bytes_max,
             data: ARENA.with_borrow_mut(|arena| request.into_entry_data(header, arena)),
         }
     }
 
-    async fn submit_and_wait(
-        &self,
-        proposal: Proposal,
-        only_in: Option<Term>,
-        remote: Option<SocketAddr>,
-        on_slow: OnSlow<'_>,
-        witness: Option<&dyn Witness>,
-    ) -> ProposalResult {
+    async fn submit_and_wait(&self, proposal: Proposal, options: ProposalOptions<'_>) -> ProposalResult {
         let start = self.status.loop_times.start_request();
-        let is_leaders_own = only_in.is_some();
+        let is_leaders_own = options.only_in.is_some();
         let mut submitted_at = start.at;
-        let is_large = (PRECHECKED_BYTES_MIN..=proposal.bytes_max).contains(&proposal.data.len());
+        let is_large = (PRECHECKED_BYTES_MIN..=options.bytes_max).contains(&proposal.data.len());
         let needs_precheck = self.status.has_alarms() || is_large && self.status.auth_enabled();
         if !is_leaders_own && needs_precheck {
             Box::pin(self.precheck(&proposal.data)).await?;
@@ -298,15 +288,15 @@ impl Proposals {
 
         let kind = proposal.kind;
         let data = &proposal.data;
-        let submitted = if data.len() > proposal.bytes_max {
+        let submitted = if data.len() > options.bytes_max {
             Err(ErrorKind::RequestTooLarge)
         } else {
             let payload = Payload::Request(data.clone());
-            self.submit_proposal(proposal.id, payload, proposal.urgent, only_in, submitted_at)
+            self.submit_proposal(proposal.id, payload, proposal.urgent, options.only_in, submitted_at)
         };
         let result = match submitted {
             Ok(mut pending) => {
-                pending.witness = witness;
+                pending.witness = options.witness;
                 pending.await
             }
             Err(error) => Err(error),
@@ -317,8 +307,8 @@ impl Proposals {
         if !is_leaders_own && took >= self.config.warning_unary_request_duration {
             let returned_at = result.as_ref().ok().map(|done| done.returned_at);
             let spent = self.status.loop_times.time_spent(&start, returned_at, Instant::now());
-            log_slow_request(kind, data, remote, &spent, result.as_ref().err());
-            on_slow(&keys::first_of_entry(data), took);
+            log_slow_request(kind, data, options.remote, &spent, result.as_ref().err());
+            (options.on_slow)(&keys::first_of_entry(data), took);
         }
         result
     }
@@ -437,8 +427,24 @@ struct Proposal {
     kind: &'static str,
     /// See [`raft_node::Proposal::urgent`].
     urgent: bool,
-    bytes_max: usize,
     data: Bytes,
+}
+
+/// The parts of a proposal that depend on its [`Proposer`].
+struct ProposalOptions<'a> {
+    /// The client's address, for the log.
+    remote: Option<SocketAddr>,
+    /// A request whose entry is larger than this is refused.
+    bytes_max: usize,
+    /// See [`raft_node::Proposal::only_in`].
+    only_in: Option<Term>,
+    witness: Option<&'a dyn Witness>,
+    on_slow: OnSlow<'a>,
+}
+
+impl ProposalOptions<'static> {
+    const OF_MEMBER: Self =
+        Self { remote: None, bytes_max: usize::MAX, only_in: None, witness: None, on_slow: IGNORE_SLOW };
 }
 
 /// A future for the result of a proposal. Dropping it unregisters the proposal, or hands the result to the
