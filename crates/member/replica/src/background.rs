@@ -15,7 +15,7 @@ use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 use types::advice::{NO_QUORUM, START_OTHERS};
-use types::{ErrorKind, LeaseId};
+use types::{ErrorKind, Index, LeaseId};
 
 use crate::peer_tls;
 use crate::pending::ProposalResult;
@@ -58,41 +58,17 @@ pub async fn publish(replica: Arc<Replica>) {
     let process = replica.instance;
     replica.lineages.store_witnesses(move |witnesses| witnesses.add_publication(process)).await;
 
-    let own = attributes(&replica);
-    let is_known = || {
-        replica.status.replicated().members.iter().any(|member| {
-            member.id == replica.id.0
-                && member.name == replica.config.name
-                && member.client_ur_ls == own.client_urls
-        })
-    };
     loop {
+        // This is read before the member list, so that no snapshot can arrive unnoticed between the two.
         let applied = replica.status.applied();
-        let published = match replica.lineages.identity() {
-            LineageIdentity::Bootstrapping(origin) => {
-                // A leader that is still bootstrapping drops the proposals of members that have not confirmed
-                // its ID yet. So the proposal is repeated after an election timeout.
-                let proposed = propose_publication(&replica, Some(origin));
-                timeout(replica.election_timeout(), proposed)
-                    .await
-                    .map_or(Ok(false), |result| result.map(|_| true))
-            }
-            _ if is_known() => {
-                let is_still_known = replica.reads().barrier().await.map(|()| is_known());
-                if is_still_known == Ok(true) && !replica.other_members().is_empty() {
-                    tasks::spawn(publish_for_others(replica.clone()));
-                }
-                is_still_known
-            }
-            _ => tokio::select! {
-                result = propose_publication(&replica, None) => result.map(|_| true),
-                // A snapshot may cover the entry, which this member then never applies. No result would come.
-                () = replica.status.wait_snapshot_after(applied) => Ok(false),
-            },
+        let attempt = match replica.lineages.identity() {
+            LineageIdentity::Bootstrapping(origin) => publish_in_bootstrap(&replica, origin).await,
+            _ if is_listed(&replica) => confirm_listing(&replica).await,
+            _ => publish_changes(&replica, applied).await,
         };
-        match published {
-            Ok(true) => break,
-            Ok(false) | Err(ErrorKind::LeaderChanged) => {}
+        match attempt {
+            Ok(Attempt::Published) => break,
+            Ok(Attempt::Retry) | Err(ErrorKind::LeaderChanged) => {}
             Err(ErrorKind::Stopped) => return std::future::pending().await,
             // These errors are logged elsewhere.
             Err(ErrorKind::TwoLineages | ErrorKind::LogsContradict) => sleep(PUBLISH_PAUSE).await,
@@ -109,6 +85,53 @@ pub async fn publish(replica: Arc<Replica>) {
         "publish-timeout" = %types::go::duration(replica.request_timeout()),
         "published local member to cluster through raft"
     );
+}
+
+/// The result of an attempt to publish this member that has not failed.
+enum Attempt {
+    Published,
+    /// Nothing is known yet, and the next attempt can begin at once.
+    Retry,
+}
+
+/// Whether this member's own list has its present name and client URLs.
+fn is_listed(replica: &Replica) -> bool {
+    let own = attributes(replica);
+    replica.status.replicated().members.iter().any(|member| {
+        member.id == replica.id.0
+            && member.name == replica.config.name
+            && member.client_ur_ls == own.client_urls
+    })
+}
+
+/// A leader that is still bootstrapping drops the proposals of members that have not confirmed its ID yet. So
+/// the proposal is repeated after an election timeout.
+async fn publish_in_bootstrap(replica: &Replica, origin: Origin) -> Result<Attempt, ErrorKind> {
+    match timeout(replica.election_timeout(), propose_publication(replica, Some(origin))).await {
+        Ok(result) => result.map(|_| Attempt::Published),
+        Err(_elapsed) => Ok(Attempt::Retry),
+    }
+}
+
+/// Catches up, and checks that the member list is still right afterwards. That needs no write.
+async fn confirm_listing(replica: &Arc<Replica>) -> Result<Attempt, ErrorKind> {
+    replica.reads().barrier().await?;
+    if !is_listed(replica) {
+        return Ok(Attempt::Retry);
+    }
+    if !replica.other_members().is_empty() {
+        tasks::spawn(publish_for_others(replica.clone()));
+    }
+    Ok(Attempt::Published)
+}
+
+/// Proposes a name or client URLs that the member list did not have at index `applied`.
+async fn publish_changes(replica: &Replica, applied: Index) -> Result<Attempt, ErrorKind> {
+    tokio::select! {
+        result = propose_publication(replica, None) => result.map(|_| Attempt::Published),
+        // A snapshot may cover the entry, which this member then never applies. No result would come.
+        () = replica.status.wait_snapshot_after(applied) => Ok(Attempt::Retry),
+    }
 }
 
 /// Publishes this member again, although its own member list is up to date. Other members may lack its name
