@@ -446,7 +446,7 @@ mod tests {
             task: tasks::spawn(async {}),
         };
         let channel = Channel(Arc::new(Shared {
-            dialer: Arc::new(dialer(HttpProxy::default(), &Config::default(), &[]).unwrap()),
+            dialer: Arc::new(dialer(HttpProxy::default(), None, &Config::default(), &[]).unwrap()),
             subchannels: watch::Sender::new([Arc::new(subchannel)].into()),
             next_index: AtomicUsize::new(0),
         }));

@@ -35,6 +35,8 @@ pub(crate) struct Dialer {
     /// The TLS client, or `None` for the default settings. The defaults are loaded only when needed, because
     /// reading the system's CA certificates takes longer than a whole command without TLS.
     pub tls: Option<tls::Client>,
+    /// The default settings also trust the members that have one of these secrets.
+    pub tls_secrets: Option<Arc<tls::Secrets>>,
     /// The name that server certificates must have. `None` means the host of the endpoint.
     pub server_name: Option<String>,
     /// Whether the client has a certificate.
@@ -132,7 +134,11 @@ impl Dialer {
     async fn start_tls(&self, endpoint: &Endpoint, socket: Box<dyn Socket>) -> io::Result<Box<dyn Socket>> {
         let tls = match &self.tls {
             Some(tls) => tls.clone(),
-            None => tls::Client::new(&tls::Settings::default(), tls::HTTP2).map_err(io::Error::other)?,
+            None => {
+                let secrets = self.tls_secrets.as_deref();
+                tls::Client::trusting_members(&tls::Settings::default(), secrets, tls::HTTP2)
+                    .map_err(io::Error::other)?
+            }
         };
         let name = self.server_name.as_deref().unwrap_or(&endpoint.server_name);
         Ok(Box::new(tls.connect(name, socket).await?))

@@ -145,8 +145,19 @@ impl Client {
 
     /// Like [`Client::connect`], for members that are reached through an HTTP proxy.
     pub async fn connect_through(http_proxy: HttpProxy, config: Config) -> Result<Self, Error> {
+        Self::connect_trusting_members(http_proxy, None, config).await
+    }
+
+    /// Like [`Client::connect_through`], for `etcdctl` in the environment of a member with a TLS secret. See
+    /// [`tls::Client::trusting_members`].
+    #[doc(hidden)]
+    pub async fn connect_trusting_members(
+        http_proxy: HttpProxy,
+        tls_secrets: Option<Arc<tls::Secrets>>,
+        config: Config,
+    ) -> Result<Self, Error> {
         let endpoints = endpoints(&config.endpoints, config.tls.is_some())?;
-        let dialer = dialer(http_proxy, &config, &endpoints)?;
+        let dialer = dialer(http_proxy, tls_secrets, &config, &endpoints)?;
         let login = Login::new(config.user.clone())?;
         let client = Client {
             timeout: config.call_timeout,
@@ -346,12 +357,18 @@ impl Core {
     }
 }
 
-fn dialer(http_proxy: HttpProxy, config: &Config, endpoints: &[Endpoint]) -> Result<Dialer, Error> {
+fn dialer(
+    http_proxy: HttpProxy,
+    tls_secrets: Option<Arc<tls::Secrets>>,
+    config: &Config,
+    endpoints: &[Endpoint],
+) -> Result<Dialer, Error> {
     let settings = config.tls.clone().unwrap_or_default();
     let needs_tls = config.tls.is_some() || endpoints.iter().any(|endpoint| endpoint.is_secure);
-    let tls = needs_tls.then(|| tls::Client::new(&settings, tls::HTTP2));
+    let tls = needs_tls.then(|| tls::Client::trusting_members(&settings, tls_secrets.as_deref(), tls::HTTP2));
     Ok(Dialer {
         tls: tls.transpose().map_err(|error| Error::Config(error.to_string()))?,
+        tls_secrets,
         server_name: config.server_name.clone(),
         has_identity: settings.client_identity.is_some() || settings.identity.is_some(),
         timeout: config.dial_timeout,

@@ -56,7 +56,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let endpoint = endpoints([address.as_str()], false).unwrap().remove(0);
-        let dialer = dialer(HttpProxy::default(), &Config::default(), &[]).unwrap();
+        let dialer = dialer(HttpProxy::default(), None, &Config::default(), &[]).unwrap();
 
         for (data, secs) in [("too_many_calls", 10), ("too_many_pings", 20), ("too_many_pings", 40)] {
             let accept = async {

@@ -17,7 +17,7 @@ use crate::describe::with_reason;
 use crate::files::{Contents, system_authorities};
 use crate::reload::Reloading;
 use crate::verify::{ServerTrust, ServerVerifier};
-use crate::{Alpn, Derived, Expiry, Identity, Settings, TlsError, Trust};
+use crate::{Alpn, Authorities, Derived, Expiry, Identity, Port, Secrets, Settings, TlsError, Trust};
 
 /// Opens TLS connections. Cheap to clone.
 #[derive(Clone)]
@@ -33,7 +33,25 @@ struct Loaded {
 impl Client {
     /// A client that offers the protocols in `alpn`, and presents a certificate if the settings contain one.
     pub fn new(settings: &Settings, alpn: Alpn) -> Result<Self, TlsError> {
+        Self::trusting_members(settings, None, alpn)
+    }
+
+    /// Like [`Self::new`]. With [`Trust::System`], this client also trusts the client ports of the members
+    /// that have one of `secrets`. The secrets are not part of [`Settings`], because a new field would break
+    /// programs that use crate `keelson` and list all fields of that struct.
+    pub fn trusting_members(
+        settings: &Settings,
+        secrets: Option<&Secrets>,
+        alpn: Alpn,
+    ) -> Result<Self, TlsError> {
         settings.check(settings.identity.as_ref())?;
+        let members = match (&settings.trust, secrets) {
+            (Trust::System, Some(secrets)) => {
+                Some(Derived::issue(secrets, Port::Client, &[]).map_err(TlsError::Derivation)?.authorities)
+            }
+            _ => None,
+        };
+
         let identity = settings.client_identity.as_ref().or(settings.identity.as_ref()).cloned();
         let mut files = BTreeSet::new();
         if let Some(Identity { cert, key }) = &identity {
@@ -41,7 +59,8 @@ impl Client {
         }
         files.extend(settings.trust.file().cloned());
         let settings = settings.clone();
-        let make = move |contents: &Contents| load(&settings, identity.as_ref(), alpn, contents);
+        let make =
+            move |contents: &Contents| load(&settings, identity.as_ref(), members.as_deref(), alpn, contents);
         Reloading::new(files, Box::new(make)).map(|config| Client(Arc::new(config)))
     }
 
@@ -87,16 +106,18 @@ impl Client {
     }
 }
 
+/// `members` are trusted in addition to the system's authorities.
 fn load(
     settings: &Settings,
     identity: Option<&Identity>,
+    members: Option<&Authorities>,
     alpn: Alpn,
     contents: &Contents,
 ) -> Result<Loaded, TlsError> {
     let trust = match &settings.trust {
         Trust::Anyone => ServerTrust::Anyone,
         Trust::Authorities(file) => ServerTrust::Authorities(contents.authorities(file)?),
-        Trust::System => ServerTrust::Authorities(system_authorities()),
+        Trust::System => ServerTrust::Authorities(system_authorities_and(members)),
     };
     let Some(identity) = identity else {
         return configure(settings, None, trust, alpn);
@@ -105,6 +126,14 @@ fn load(
     let own = contents.identity(identity, &settings.protocols.provider())?;
     let expiry = Expiry::of_identity(&identity.cert, &own.cert);
     Ok(Loaded { expiry, ..configure(settings, Some(Arc::new(own)), trust, alpn)? })
+}
+
+fn system_authorities_and(further: Option<&Authorities>) -> Arc<Authorities> {
+    let system = system_authorities();
+    match further {
+        Some(further) => Arc::new(Authorities::new(system.iter().chain(further.iter()).cloned().collect())),
+        None => system,
+    }
 }
 
 fn configure(

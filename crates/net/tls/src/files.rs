@@ -15,7 +15,7 @@ use crate::certificate::{Certificate, serial_number};
 use crate::chain::{Authorities, check_validity};
 use crate::keys::signing_key;
 use crate::pem::{self, PartKind, PemParts, quoted};
-use crate::{Derived, Identity, Port, Secrets, TlsError};
+use crate::{Identity, TlsError};
 
 /// A hint that is appended to permission errors. A process that has dropped privileges can't read all files
 /// that its user can read, so the plain error would be confusing.
@@ -25,14 +25,6 @@ static PERMISSION_HINT: OnceLock<&str> = OnceLock::new();
 pub fn set_permission_hint(hint: &'static str) {
     // If this function is called again, the first hint stays.
     let _ = PERMISSION_HINT.set(hint);
-}
-
-static TRUSTED_SECRETS: OnceLock<Secrets> = OnceLock::new();
-
-/// Adds the client port's authorities of `secrets` to those that this process takes from the operating
-/// system. It has an effect only once, and only before the first client is made.
-pub fn trust_members_of(secrets: Secrets) {
-    let _ = TRUSTED_SECRETS.set(secrets);
 }
 
 /// The contents of a set of files, read together. A file that could not be read has its error text instead.
@@ -226,19 +218,13 @@ fn sort_chain(mut rest: Vec<CertificateDer<'static>>, place: usize) -> Vec<Certi
     chain
 }
 
-/// The authorities that the operating system trusts, without those that can't be parsed, and those of
-/// [`trust_members_of`]. As in Go, they are read once per process.
+/// The authorities that the operating system trusts, without those that can't be parsed. As in Go, they are
+/// read once per process.
 pub(crate) fn system_authorities() -> Arc<Authorities> {
     static SYSTEM: LazyLock<Arc<Authorities>> = LazyLock::new(|| {
         let certificates = rustls_native_certs::load_native_certs().certs;
         let readable = certificates.iter().filter_map(|der| Certificate::read(der).ok());
-        let mut trusted: Vec<_> = readable.collect();
-        if let Some(secrets) = TRUSTED_SECRETS.get()
-            && let Ok(derived) = Derived::issue(secrets, Port::Client, &[])
-        {
-            trusted.extend(derived.authorities.iter().cloned());
-        }
-        Arc::new(Authorities::new(trusted))
+        Arc::new(Authorities::new(readable.collect()))
     });
     SYSTEM.clone()
 }

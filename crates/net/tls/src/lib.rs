@@ -58,7 +58,7 @@ pub use client::Client;
 pub use derived::{Derived, InvalidHost, Port, certificate_host};
 pub use describe::{Flaw, cause, describe};
 pub use expiry::{Expiries, Expiry};
-pub use files::{set_permission_hint, trust_members_of};
+pub use files::set_permission_hint;
 pub use issue::{IssueError, IssuedCertificate, NewCertificate};
 pub use mismatch::PeerMismatch;
 pub use protocol::{Protocols, Suite, SuiteError, Version};
@@ -193,6 +193,8 @@ pub enum TlsError {
     NoRevocations { file: PathBuf, cause: String },
     #[error("no allowed cipher suite belongs to an allowed TLS version: {0}")]
     NoProtocol(rustls::Error),
+    #[error("cannot derive the CA from the TLS secret: {0}; name a CA file instead")]
+    Derivation(IssueError),
 }
 
 impl TlsError {
@@ -206,7 +208,7 @@ impl TlsError {
             | TlsError::Missing { file, .. }
             | TlsError::Unusable { file, .. }
             | TlsError::NoRevocations { file, .. } => vec![file],
-            TlsError::NoAuthority | TlsError::NoProtocol(_) => vec![],
+            TlsError::NoAuthority | TlsError::NoProtocol(_) | TlsError::Derivation(_) => vec![],
         }
     }
 }

@@ -75,11 +75,6 @@ fn try_main() -> Result<(), Failure> {
             "--cert, --key and --cacert take the name of a file, not its content",
         ));
     }
-    // A member's container has the secret, but no CA file and no shell to write one. A secret that can't be
-    // read is no error here, because the member's variables may be set for a user who may not read its files.
-    if let Ok(Some(secrets)) = tls::Secrets::load_for_tool(None) {
-        tls::trust_members_of(secrets);
-    }
     if line.global.debug {
         debug::start(&line.global);
     }

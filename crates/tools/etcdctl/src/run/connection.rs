@@ -10,7 +10,7 @@ use client::{Cause, Client, Config, Error, HttpProxy, Unreachable};
 use tokio::time::{Instant, sleep, timeout};
 use types::ErrorKind;
 
-use super::context::print_log_line;
+use super::context::{Context, print_log_line};
 use crate::advice::{connection_failure, with_creation_status};
 use crate::failure::Failure;
 
@@ -27,28 +27,31 @@ pub struct Wait {
 }
 
 /// Creates a client, and waits until one of its endpoints is connected.
-pub async fn open(config: Config, wait: Wait) -> Result<Client, Failure> {
-    let client = create(config).await?;
+pub async fn open(context: &Context, config: Config, wait: Wait) -> Result<Client, Failure> {
+    let client = create(context, config).await?;
     wait_for(&client, wait).await?;
     Ok(client)
 }
 
 /// Creates a client. The client connects in the background, unless it has to log in first.
-pub async fn create(config: Config) -> Result<Client, Failure> {
-    let proxy = HttpProxy::from_variables(|name| std::env::var(name).ok());
-    let created = Client::connect_through(proxy, config).await;
+pub async fn create(context: &Context, config: Config) -> Result<Client, Failure> {
+    let created = new_client(context, config).await;
     if let Err(Error::Deadline(Some(why))) = &created {
         log_refusal(why);
     }
     with_creation_status(created)
 }
 
+async fn new_client(context: &Context, config: Config) -> Result<Client, Error> {
+    let proxy = HttpProxy::from_variables(|name| std::env::var(name).ok());
+    Client::connect_trusting_members(proxy, context.tls_secrets.clone(), config).await
+}
+
 /// Retries the password login while the cluster is down or not ready. Gives up after `limit`.
-pub async fn wait_for_login(config: &Config, limit: Duration) {
+pub async fn wait_for_login(context: &Context, config: &Config, limit: Duration) {
     let began = Instant::now();
-    let proxy = || HttpProxy::from_variables(|name| std::env::var(name).ok());
     while began.elapsed() < limit
-        && let Err(error) = Client::connect_through(proxy(), config.clone()).await
+        && let Err(error) = new_client(context, config.clone()).await
         && is_not_ready(&error)
     {
         eprintln!("etcdctl: {error}; still trying");

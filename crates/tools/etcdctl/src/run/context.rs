@@ -3,7 +3,7 @@
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use client::{Client, Config, User};
@@ -21,6 +21,8 @@ const PAGE_BYTES_MAX: usize = 20 << 20;
 pub struct Context {
     pub global: Global,
     pub style: Style,
+    /// The TLS secrets in the environment. Without `--cacert`, the members that have one of them are trusted.
+    pub tls_secrets: Option<Arc<tls::Secrets>>,
     given: GivenFlags,
     typed_password: OnceLock<String>,
 }
@@ -62,7 +64,12 @@ impl Context {
                 return Err(Failure::arguments(format!("empty string is passed to --{flag} option")));
             }
         }
-        Ok(Self { global, style, given, typed_password: OnceLock::new() })
+
+        // A member's container has the secret, but no CA file and no shell to write one. A secret that can't
+        // be read is no error here, because the member's variables may be set for a user who may not read its
+        // files.
+        let tls_secrets = tls::Secrets::load_for_tool(None).ok().flatten().map(Arc::new);
+        Ok(Self { global, style, tls_secrets, given, typed_password: OnceLock::new() })
     }
 
     pub fn show(&self, output: &Output) -> Result<(), Failure> {
@@ -83,7 +90,7 @@ impl Context {
     /// Like [`connect`](Self::connect), but it waits at least `while_down` for a server that is down.
     pub async fn connect_within(&self, while_down: Duration) -> Result<Client, Failure> {
         let config = self.config(self.endpoints().await?, true, &self.credentials())?;
-        connection::wait_for_login(&config, while_down).await;
+        connection::wait_for_login(self, &config, while_down).await;
         Ok(self.open(config, while_down).await?.requiring_leader())
     }
 
@@ -178,7 +185,7 @@ impl Context {
         let longer = self.global.command_timeout.max(self.global.dial_timeout);
         let usual = self.long_job_timeout().unwrap_or(longer);
         let while_down = while_down.max(usual);
-        connection::open(config, Wait { usual, while_down }).await
+        connection::open(self, config, Wait { usual, while_down }).await
     }
 
     /// Returns the flags that another etcdctl command needs to reach the same cluster as the same user.

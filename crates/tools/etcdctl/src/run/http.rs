@@ -127,7 +127,8 @@ pub fn server(
     tls: Option<tls::Settings>,
     server_name: Option<String>,
 ) -> Result<http_probe::Server, tls::TlsError> {
-    let client = tls.map(|tls| tls::Client::new(&tls, tls::NO_ALPN)).transpose()?;
+    let secrets = context.tls_secrets.as_deref();
+    let client = tls.map(|tls| tls::Client::trusting_members(&tls, secrets, tls::NO_ALPN)).transpose()?;
     Ok(http_probe::Server {
         tls: client.map(|client| http_probe::Tls {
             client,

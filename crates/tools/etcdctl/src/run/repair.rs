@@ -84,5 +84,5 @@ pub async fn keep(context: &Context, endpoints: Vec<String>) -> Result<(), Failu
 /// client's usual connection.
 async fn keep_at(context: &Context, endpoint: &str) -> Result<KeepResponse, Failure> {
     let config = context.config(vec![endpoint.to_owned()], true, &context.credentials())?;
-    Ok(connection::create(config).await?.keep(KeepRequest {}).await?)
+    Ok(connection::create(context, config).await?.keep(KeepRequest {}).await?)
 }
