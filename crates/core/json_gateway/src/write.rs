@@ -168,7 +168,7 @@ impl ErrorResponse {
     }
 
     /// The last line of a stream that ends with this error. It repeats the code as `grpc_code`, the name that
-    /// older gateways used. Without that field, Patroni 3 does not recognize errors that it should retry.
+    /// older gateways used. Clients that were written for those need it to recognize errors to retry.
     pub fn line(&self) -> Vec<u8> {
         #[derive(serde::Serialize)]
         struct StreamError<'a> {

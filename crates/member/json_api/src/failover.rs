@@ -9,9 +9,8 @@
 
 use connections::{ClientAddress, ResponseBody};
 use futures_util::stream;
-use http::header::USER_AGENT;
 use http::request::Parts;
-use http::{HeaderMap, Response, StatusCode, Version};
+use http::{Response, StatusCode, Version};
 use http_body_util::StreamBody;
 use logging::Throttle;
 use tonic::Status;
@@ -23,11 +22,6 @@ static LOG_LINES: Throttle = Throttle::new();
 /// Marks the response to a call that was refused because this member is a learner.
 #[derive(Clone, Copy)]
 pub(crate) struct RefusedByLearner;
-
-/// Whether a request with these headers comes from Patroni.
-pub fn is_patroni(headers: &HeaderMap) -> bool {
-    headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Patroni/"))
-}
 
 /// Returns a response that closes the connection, or `None` if the request should get an error instead.
 /// `reason` says in the log why this member can't serve the request.

@@ -8,10 +8,12 @@
 //! accepted the previous line. The next request is read from the body only when the service polls for it.
 //!
 //! Only a token identifies the user. The certificate of a TLS connection is not passed to the services,
-//! because it does not identify the user of a call through the gateway (CVE-2018-16886). The client's
-//! address, the counters of its connection and the record for the audit log are passed on.
+//! because it may belong to a browser or a proxy (CVE-2018-16886). A call without a token is therefore
+//! anonymous, whatever name its certificate has. The client's address, the counters of its connection and the
+//! record for the audit log are passed on.
 
 mod failover;
+mod quirks;
 mod websocket;
 
 use std::convert::Infallible;
@@ -51,7 +53,8 @@ use tonic::{Extensions, Status, Streaming};
 use types::ErrorKind;
 
 use failover::RefusedByLearner;
-pub use failover::{close_for_failover, is_patroni};
+pub use failover::close_for_failover;
+pub use quirks::ClientQuirks;
 
 /// The ratio of the JSON size limit to the gRPC request size limit. Base64 needs four bytes for three, and
 /// the JSON of small fields in a transaction is a few times as large as the fields.
@@ -186,7 +189,7 @@ impl Gateway {
         match (method.client_streaming, method.server_streaming) {
             (false, false) => match call.unary(reader).await {
                 Ok(body) => ok_response(body),
-                Err(refusal) if caller.needs_legacy_errors() => {
+                Err(refusal) if ClientQuirks::of(&caller.headers).needs_error_field => {
                     error_response(&refusal).map(|_| ResponseBody::http(refusal.legacy_body().into()))
                 }
                 Err(refusal) => error_response(&refusal),
@@ -246,12 +249,6 @@ impl Caller {
             load: request.extensions.get().cloned(),
             record: request.extensions.get().cloned(),
         }
-    }
-
-    /// Patroni 3 reads the text of an error only from the field `error`, and needs the text to know when to
-    /// log in. Other clients get exactly etcd's response, because they may reject unknown fields.
-    fn needs_legacy_errors(&self) -> bool {
-        is_patroni(&self.headers)
     }
 
     fn extensions(&self) -> Extensions {

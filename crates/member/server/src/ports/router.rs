@@ -20,7 +20,7 @@ use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use json_api::{Gateway, close_for_failover, is_gateway_path, is_patroni};
+use json_api::{ClientQuirks, Gateway, close_for_failover, is_gateway_path};
 use monitoring::{EarlyEndpoints, HttpEndpoints, ReceivedValue, Route};
 
 use super::clean_path;
@@ -159,8 +159,7 @@ impl Service for Router {
             && !OPERATOR_CALLS.contains(&path)
         {
             let (head, _) = request.into_parts();
-            // Patroni tries another member only if the connection fails. Other clients get the reason.
-            if is_patroni(&head.headers)
+            if ClientQuirks::of(&head.headers).fails_over_only_on_closed_connection
                 && let Some(closing) = close_for_failover(&head, "this member is out of service")
             {
                 return Box::pin(std::future::ready(closing));
