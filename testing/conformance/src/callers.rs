@@ -103,7 +103,7 @@ impl Outcome {
     /// * `e`: the user name is empty, `t`: the token is invalid, `d`: permission is denied. They are upper
     ///   case if the code is `Unknown`.
     /// * `c`: the stream was closed without a message.
-    /// * `n`: the gateway refuses certificates with a name.
+    /// * `n`: etcd's gateway refuses certificates with a name.
     /// * `u`: the server does not have the call.
     /// * `?`: an unexpected error.
     /// * `.`: the caller has access, even if the call failed for another reason.
@@ -258,15 +258,17 @@ impl AuthServer {
     }
 
     /// Makes a call as one of the [`CALLERS`], through the JSON gateway with TLS. `route` is below `/v3/`.
-    /// `headers` are additional header lines.
+    /// `headers` are additional header lines. All callers but `named` present `certificate`.
     pub async fn json_as(
         &mut self,
         caller: &str,
         (call, route): (&str, &str),
         request: &[u8],
         headers: &str,
+        certificate: &str,
     ) -> Result<Outcome, String> {
         let call = Call::Json {
+            certificate: if caller == "named" { "named" } else { certificate },
             path: format!("/v3/{route}"),
             headers,
             body: json_of(call, request).map_err(|e| format!("{call}: {e}"))?,
@@ -285,9 +287,7 @@ impl AuthServer {
                     let certificate = (caller == "named").then_some("named");
                     self.call(path, request.clone(), &metadata, certificate).await?
                 }
-                Call::Json { path, headers, body } => {
-                    // The server requires a certificate from all callers.
-                    let certificate = if caller == "named" { "named" } else { "nameless" };
+                Call::Json { path, headers, body, certificate } => {
                     let token = token.map_or(String::new(), |token| format!("Authorization: {token}\r\n"));
                     let headers = format!("{headers}{token}");
                     self.json(path, &headers, body, certificate).await?
@@ -461,6 +461,7 @@ enum Call<'a> {
         path: String,
         headers: &'a str,
         body: String,
+        certificate: &'a str,
     },
 }
 

@@ -130,7 +130,7 @@ impl HttpEndpoints {
     /// Returns the response for a request that must not reach the JSON gateway: a request that fails a check,
     /// or a browser's CORS preflight. `None` lets the request through.
     pub fn refuse_gateway_request(&self, request: &Parts) -> Option<HttpResponse> {
-        let Inner { request_checks, member, .. } = &*self.0;
+        let request_checks = &self.0.request_checks;
         let preflight = || {
             let mut response = Response::default();
             self.allow_origin(request.headers.get(ORIGIN), response.headers_mut());
@@ -138,7 +138,6 @@ impl HttpEndpoints {
         };
         request_checks
             .refuse_host(request)
-            .or_else(|| request_checks.refuse_certificate(request, member.has_users()))
             .or_else(preflight)
             .or_else(|| request_checks.refuse_origin(request))
     }

@@ -1,7 +1,7 @@
 //! Protects the client port from requests that web pages make through the browser of a user.
 //!
 //! A web page can make the browser send requests to ports of the machine that the browser runs on. There are
-//! three protections:
+//! two protections:
 //!
 //! * If the page's host name resolves to this server (DNS rebinding, CVE-2018-5702), the page could even read
 //!   the responses. With TLS, that fails because the certificate does not match the name. On plain ports,
@@ -11,9 +11,6 @@
 //!   that change data (CVE-2018-1098). Browsers name the origin in all such requests, and the gateway rejects
 //!   origins that `--cors` does not allow. Other clients send no origin and are not restricted, whatever the
 //!   content type.
-//! * The gateway can't use a client certificate to identify the user, because it may be the certificate of a
-//!   browser or a proxy (CVE-2018-16886). If certificates can identify users, the gateway rejects
-//!   certificates with a common name.
 
 use connections::TlsClient;
 use connections::response::{HttpResponse, text};
@@ -29,17 +26,11 @@ const ONLY_FOR_CONSOLE: &str =
 pub(crate) struct RequestChecks {
     hosts: NameSet,
     origins: NameSet,
-    /// Whether client certificates can identify users.
-    certificates: bool,
 }
 
 impl RequestChecks {
     pub(crate) fn new(config: &Config) -> Self {
-        RequestChecks {
-            hosts: config.host_whitelist.clone(),
-            origins: config.cors.clone(),
-            certificates: config.client_tls.client_cert_auth,
-        }
+        RequestChecks { hosts: config.host_whitelist.clone(), origins: config.cors.clone() }
     }
 
     /// Rejects a request for a host that is not in `--host-whitelist`. With TLS, the client has already
@@ -66,16 +57,6 @@ impl RequestChecks {
              - use TLS\n\n"
         );
         Some(text(StatusCode::MISDIRECTED_REQUEST, body))
-    }
-
-    /// Rejects a gateway request whose client certificate has a common name, if that name could be mistaken
-    /// for a user name.
-    pub(crate) fn refuse_certificate(&self, request: &Parts, has_users: bool) -> Option<HttpResponse> {
-        let client = request.extensions.get::<TlsClient>()?;
-        let name = client.common_name.as_ref().filter(|name| !name.is_empty());
-        let refusal = "CommonName of client sending a request against gateway will be ignored and not used \
-            as expected\n";
-        (has_users && self.certificates && name.is_some()).then(|| text(StatusCode::BAD_REQUEST, refusal))
     }
 
     /// Rejects a request that a page of another origin has made.

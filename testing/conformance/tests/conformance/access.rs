@@ -122,11 +122,16 @@ async fn check_json_access(mut server: AuthServer, tested: TestedServer) -> Resu
         TestedServer::Ours => "",
         TestedServer::Etcd | TestedServer::EtcdBefore3_7 => "Accept: */*\r\n",
     };
+    // The server requires a certificate from all callers. etcd refuses one that has a name. With our server,
+    // even the name of root must give a caller nothing.
+    let certificate = if tested == TestedServer::Ours { "root" } else { "nameless" };
     for row in table() {
         if let Some(route) = routes.get(row.call) {
             let expected = row.expected_result(tested);
-            let expected = format!("{} n", &expected[..expected.len() - 2]);
-            let protocol = Protocol::Json { route, headers };
+            let for_nobody = &expected[..1];
+            let for_named = if tested == TestedServer::Ours { for_nobody } else { "n" };
+            let expected = format!("{} {for_named}", &expected[..expected.len() - 2]);
+            let protocol = Protocol::Json { route, headers, certificate };
             report.extend(check_row(&mut server, &row, &protocol, &expected).await?);
         }
     }
@@ -137,7 +142,7 @@ async fn check_json_access(mut server: AuthServer, tested: TestedServer) -> Resu
 #[derive(Debug)]
 enum Protocol {
     Grpc,
-    Json { route: &'static str, headers: &'static str },
+    Json { route: &'static str, headers: &'static str, certificate: &'static str },
 }
 
 /// Makes the call of a row as each caller. Returns an error if a result is not the expected one.
@@ -155,8 +160,8 @@ async fn check_row(
         }
         let outcome = match protocol {
             Protocol::Grpc => server.call_as(caller, row.call, row.request.clone()).await?,
-            Protocol::Json { route, headers } => {
-                server.json_as(caller, (row.call, route), &row.request, headers).await?
+            Protocol::Json { route, headers, certificate } => {
+                server.json_as(caller, (row.call, route), &row.request, headers, certificate).await?
             }
         };
         if outcome.has_access() {

@@ -360,19 +360,10 @@ fn gateway_rejects_plain_requests_for_unlisted_hosts() {
 }
 
 #[test]
-fn gateway_rejects_named_certificates_if_auth_is_enabled() {
-    let client_named = |name: &str| Some(TlsClient { common_name: Some(name.into()), selected_http2: false });
-    let with_users = FakeMember { users: true, ..HEALTHY };
-    let endpoints = guarded(with_users.clone());
-    assert_eq!(refusal(&endpoints, "POST", &[HOST], client_named("root")), 400);
-    assert_eq!(refusal(&endpoints, "POST", &[HOST], client_named("")), 0);
-    assert_eq!(
-        refusal(&endpoints, "POST", &[HOST], Some(TlsClient { common_name: None, selected_http2: false })),
-        0
-    );
-    assert_eq!(refusal(&guarded(HEALTHY), "POST", &[HOST], client_named("root")), 0);
-    let unasked = self::endpoints(Port::Client, with_users);
-    assert_eq!(refusal(&unasked, "POST", &[HOST], client_named("root")), 0);
+fn gateway_admits_named_certificates_if_auth_is_enabled() {
+    let client = Some(TlsClient { common_name: Some("root".into()), selected_http2: false });
+    let endpoints = guarded(FakeMember { users: true, ..HEALTHY });
+    assert_eq!(refusal(&endpoints, "POST", &[HOST], client), 0);
 }
 
 #[tokio::test(flavor = "current_thread")]
