@@ -43,19 +43,20 @@ pub async fn get(
     path: &str,
     token: Option<&str>,
 ) -> Result<Response, String> {
-    let response = try_get(context, endpoint, path, token).await;
+    let response = try_get(context, endpoint, path, token, context.global.command_timeout).await;
     response.map_err(|(GetError::Unreachable(why) | GetError::Other(why))| why)
 }
 
-/// Like [`get`], with the kind of the error.
+/// Like [`get`], with another timeout and the kind of the error.
 pub async fn try_get(
     context: &Context,
     endpoint: &str,
     path: &str,
     token: Option<&str>,
+    time_max: Duration,
 ) -> Result<Response, GetError> {
     let server = server_at(context, endpoint).map_err(GetError::Other)?;
-    let response = timeout(context.global.command_timeout, server.get(path, token))
+    let response = timeout(time_max, server.get(path, token))
         .await
         .map_err(|_| GetError::Unreachable(NO_RESPONSE.to_owned()))?
         .map_err(|error| match error {

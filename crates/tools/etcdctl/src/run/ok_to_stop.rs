@@ -128,7 +128,10 @@ async fn check(context: &Context, survey: &mut Survey<'_>, name: &str) -> Result
     let mut facts = ClusterFacts {
         alarms: alarms(&members.found),
         unlisted: unlisted.collect(),
-        members: join_all(members.found.iter().map(|found| member_facts(context, client, found))).await,
+        members: join_all(
+            members.found.iter().map(|found| member_facts(context, client, &members.found, found)),
+        )
+        .await,
         ..ClusterFacts::default()
     };
     facts.members.sort_by_key(MemberFacts::label);
@@ -199,7 +202,12 @@ fn listed_id(name: &str, listed: &[Member]) -> Result<u64, Failure> {
     Ok(id)
 }
 
-async fn member_facts(context: &Context, client: &Client, found: &FoundMember) -> MemberFacts {
+async fn member_facts(
+    context: &Context,
+    client: &Client,
+    all: &[FoundMember],
+    found: &FoundMember,
+) -> MemberFacts {
     let member = &found.member;
     let mut facts = MemberFacts {
         id: member.id,
@@ -213,7 +221,7 @@ async fn member_facts(context: &Context, client: &Client, found: &FoundMember) -
     };
     facts.status = Some(status(responding.status.clone(), responding.notices.clone()));
 
-    let direct = probes::direct(client, member, responding).await;
+    let direct = probes::direct(client, all, member, responding).await;
     facts.probes = probes::probe(context, client, member, &direct).await;
     if matches!(facts.probes.links, Links::Unsupported) {
         let metrics = MemberHttp::new(context, &direct.endpoint, member.id).metrics().await.ok();

@@ -1,6 +1,8 @@
 //! Asks a member whether it could be part of a quorum, for `member ok-to-stop` and `doctor`.
 
-use client::Client;
+use std::time::Duration;
+
+use client::{Client, User};
 use doctor::{LINKS_PATH, LinkReport, Links, ListedMember, Probes};
 use hyper::StatusCode;
 use proto::etcdserverpb::{Member, MemberListRequest};
@@ -9,23 +11,30 @@ use types::print::without_user;
 
 use super::context::Context;
 use super::http::{self, GetError};
-use super::members::{self, Responding};
+use super::members::{self, FoundMember, Responding};
 use crate::failure::Failure;
 
-/// Chooses the endpoint at which to probe `member`, and returns its status there. Its own client URL is
-/// preferred, because a given endpoint may be a proxy or a load balancer, which passes each request to any
-/// member.
-pub async fn direct(client: &Client, member: &Member, found: &Responding) -> Responding {
-    if member.client_ur_ls.contains(&found.endpoint) {
+/// The time for a member to report its links, unless `--command-timeout` is given. A member with a long
+/// election timeout waits longer for a hung peer than the default of that option.
+const LINKS_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Chooses the endpoint at which to probe `member`, and returns its status there. A client URL that no
+/// other member of `all` advertises is preferred. Any other endpoint may be a proxy or a load balancer, which
+/// passes each request to any member.
+pub async fn direct(client: &Client, all: &[FoundMember], member: &Member, found: &Responding) -> Responding {
+    let others = || all.iter().map(|other| &other.member).filter(|other| other.id != member.id);
+    let mut unshared = member.clone();
+    unshared.client_ur_ls.retain(|url| others().all(|other| !other.client_ur_ls.contains(url)));
+    if unshared.client_ur_ls.contains(&found.endpoint) {
         return found.clone();
     }
-    members::find_one(client, found.cluster_id(), member).await.unwrap_or_else(|_| found.clone())
+    members::find_one(client, found.cluster_id(), &unshared).await.unwrap_or_else(|_| found.clone())
 }
 
 /// Probes `member`, which has responded as `found`.
 pub async fn probe(context: &Context, client: &Client, member: &Member, found: &Responding) -> Probes {
     let endpoint = &found.endpoint;
-    let links = match links(context, endpoint, found.id(), client.current_token().as_deref()).await {
+    let links = match links(context, found, client.current_token().as_deref()).await {
         Links::Unsupported if !is_older(context, member, found).await => {
             Links::Failed(format!("{} forwards only gRPC, or is a Unix socket", without_user(endpoint)))
         }
@@ -52,8 +61,20 @@ async fn is_older(context: &Context, member: &Member, found: &Responding) -> boo
     version.is_ok_and(|version| matches!(version.status, StatusCode::OK | StatusCode::MISDIRECTED_REQUEST))
 }
 
-async fn links(context: &Context, endpoint: &str, id: u64, token: Option<&str>) -> Links {
-    let response = match http::try_get(context, endpoint, LINKS_PATH, token).await {
+async fn links(context: &Context, found: &Responding, token: Option<&str>) -> Links {
+    let (endpoint, id) = (&found.endpoint, found.id());
+    let usual_timeout = if found.reports_links { LINKS_TIMEOUT } else { context.global.command_timeout };
+    let timeout = context.long_job_timeout().unwrap_or(usual_timeout);
+    let mut response = http::try_get(context, endpoint, LINKS_PATH, token, timeout).await;
+
+    // The token may come from another member. While `--auth-token` is being changed, this member refuses it.
+    let is_refused = response.as_ref().is_ok_and(|response| response.status == StatusCode::UNAUTHORIZED);
+    if is_refused && let Ok(Some(user @ User::Password { .. })) = context.user() {
+        let password = http::authorization(user);
+        response = http::try_get(context, endpoint, LINKS_PATH, Some(&password), timeout).await;
+    }
+
+    let response = match response {
         Ok(response) => response,
         Err(GetError::Unreachable(why)) => return Links::Failed(why),
         // The endpoint is a Unix socket, or serves only gRPC.

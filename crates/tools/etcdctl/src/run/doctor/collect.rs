@@ -143,15 +143,16 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
         },
         metrics: Vec::new(),
     };
-    let examine = async |found: FoundMember| {
-        let probes = quorum_probes(context, survey, &found).await;
+    let probes =
+        join_all(found.found.iter().map(|it| quorum_probes(context, survey, &found.found, it))).await;
+    let examine = async |(found, probes): (FoundMember, Probes)| {
         let (mut member, http) = member(context, survey, found, authorization.as_deref()).await;
         member.probes = probes;
         comparison.add_to(&mut member);
         let local = machine::examine(http.command_line.clone(), context.global.command_timeout).await;
         (member, http, local)
     };
-    for (mut member, http, local) in join_all(found.found.into_iter().map(examine)).await {
+    for (mut member, http, local) in join_all(found.found.into_iter().zip(probes).map(examine)).await {
         let variables = local.as_ref().and_then(|local| local.variables.as_deref());
         member.flags = shown_flags(&http.command_line, variables, &member.measurements);
         member.add_report(&http.insight);
@@ -171,12 +172,17 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
 }
 
 /// Runs the probes of `member ok-to-stop`, if the survey wants them.
-async fn quorum_probes(context: &Context, survey: &Survey<'_>, found: &FoundMember) -> Probes {
+async fn quorum_probes(
+    context: &Context,
+    survey: &Survey<'_>,
+    all: &[FoundMember],
+    found: &FoundMember,
+) -> Probes {
     let (Some(client), Ok(responding)) = (survey.client().filter(|_| survey.is_thorough), &found.found)
     else {
         return Probes::default();
     };
-    let direct = probes::direct(client, &found.member, responding).await;
+    let direct = probes::direct(client, all, &found.member, responding).await;
     probes::probe(context, client, &found.member, &direct).await
 }
 
