@@ -31,7 +31,7 @@ use crate::member_client::MemberClient;
 
 pub use forward_limit::ForwardLimit;
 
-/// Pause between attempts.
+/// The pause between attempts, unless the leader changes sooner.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum size of a response, which may contain all keys of a lease.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
@@ -255,11 +255,13 @@ where
 {
     let attempts = async {
         loop {
+            let leader = node.leader();
             match attempt().await {
                 Ok(response) => return Ok(response),
                 Err(AttemptError::Final(error)) => return Err(error),
-                Err(AttemptError::Temporary) => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(AttemptError::Temporary) => {}
             }
+            let _ = tokio::time::timeout(RETRY_PAUSE, node.status.leader_change(leader)).await;
         }
     };
     let response = tokio::time::timeout(node.request_timeout(), attempts).await;
@@ -328,7 +330,8 @@ fn warn_about_forwarding(leader: MemberId, path: &str, error: &str) {
             path,
             error,
             cure = "this is harmless if the leader has just stopped. If it repeats, lease renewals through \
-                this member fail: check DNS, certificates and firewalls for the leader's peer URL",
+                this member fail: check the latency, DNS, certificates and firewalls for the leader's peer \
+                URL",
             "failed to forward a request to the leader"
         );
     }

@@ -24,7 +24,7 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// all tables other than the keys, such as leases and users.
 const DATA_BYTES_MAX: usize = 1 << 30;
 
-/// Timeout for each URL.
+/// The timeout for each URL. As with all timeouts of this client, [`Client::call`] adds time for slow links.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends requests to the members of one cluster. Cheap to clone.
@@ -134,11 +134,23 @@ impl MemberClient {
         path: &str,
         body: Bytes,
     ) -> Result<T, Unanswered> {
-        match self.get(&member.peer_urls, path, body).await {
-            Ok((StatusCode::OK, body)) => serde_json::from_slice(&body).map_err(|_| Unanswered::Failed),
-            Ok((StatusCode::NOT_FOUND, _)) => Err(Unanswered::NoSuchPath),
-            Ok(_) => Err(Unanswered::Failed),
-            Err(_) => Err(Unanswered::Unreachable),
+        self.get_json_within(member, path, body, RESPONSE_TIMEOUT).await
+    }
+
+    /// Like [`get_json`](Self::get_json), with another timeout.
+    pub(crate) async fn get_json_within<T: DeserializeOwned>(
+        &self,
+        member: &Member,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<T, Unanswered> {
+        let response = self.call(&member.peer_urls, json_request(path), body, timeout, RESPONSE_BYTES_MAX);
+        let response = response.await.map_err(|_| Unanswered::Unreachable)?;
+        match response.status() {
+            StatusCode::OK => serde_json::from_slice(response.body()).map_err(|_| Unanswered::Failed),
+            StatusCode::NOT_FOUND => Err(Unanswered::NoSuchPath),
+            _ => Err(Unanswered::Failed),
         }
     }
 

@@ -9,12 +9,15 @@
 //! does not support batches.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use replica::Replica;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
 use types::{ErrorKind, LeaseId, MemberId};
 
 use crate::leader_requests::{AttemptError, check_leadership, retry, try_renew};
@@ -25,6 +28,10 @@ pub const RENEWALS_PATH: &str = "/keelson/renewals";
 
 /// The maximum number of leases in a batch. Their IDs must fit into the body of one peer request.
 const BATCH_MAX: usize = 2048;
+/// The next batch waits at most this long for the previous one. Otherwise a slow link would delay a renewal
+/// twice, and one broken connection would hold up all renewals. Together with the request timeout, this
+/// limits the number of batches in progress.
+const BATCH_WAIT_MAX: Duration = Duration::from_millis(500);
 /// Limits the renewals that are sent one by one at the same time, because each takes a connection.
 const SINGLES_MAX: usize = peer::IDLE_CONNECTIONS_MAX;
 /// The capacity of each queue of renewals. A renewal that finds its queue full is retried after a pause.
@@ -50,7 +57,9 @@ impl Renewals {
     pub fn start(replica: Arc<Replica>, runtime: &Handle) -> Self {
         let (queue, for_batches) = mpsc::channel(QUEUE_MAX);
         let (singles, for_singles) = mpsc::channel(QUEUE_MAX);
-        tasks::spawn_on(runtime, send_batches(replica.clone(), for_batches, singles));
+        let sender =
+            BatchSender { replica: replica.clone(), singles, term_without_batches: AtomicU64::new(0) };
+        tasks::spawn_on(runtime, send_batches(Arc::new(sender), for_batches));
         tasks::spawn_on(runtime, send_singles(replica.clone(), for_singles));
         Renewals { replica, queue }
     }
@@ -89,46 +98,57 @@ pub async fn respond(replica: &Replica, body: &[u8]) -> HttpResponse {
     }
 }
 
-/// Sends one batch at a time. The renewals that arrive meanwhile form the next batch.
-async fn send_batches(
-    replica: Arc<Replica>,
-    mut queue: mpsc::Receiver<Renewal>,
-    singles: mpsc::Sender<Renewal>,
-) {
+/// Sends a batch when the previous one has finished or is overdue. The renewals that arrive meanwhile form
+/// the next batch.
+async fn send_batches(sender: Arc<BatchSender>, mut queue: mpsc::Receiver<Renewal>) {
     let mut batch = Vec::new();
-    // The term whose leader is known to run etcd, or a release without batches.
-    let mut term_without_batches = None;
-
     while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
+        let mut sending = Box::pin(sender.clone().send(std::mem::take(&mut batch)));
+        if timeout(BATCH_WAIT_MAX, &mut sending).await.is_err() {
+            tasks::spawn(sending);
+        }
+    }
+}
+
+struct BatchSender {
+    replica: Arc<Replica>,
+    /// The queue of the renewals that are sent one by one.
+    singles: mpsc::Sender<Renewal>,
+    /// The last term whose leader is known to run etcd, or a release without batches. No leader has term 0.
+    term_without_batches: AtomicU64,
+}
+
+impl BatchSender {
+    async fn send(self: Arc<Self>, batch: Vec<Renewal>) {
+        let replica = &self.replica;
         let ids = Vec::from_iter(batch.iter().map(|renewal| renewal.id.0));
         let raft = replica.status.raft();
         let attempt = async {
             if raft.leads {
-                return renew_batch_here(&replica, ids).await;
+                return renew_batch_here(replica, ids).await;
             }
-            if term_without_batches == Some(raft.term) {
+            if self.term_without_batches.load(Relaxed) == raft.term {
                 return None;
             }
 
-            let response = renew_batch_at(&replica, raft.leader?, &ids).await;
+            let response = renew_batch_at(replica, raft.leader?, &ids).await;
             if response == Err(Unanswered::NoSuchPath) {
-                term_without_batches = Some(raft.term);
+                self.term_without_batches.store(raft.term, Relaxed);
             }
             response.ok()
         };
 
-        // Give up when the leader changes, because the former leader may never respond.
         let ttls = tokio::select! {
-            ttls = attempt => ttls,
-            () = replica.status.leader_change(raft.leader) => None,
+            ttls = attempt => ttls.unwrap_or_default(),
+            // The former leader may never respond. Dropping the batch makes its callers try again at once.
+            () = replica.status.leader_change(raft.leader) => return,
         };
 
         // Leases that the batch has not renewed are sent one by one. After a failure, that is all of them.
-        let ttls = ttls.unwrap_or_default();
-        for (position, renewal) in batch.drain(..).enumerate() {
+        for (position, renewal) in batch.into_iter().enumerate() {
             match ttls.get(position) {
                 Some(&Some(ttl_secs)) => drop(renewal.ttl_secs.send(Ok(ttl_secs))),
-                _ => drop(singles.try_send(renewal)),
+                _ => drop(self.singles.try_send(renewal)),
             }
         }
     }
@@ -157,7 +177,9 @@ async fn renew_batch_at(replica: &Replica, leader: MemberId, ids: &[i64]) -> Res
     let leader = replicated.membership.get(leader).ok_or(Unanswered::Unreachable)?;
 
     let body = serde_json::to_vec(ids).map_err(|_| Unanswered::Failed)?;
-    MemberClient::of(replica).get_json(leader, RENEWALS_PATH, body.into()).await
+    // A batch gets as much time as a write, because the leader has to hear from a quorum for both.
+    let timeout = replica.request_timeout();
+    MemberClient::of(replica).get_json_within(leader, RENEWALS_PATH, body.into(), timeout).await
 }
 
 /// Renews a batch on this member. Returns `None` if a quorum does not confirm it as the leader.
