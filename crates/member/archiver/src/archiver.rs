@@ -350,7 +350,8 @@ impl Archiver {
             }
             !(is_long && is_stopping())
         };
-        let barrier = async || tokio::time::timeout(CATCH_UP_TIMEOUT, replica.reads().barrier()).await;
+        let catch_up_timeout = replica.allow_for_slow_links(CATCH_UP_TIMEOUT);
+        let barrier = async || tokio::time::timeout(catch_up_timeout, replica.reads().barrier()).await;
 
         let urls = Vec::from_iter(replica.config.initial_advertise_peer_urls.iter().map(ToString::to_string));
         let writer = format!("{} at {}", replica.config.name, urls.join(","));

@@ -216,7 +216,7 @@ async fn attempt_initial_users(
             // A member that starts late must not restore a revoked permission. It leaves the step to the
             // members that have begun, which also continue after a restart.
             Progress::NextOrRevoked(_) if !has_begun && first.is_bootstrap_member => {
-                tokio::time::sleep(STEP_WAIT).await;
+                tokio::time::sleep(first.replica.allow_for_slow_links(STEP_WAIT)).await;
                 if first.replica.status.auth().revision() == auth.revision() {
                     return Ok(());
                 }

@@ -126,9 +126,10 @@ async fn raft_error(replica: &Replica) -> Option<String> {
     if replica.leader().is_none() {
         return Some(ErrorKind::NoLeader.to_string());
     }
-    match timeout(WRITES_TIMEOUT, replica.reads().probe(true)).await {
+    let time_max = replica.allow_for_slow_links(WRITES_TIMEOUT);
+    match timeout(time_max, replica.reads().probe(true)).await {
         Ok(result) => result.err().map(|error| error.to_string()),
-        Err(_) => Some(format!("the writes in progress take more than {}", go::duration(WRITES_TIMEOUT))),
+        Err(_) => Some(format!("the writes in progress take more than {}", go::duration(time_max))),
     }
 }
 

@@ -47,7 +47,7 @@ pub fn expects_callers(config: &Config) -> bool {
 /// clients are served.
 pub async fn listen_for_callers(replica: &Replica) {
     if replica.lineages.is_bootstrapping_alone() {
-        tokio::time::sleep(LONE_BOOTSTRAP_DELAY).await;
+        tokio::time::sleep(replica.allow_for_slow_links(LONE_BOOTSTRAP_DELAY)).await;
         // A member that has to give up its cluster for a caller's must not serve. It waits here until
         // `wait_to_yield` stops it.
         while judge_callers(replica).await.is_some() {

@@ -42,9 +42,9 @@ const PROBE_PAUSE: Duration = Duration::from_secs(4);
 /// After an operator has removed the lost ID, this server waits this long for a new one to be added before it
 /// exits, or for `--join-timeout` if that is longer.
 const OPERATOR_ADDS_WITHIN: Duration = Duration::from_secs(15);
-/// A member that can't be replaced exits after this time, which outlasts an election, or after
-/// `--join-timeout` if that is longer. The exit stops a rollout that would otherwise go on to wipe the data
-/// of the other members.
+/// A member that can't be replaced exits after this time, or after `--join-timeout` or three election
+/// timeouts if those are longer, so that it outlasts an election. The exit stops a rollout that would
+/// otherwise go on to wipe the data of the other members.
 const EXIT_AFTER: Duration = Duration::from_secs(5);
 /// Stands for a lost ID that is no longer known. No member has it.
 const UNKNOWN_ID: MemberId = MemberId(0);
@@ -78,6 +78,7 @@ pub async fn rejoin(
     };
     let mut reminder = Reminder::new(Instant::now());
     let join_timeout = context.config.join_timeout.unwrap_or_default();
+    let exit_after = EXIT_AFTER.max(3 * context.config.election_timeout);
     let own_url = context.config.peer_urls().into_iter().min();
     let mut is_second = true;
     let mut replaceable_at = Instant::now();
@@ -124,10 +125,10 @@ pub async fn rejoin(
             // If another member lost its data first, exit without waiting for an election, because a new
             // leader would not change that order.
             let is_certain = is_second && !reports.is_empty() && !has_begun;
-            let wait_max = if is_certain { join_timeout } else { join_timeout.max(EXIT_AFTER) };
+            let wait_max = if is_certain { join_timeout } else { join_timeout.max(exit_after) };
             let exits = replaceable_at.elapsed() > wait_max;
 
-            let has_lasted = exits || quorum_at.elapsed() > EXIT_AFTER;
+            let has_lasted = exits || quorum_at.elapsed() > exit_after;
             let cure = match obstacle {
                 _ if reports.is_empty() => received.tls_cure().unwrap_or(NO_RESPONSE).to_owned(),
                 Obstacle::Delay if is_removed => NOT_LISTED.to_owned(),

@@ -179,7 +179,8 @@ impl<'a> ReportQuery<'a> {
         loop {
             let is_enough = |report: &PeerReport| report.is_current || !self.wants_current;
             let next = if !self.wants_all && received.reports.iter().any(is_enough) {
-                tokio::time::timeout(OTHERS_TIMEOUT, requests.next()).await
+                tokio::time::timeout(OTHERS_TIMEOUT + self.client.slow_link_allowance(), requests.next())
+                    .await
             } else {
                 Ok(requests.next().await)
             };

@@ -67,7 +67,11 @@ pub(crate) async fn identify(
         access.replica.reads().barrier().await?;
         check.await?
     } else {
-        let limit = if header.starts_with(BASIC) { PASSWORD_TIMEOUT } else { TOKEN_TIMEOUT };
+        let limit = if header.starts_with(BASIC) {
+            PASSWORD_TIMEOUT
+        } else {
+            access.replica.allow_for_slow_links(TOKEN_TIMEOUT)
+        };
         timeout(limit, check).await.unwrap_or_else(|_| Ok(Principal::default()))?
     };
     if let Some(load) = request.extensions.get::<Arc<ClientLoad>>() {

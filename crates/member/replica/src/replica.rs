@@ -145,6 +145,12 @@ impl Replica {
         self.config.election_timeout
     }
 
+    /// Adds the [allowance for slow links](peer::slow_link_allowance) to a wait that depends on other
+    /// members. Requests to their peer ports get this allowance by themselves.
+    pub fn allow_for_slow_links(&self, usual: Duration) -> Duration {
+        usual + peer::slow_link_allowance(self.config.election_timeout)
+    }
+
     /// The timeout of a request, which is long enough for two elections.
     pub fn request_timeout(&self) -> Duration {
         self.config.request_timeout()

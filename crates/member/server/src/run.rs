@@ -58,9 +58,6 @@ pub enum RunError {
     Failed(String),
 }
 
-/// Connection timeout for small requests to other members.
-const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Timeout for sending the last spans to the collector, and for the last lines of the audit log, when the
 /// server stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -203,7 +200,8 @@ impl<'a> Process<'a> {
             let address = source_ip.map(|ip| ip.to_string()).unwrap_or_default();
             tracing::info!(LocalAddr = address, "setting member local address");
         }
-        let connector = Connector::new(tls.clone(), PEER_CONNECT_TIMEOUT).with_source_ip(source_ip);
+        let connector =
+            Connector::for_members(tls.clone(), config.election_timeout).with_source_ip(source_ip);
 
         if has_data && let Some(Discovery::Service(register)) = &config.discovery {
             tracing::warn!(

@@ -19,8 +19,10 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tls::PeerMismatch;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
+use tokio::time::timeout;
 
 use crate::last_addresses::LastAddresses;
+use crate::timeouts::{connect_timeout, slow_link_allowance};
 
 /// The time after which an idle connection is closed. It must be shorter than etcd's idle timeout of 5 s, and
 /// longer than the 4 s interval of probes and version requests, so that those reuse their connections.
@@ -28,6 +30,15 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(4_600);
 /// The maximum number of idle connections that are kept per member. If more requests run concurrently, the
 /// excess connections are closed and reopened continually.
 pub const IDLE_CONNECTIONS_MAX: usize = 64;
+
+/// How long a query goes on in the background after its caller has timed out.
+const LATE_RESPONSE_WAIT: Duration = Duration::from_secs(5);
+/// A query whose response may be larger than this does not go on, because it would occupy the slow link.
+const LATE_RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+/// How long a connection waits for the name servers if it has the last known addresses instead. It is short,
+/// so that a request has most of its timeout left.
+const LOOKUP_WAIT: Duration = Duration::from_millis(250);
 
 pub(crate) type RequestBody = UnsyncBoxBody<Bytes, io::Error>;
 
@@ -143,18 +154,30 @@ impl Client {
         Client { send_request: Arc::new(move |request| Box::pin(client.request(request))), connector }
     }
 
-    /// Sends `request`, whose URI is only a path, to the member at `base_url`. `timeout` covers everything
-    /// from connecting to the last byte of the response. The response body is limited to `body_limit` bytes.
+    /// The time that [`call`](Self::call) adds to each timeout.
+    pub fn slow_link_allowance(&self) -> Duration {
+        self.connector.slow_link_allowance
+    }
+
+    /// Sends `request`, whose URI is only a path, to the member at `base_url`. The response body is limited
+    /// to `body_limit` bytes.
+    ///
+    /// `usual_timeout` covers everything from connecting to the last byte of the response. A client with a
+    /// connector [for members](Connector::for_members) adds the [`slow_link_allowance`] to it.
+    ///
+    /// Canceling a request closes its connection, and a new connection would make the next request slower
+    /// still. So a small GET request that has timed out goes on for a while, and its response is discarded.
     pub fn call<'a>(
         &'a self,
         base_url: &'a str,
         request: Request<Bytes>,
-        timeout: Duration,
+        usual_timeout: Duration,
         body_limit: usize,
     ) -> BoxFuture<'a, Result<Response<Bytes>, CallError>> {
-        let work = async move {
-            let response = self.send(base_url, request.map(full_body)).await?;
-            let (head, body) = response.into_parts();
+        let may_go_on = request.method() == Method::GET && body_limit <= LATE_RESPONSE_BYTES_MAX;
+        let response = self.send(base_url, request.map(full_body));
+        let mut exchange = Box::pin(async move {
+            let (head, body) = response.await?.into_parts();
             let body = Limited::new(body, body_limit).collect().await.map_err(|error| {
                 if error.is::<LengthLimitError>() {
                     CallError::TooLong
@@ -163,21 +186,34 @@ impl Client {
                 }
             })?;
             Ok(Response::from_parts(head, body.to_bytes()))
-        };
+        });
+
         // Return a boxed future, because an `async fn` would be compiled again in each crate that awaits it.
-        Box::pin(async move { tokio::time::timeout(timeout, work).await.unwrap_or(Err(CallError::TimedOut)) })
+        Box::pin(async move {
+            let time_max = usual_timeout.saturating_add(self.slow_link_allowance());
+            if let Ok(result) = timeout(time_max, &mut exchange).await {
+                return result;
+            }
+            if may_go_on {
+                tasks::spawn(async move { drop(timeout(LATE_RESPONSE_WAIT, exchange).await) });
+            }
+            Err(CallError::TimedOut)
+        })
     }
 
     /// Sends a request and returns as soon as the head of the response has arrived.
-    pub(crate) async fn send(
+    pub(crate) fn send(
         &self,
         base_url: &str,
         mut request: Request<RequestBody>,
-    ) -> Result<Response<Incoming>, CallError> {
+    ) -> impl Future<Output = Result<Response<Incoming>, CallError>> + Send + use<> {
         let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
         let url = format!("{}{path}", base_url.trim_end_matches('/'));
-        *request.uri_mut() = Uri::try_from(&url).map_err(|_| CallError::Url(url))?;
-        (self.send_request)(request).await.map_err(|error| classify(&error))
+        let send_request = self.send_request.clone();
+        async move {
+            *request.uri_mut() = Uri::try_from(&url).map_err(|_| CallError::Url(url))?;
+            send_request(request).await.map_err(|error| classify(&error))
+        }
     }
 }
 
@@ -247,6 +283,7 @@ fn tls_mismatch(root_cause: &(dyn Error + 'static)) -> Option<PeerMismatch> {
 pub struct Connector {
     tls: Option<tls::Client>,
     timeout: Duration,
+    slow_link_allowance: Duration,
     from: Option<IpAddr>,
     last_addresses: Option<LastAddresses>,
 }
@@ -262,20 +299,23 @@ impl tower_service::Service<Uri> for Connector {
 
     fn call(&mut self, url: Uri) -> Self::Future {
         let connector = self.clone();
-        Box::pin(async move {
-            let socket = tokio::time::timeout(connector.timeout, connector.connect(&url))
-                .await
-                .unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))?;
-            Ok(TokioIo::new(socket))
-        })
+        Box::pin(async move { connector.connect(&url).await.map(TokioIo::new) })
     }
 }
 
 impl Connector {
-    /// `timeout` limits the time for connecting, including the TLS handshake. `tls` is required for `https`
-    /// and `unixs` URLs.
+    /// `timeout` limits the time for connecting, and again for the TLS handshake. `tls` is required for
+    /// `https` and `unixs` URLs.
     pub fn new(tls: Option<tls::Client>, timeout: Duration) -> Self {
-        Self { tls, timeout, from: None, last_addresses: None }
+        Self { tls, timeout, slow_link_allowance: Duration::ZERO, from: None, last_addresses: None }
+    }
+
+    /// Returns a connector whose timeout, and those of its clients' calls, follow the election timeout.
+    pub fn for_members(tls: Option<tls::Client>, election_timeout: Duration) -> Self {
+        Self {
+            slow_link_allowance: slow_link_allowance(election_timeout),
+            ..Self::new(tls, connect_timeout(election_timeout))
+        }
     }
 
     /// Sets the local address for connections; `None` leaves the choice to the system.
@@ -298,10 +338,12 @@ impl Connector {
         let socket: Socket = match scheme {
             "http" | "https" => {
                 let port = authority.port_u16().unwrap_or(if scheme == "http" { 80 } else { 443 });
-                Box::new(self.connect_tcp(host, port).await?)
+                Box::new(timeout(self.timeout, self.connect_tcp(host, port)).await??)
             }
             // As in etcd, the host and port of the URL are the path of the socket.
-            "unix" | "unixs" => Box::new(UnixStream::connect(authority.as_str()).await?),
+            "unix" | "unixs" => {
+                Box::new(timeout(self.timeout, UnixStream::connect(authority.as_str())).await??)
+            }
             _ => return Err(unusable()),
         };
         if !matches!(scheme, "https" | "unixs") {
@@ -311,7 +353,7 @@ impl Connector {
             .tls
             .as_ref()
             .ok_or_else(|| io::Error::new(ErrorKind::InvalidInput, TlsNotConfigured(url.clone())))?;
-        Ok(Box::new(tls.connect(host, socket).await?))
+        Ok(Box::new(timeout(self.timeout, tls.connect(host, socket)).await??))
     }
 
     async fn connect_tcp(&self, host: &str, port: u16) -> io::Result<TcpStream> {
@@ -322,8 +364,7 @@ impl Connector {
         let authority = dialer::join_host_port(host, port);
         let host = host.to_owned();
         let lookup = async move { dialer::addresses(&host, port).await };
-        // Leave most of the timeout for the TCP and TLS handshakes.
-        let addresses = last_addresses.resolve(&authority, self.timeout / 4, lookup).await?;
+        let addresses = last_addresses.resolve(&authority, LOOKUP_WAIT, lookup).await?;
         dialer::connect_any(self.from, &addresses).await
     }
 }

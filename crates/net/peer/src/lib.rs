@@ -53,6 +53,7 @@ mod proposal;
 mod reader;
 mod serve;
 mod snapshot;
+mod timeouts;
 mod transport;
 
 use std::net::IpAddr;
@@ -73,6 +74,7 @@ pub use outbox::QUEUE_MESSAGES;
 pub use proposal::Proposer;
 pub use serve::ResponseBody;
 pub use snapshot::snapshot_index;
+pub use timeouts::slow_link_allowance;
 pub use transport::Transport;
 
 /// The minimum read and write timeout of a stream. It spans three `LINK_HEARTBEAT` intervals.
@@ -92,8 +94,8 @@ pub struct Config {
     pub version: &'static str,
     /// The TLS client for connections to `https` URLs.
     pub tls: Option<tls::Client>,
-    /// The timeout for connecting. etcd uses the election timeout plus one second.
-    pub connect_timeout: Duration,
+    /// The timeouts for connecting and for requests are derived from this one.
+    pub election_timeout: Duration,
     /// The local address for outgoing connections; `None` leaves the choice to the system.
     pub source_ip: Option<IpAddr>,
     /// A stream or request from which nothing arrives for this long is closed; at least [`STREAM_TIMEOUT`].

@@ -60,9 +60,8 @@ impl Transport {
         incoming: Arc<dyn Incoming>,
         metrics: Arc<dyn Metrics>,
     ) -> Arc<Self> {
-        let connector =
-            Connector::new(config.tls.clone(), config.connect_timeout).with_source_ip(config.source_ip);
-        let client = Client::with_connector(connector);
+        let connector = Connector::for_members(config.tls.clone(), config.election_timeout);
+        let client = Client::with_connector(connector.with_source_ip(config.source_ip));
         let shared = Shared {
             request_headers: handshake::request_headers(&config),
             config,

@@ -111,6 +111,7 @@ pub(crate) async fn respond(console: &Console, request: &Parts, hidden: Option<D
 /// Whether a linearizable read succeeds. Without a leader, returns false at once, because the read would only
 /// wait.
 async fn can_read(replica: &Replica) -> bool {
+    let timeout = replica.allow_for_slow_links(PROBE_TIMEOUT);
     replica.leader().is_some()
-        && tokio::time::timeout(PROBE_TIMEOUT, replica.reads().probe(true)).await == Ok(Ok(()))
+        && tokio::time::timeout(timeout, replica.reads().probe(true)).await == Ok(Ok(()))
 }

@@ -51,9 +51,10 @@ impl Addresses {
         if known.requested.is_none_or(|at| at.elapsed() > AGE_MAX) {
             known.requested = Some(Instant::now());
             let (config, results) = (replica.config.clone(), self.0.clone());
+            let timeout = replica.allow_for_slow_links(TIMEOUT);
             tasks::spawn(async move {
                 let responses = addresses.into_iter().map(async |address| {
-                    let response = tokio::time::timeout(TIMEOUT, connect(&config, &address)).await;
+                    let response = tokio::time::timeout(timeout, connect(&config, &address, timeout)).await;
                     (address, response.unwrap_or_else(|_| Err("connection timed out".into())))
                 });
                 let responses = join_all(responses).await;
@@ -69,7 +70,7 @@ fn announced(member: &etcdserverpb::Member) -> impl Iterator<Item = Address> + u
     urls(Port::Client, &member.client_ur_ls).into_iter().chain(urls(Port::Peer, &member.peer_ur_ls))
 }
 
-async fn connect(config: &Config, (port, url): &Address) -> Response {
+async fn connect(config: &Config, (port, url): &Address, connect_timeout: Duration) -> Response {
     let Ok(url) = Url::parse(url) else {
         return Err("the URL is invalid".into());
     };
@@ -97,7 +98,7 @@ async fn connect(config: &Config, (port, url): &Address) -> Response {
         host: url.host().to_owned(),
         port: number,
         tls: client.flatten().map(|client| http_probe::Tls { client, server_name: url.host().to_owned() }),
-        connect_timeout: TIMEOUT,
+        connect_timeout,
     };
     let certificates = server.certificates().await.map_err(|error| error.to_string())?.into_iter();
     // Members do not verify the certificates of `--peer-auto-tls`, so their dates have no effect.

@@ -18,8 +18,9 @@ use types::LeaseId;
 use crate::response::json;
 use crate::routes::LEASE_REPORTS_PATH;
 
-/// Shorter than the default `--command-timeout`, so that a hung peer does not hide the others' reports.
-const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Shorter than the default `--command-timeout`, also with the usual allowance for slow links, so that a hung
+/// peer does not hide the others' reports.
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Responds to a peer with this member's reports of the leases in the parameter `ids`.
 pub(crate) fn respond_to_peer(replica: &Replica, request: &Parts, shows_details: bool) -> HttpResponse {

@@ -15,8 +15,8 @@ use super::submit;
 use crate::loops::raft::{Command, RaftLoop};
 use crate::shared_status::SharedStatus;
 
-/// A read index request that takes longer than this is logged. The raft node retries at about the same
-/// interval.
+/// A read index request that takes longer than this, plus the allowance for slow links, is logged. The raft
+/// node retries at about this interval.
 const SLOW_READ_INDEX: Duration = Duration::from_millis(500);
 
 /// Waits until a linearizable read may run.
@@ -76,7 +76,8 @@ impl Reads {
     async fn read_index(&self, waits_for_apply: bool) -> Result<Index, ErrorKind> {
         let (reply, mut index) = oneshot::channel();
         submit(&self.raft, Command::ReadIndex { waits_for_apply, reply })?;
-        let index = match tokio::time::timeout(SLOW_READ_INDEX, &mut index).await {
+        let slow = SLOW_READ_INDEX + peer::slow_link_allowance(self.config.election_timeout);
+        let index = match tokio::time::timeout(slow, &mut index).await {
             Ok(index) => index,
             Err(_) => {
                 warn!(

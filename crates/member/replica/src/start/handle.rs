@@ -2,7 +2,7 @@
 //! them into the [`Replica`]. No thread runs yet.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use peer::Transport;
 use settings::{Config, GRPC_OVERHEAD_BYTES, VERSION};
@@ -28,9 +28,6 @@ use crate::prefix_quotas::PrefixQuotas;
 use crate::replica::{Leases, Proposals, RaftGroup, Reads, Replica};
 use crate::request_ids::{RequestIds, random_seed};
 use crate::snapshot_sender::SnapshotSender;
-
-/// The timeout for connecting to another member is the election timeout plus this.
-const CONNECT_TIMEOUT_EXTRA: Duration = Duration::from_secs(1);
 
 pub(crate) fn create(
     config: Arc<Config>,
@@ -192,7 +189,7 @@ fn peers(
         peer_urls: config.peer_urls(),
         version: VERSION,
         tls: options.tls.clone(),
-        connect_timeout: config.election_timeout + CONNECT_TIMEOUT_EXTRA,
+        election_timeout: config.election_timeout,
         source_ip: config.peer_source_ip(),
         read_timeout: config.raft_read_timeout,
         write_timeout: config.raft_write_timeout,

@@ -262,7 +262,7 @@ impl Node {
             peer_urls: vec![url.clone()],
             version: "3.7.1",
             tls: tls.as_ref().map(|tls| tls.client.clone()),
-            connect_timeout: Duration::from_secs(5),
+            election_timeout: Duration::from_secs(4),
             source_ip: None,
             read_timeout,
             write_timeout: peer::STREAM_TIMEOUT,

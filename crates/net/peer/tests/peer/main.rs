@@ -1,5 +1,6 @@
 //! Tests of the transport between members, over real connections on loopback.
 
+mod calls;
 mod changes;
 mod codec;
 mod common;
