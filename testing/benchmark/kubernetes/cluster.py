@@ -9,6 +9,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from etcd_member import Member, Process
+
 from api import Api, wait_until
 
 KUBERNETES = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "keelson" / "kube"
@@ -21,9 +23,13 @@ class Cluster:
     def __init__(self, binaries: Path, directory: Path, port: int) -> None:
         self.binaries, self.directory, self.port = binaries, directory, port
         self.pki = directory / "pki"
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self.members: list[subprocess.Popen[bytes]] = []
-        self.endpoints = ",".join(map(self.client_url, MEMBERS))
+        self.processes: dict[str, Process] = {}
+        peer_urls = {f"cp{number}": f"https://127.0.0.1:{port + 10 * number + 1}" for number in MEMBERS}
+        self.members = [
+            Member(binaries / "etcd", directory, f"cp{number}", f"https://127.0.0.1:{port + 10 * number}", peer_urls)
+            for number in MEMBERS
+        ]
+        self.endpoints = ",".join(member.url for member in self.members)
         make_certificates(self.pki)
         self.api = Api(self.pki, port)
 
@@ -39,9 +45,8 @@ class Cluster:
         self.wait_for_service_account("default", 120)
 
     def kill(self) -> None:
-        for process in self.processes.values():
+        for process in *self.members, *self.processes.values():
             process.kill()
-            process.wait()
 
     def wait_for_service_account(self, namespace: str, seconds: float) -> None:
         """Waits until the controllers have prepared a namespace for pods."""
@@ -73,27 +78,12 @@ class Cluster:
         ]
         return json.loads(subprocess.run(command, capture_output=True).stdout)
 
-    def client_url(self, member: int) -> str:
-        return f"https://127.0.0.1:{self.port + 10 * member}"
-
-    def peer_url(self, member: int) -> str:
-        return f"https://127.0.0.1:{self.port + 10 * member + 1}"
-
     def metrics_url(self, member: int) -> str:
         return f"http://127.0.0.1:{self.port + 10 * member + 2}"
 
     def start_member(self, member: int) -> None:
         pki = self.pki / "etcd"
-        self.spawn(
-            f"etcd{member}",
-            f"{self.binaries}/etcd",
-            f"--name=cp{member}",
-            f"--data-dir={self.directory}/data{member}",
-            f"--advertise-client-urls={self.client_url(member)}",
-            f"--listen-client-urls={self.client_url(member)}",
-            f"--initial-advertise-peer-urls={self.peer_url(member)}",
-            f"--listen-peer-urls={self.peer_url(member)}",
-            "--initial-cluster=" + ",".join(f"cp{other}={self.peer_url(other)}" for other in MEMBERS),
+        self.members[member - 1].start(
             f"--listen-metrics-urls={self.metrics_url(member)}",
             f"--cert-file={pki}/server.crt",
             f"--key-file={pki}/server.key",
@@ -107,7 +97,6 @@ class Cluster:
             "--watch-progress-notify-interval=5s",
             "--snapshot-count=10000",
         )
-        self.members.append(self.processes[f"etcd{member}"])
 
     def start_apiserver(self) -> None:
         self.spawn(
@@ -168,8 +157,7 @@ class Cluster:
         return path
 
     def spawn(self, name: str, *command: str) -> None:
-        with open(self.directory / f"{name}.log", "a") as log:
-            self.processes[name] = subprocess.Popen(command, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
+        self.processes[name] = Process(self.directory / f"{name}.log").spawn(command)
 
 
 def install_kubernetes() -> None:

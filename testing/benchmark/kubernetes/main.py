@@ -70,7 +70,7 @@ def measure(cluster: Cluster) -> int:
     try:
         return 0 if run_workload(cluster, plan) else 1
     except (TimeoutError, ValueError) as error:
-        running = [member.pid for member in cluster.members if member.poll() is None]
+        running = [member.pid for member in cluster.members if not member.has_exited()]
         cpu, memory = cpu_seconds(running), mebibytes(running, "VmRSS")
         print(f"FAULT {error}; members_cpu_s={cpu:.2f} members_rss_mib={memory:.0f}")
         return 1

@@ -6,10 +6,7 @@ Each member has a client that reads, and one that renews a lease. Writes go to t
 each other. The clients use the JSON gateway, and go on for some seconds after the command has ended.
 """
 
-import base64
-import http.client
 import itertools
-import json
 import subprocess
 import sys
 import threading
@@ -17,28 +14,22 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+import etcd_member
+
 LEASE_SECONDS = 5
 RENEWAL_SECONDS = 1.0
 PAUSE_SECONDS = 0.05  # between two writes, and between two reads of a client
 REQUEST_TIMEOUT_SECONDS = 30
 SECONDS_BEFORE = 1
 SECONDS_AFTER = LEASE_SECONDS + 1  # A lease that is no longer renewed has expired by then.
-KEY = base64.b64encode(b"stall").decode()
+KEY = b"stall"
 
 done = threading.Event()
 
 
-def call(url: str, path: str, timeout: float = REQUEST_TIMEOUT_SECONDS, **request: Any) -> dict[str, Any] | None:
+def call(url: str, path: str, timeout: float = REQUEST_TIMEOUT_SECONDS, **fields: Any) -> dict[str, Any] | None:
     """Returns None if the request fails."""
-    connection = http.client.HTTPConnection(url.removeprefix("http://"), timeout=timeout)
-    try:
-        connection.request("POST", f"/v3/{path}", json.dumps(request))
-        response = connection.getresponse()
-        return dict(json.loads(response.readline())) if response.status == 200 else None
-    except (OSError, http.client.HTTPException):
-        return None
-    finally:
-        connection.close()
+    return etcd_member.request(url, "POST", f"/v3/{path}", fields, timeout) or None
 
 
 def must(url: str, path: str, **request: Any) -> dict[str, Any]:

@@ -1,12 +1,9 @@
 """Commands, HTTP calls and waiting, for all parts of the failover test."""
 
-import http.client
-import json
 import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 # How long the test waits for a step of its own. This leaves room for a busy machine.
@@ -27,26 +24,6 @@ def run(*words: str | Path) -> str:
     if result.returncode != 0:
         raise RuntimeError(f"{' '.join(map(str, words))}: {result.stderr}")
     return result.stdout
-
-
-def start_server(command: list[str], variables: dict[str, str], log: Path) -> subprocess.Popen[bytes]:
-    """Linux divides CPU time among sessions, so servers in one session would starve on a busy machine."""
-    with open(log, "a") as output:
-        return subprocess.Popen(command, env=variables, stdout=output, stderr=output, start_new_session=True)
-
-
-def request(address: str, method: str, path: str, body: object = None, token: str = "") -> Any:
-    """Returns the JSON of a successful response, or an empty dictionary."""
-    connection = http.client.HTTPConnection(address, timeout=15)
-    try:
-        headers = {"Authorization": token} if token else {}
-        connection.request(method, path, None if body is None else json.dumps(body), headers)
-        response = connection.getresponse()
-        return json.load(response) if response.status == 200 else {}
-    except (OSError, ValueError, http.client.HTTPException):
-        return {}
-    finally:
-        connection.close()
 
 
 def becomes_true(condition: Callable[[], object], timeout_secs: float) -> bool:

@@ -13,8 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import yaml
+from etcd_member import Process, request
 
-from common import REPOSITORY, becomes_true, note, request, run, start_server, wait_until
+from common import REPOSITORY, becomes_true, note, run, wait_until
 from members import Cluster
 
 RELEASES = ["3.2.2", "4.1.6"]
@@ -57,8 +58,10 @@ def bootstrap_settings() -> Any:
     return yaml.safe_load(block)["bootstrap"]
 
 
-class Node:
+class Node(Process):
     """One Patroni with its PostgreSQL."""
+
+    has_own_session = True
 
     def __init__(self, cluster: Cluster, release: str, scope: str, number: int) -> None:
         self.name = f"pg{number}"
@@ -66,7 +69,7 @@ class Node:
         self.port = 5440 + number
         self.api = f"127.0.0.1:{8000 + number}"
         self.data = Path(self.name).resolve()
-        self.log = cluster.logs / f"{self.name}-{release}.log"
+        super().__init__(cluster.logs / f"{self.name}-{release}.log")
         self.settings_file = Path(f"{self.name}.yml")
         self.settings: dict[str, Any] = {
             "scope": scope,
@@ -100,10 +103,10 @@ class Node:
         command = [*UNPRIVILEGED, sys.executable, "-S", str(starter), str(self.settings_file)]
         # The checks count lines in the log, so it must have none from an earlier attempt.
         self.log.unlink(missing_ok=True)
-        self.process = start_server(command, variables, self.log)
+        self.spawn(command, variables)
 
         def has_failed() -> bool:
-            return self.process.poll() is not None or self.count("waiting on etcd") >= START_ATTEMPTS_MAX
+            return self.has_exited() or self.count("waiting on etcd") >= START_ATTEMPTS_MAX
 
         wait_until(f"{self.name} has started or failed", lambda: has_failed() or self.has_role(role))
         return not has_failed()
@@ -112,7 +115,7 @@ class Node:
         self.settings["etcd3"] |= {"username": username, "password": password}
         self.settings_file.write_text(json.dumps(self.settings))
         reloads = self.count("Reloading PostgreSQL configuration")
-        self.process.send_signal(signal.SIGHUP)
+        self.send_signal(signal.SIGHUP)
         wait_until(
             f"{self.name} has reloaded", lambda: self.count("Reloading PostgreSQL configuration") > reloads
         )

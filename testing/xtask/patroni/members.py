@@ -4,17 +4,19 @@ etcd has neither a TLS secret nor initial users, so it gets certificate files, a
 All files are in the current directory.
 """
 
-import base64
 import json
 import re
 import secrets
 import shutil
+import signal
 from pathlib import Path
-from typing import Any
+from typing import Self
 
+import etcd_member
 import yaml
+from etcd_member import make_certificates, request
 
-from common import REPOSITORY, note, request, run, start_server, wait_until
+from common import REPOSITORY, note, run, wait_until
 
 ROOT_PASSWORD = "root-password"
 # The guide has this placeholder for Patroni's password.
@@ -23,6 +25,13 @@ PATRONI_PASSWORD = "OWN_PASSWORD"
 TOKEN_TTL_SECS = 25
 NETWORK = "192.0.2"
 MEMBER_ADDRESSES = f"{NETWORK}.1-{NETWORK}.4"
+CERTIFICATE_FILES = {
+    "ETCD_CERT_FILE": "member.crt",
+    "ETCD_KEY_FILE": "member.key",
+    "ETCD_PEER_CERT_FILE": "member.crt",
+    "ETCD_PEER_KEY_FILE": "member.key",
+    "ETCD_PEER_TRUSTED_CA_FILE": "ca.crt",
+}
 
 
 def server_name(programs: Path) -> str:
@@ -43,32 +52,20 @@ def template_variables(name: str) -> dict[str, str]:
     return variables
 
 
-def make_certificates() -> dict[str, str]:
-    """Writes ca.crt and one certificate for all members. Returns the variables that name the files."""
-    openssl = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc"
-    names = ",".join(f"DNS:etcd{number}.zeabur.internal,IP:{NETWORK}.{number}" for number in range(1, 5))
-    run(*f"{openssl} -subj /CN=ca -out ca.crt -keyout ca.key -addext keyUsage=keyCertSign".split())
-    run(
-        *f"{openssl} -subj /O=member -out member.crt -keyout member.key -CA ca.crt -CAkey ca.key".split(),
-        *f"-addext basicConstraints=CA:FALSE -addext subjectAltName={names}".split(),
-    )
-    return {
-        "ETCD_CERT_FILE": "member.crt",
-        "ETCD_KEY_FILE": "member.key",
-        "ETCD_PEER_CERT_FILE": "member.crt",
-        "ETCD_PEER_KEY_FILE": "member.key",
-        "ETCD_PEER_TRUSTED_CA_FILE": "ca.crt",
-    }
+class Member(etcd_member.Member):
+    has_own_session = True
 
-
-class Member:
     def __init__(self, cluster: "Cluster", number: int) -> None:
+        name = f"etcd{number}"
         self.cluster = cluster
-        self.name = f"etcd{number}"
         self.address = f"{NETWORK}.{number}"
-        self.variables = template_variables(self.name) | cluster.variables | {"ETCD_DATA_DIR": self.name}
+        self.variables = template_variables(name) | cluster.variables | {"ETCD_DATA_DIR": name}
         self.peer_url = self.variables["ETCD_INITIAL_ADVERTISE_PEER_URLS"]
-        self.in_namespace = [shutil.which("nsenter") or "nsenter", f"--net=/run/netns/{self.name}"]
+        self.in_namespace = [shutil.which("nsenter") or "nsenter", f"--net=/run/netns/{name}"]
+        peer_urls = dict(entry.split("=") for entry in self.variables["ETCD_INITIAL_CLUSTER"].split(","))
+        super().__init__(cluster.programs / "etcd", Path(), name, f"http://{self.address}:2379", peer_urls)
+        self.log = cluster.logs / f"{name}.log"
+        self.login = {"name": "root", "password": ROOT_PASSWORD} if cluster.has_password else None
 
         for command in (
             f"netns add {self.name}",
@@ -81,23 +78,14 @@ class Member:
         with open("hosts", "a") as hosts:
             print(self.address, f"{self.name}.zeabur.internal", file=hosts)
 
-    def start(self, **overrides: str) -> None:
+    def start(self, *flags: str, **overrides: str) -> Self:
+        """As on Zeabur, the settings are in variables."""
         note(f"starting {self.name}")
-        command = [*self.in_namespace, str(self.cluster.programs / "etcd")]
-        log = self.cluster.logs / f"{self.name}.log"
-        self.process = start_server(command, self.variables | overrides, log)
+        return self.spawn([*self.in_namespace, self.program, *flags], self.variables | overrides)
 
-    def kill(self) -> None:
-        note(f"killing {self.name}")
-        self.process.kill()
-        self.process.wait()
-
-    def restart(self) -> None:
-        note(f"stopping {self.name}")
-        self.process.terminate()
-        self.process.wait()
-        self.start()
-        self.wait_until_serving()
+    def stop(self, how: int = signal.SIGTERM) -> None:
+        note(f"sending {signal.Signals(how).name} to {self.name}")
+        super().stop(how)
 
     def wait_until_serving(self) -> None:
         wait_until(f"{self.name} serves", lambda: request(f"{self.address}:2381", "GET", "/health"))
@@ -109,29 +97,16 @@ class Member:
             flags.append(f"--user=root:{ROOT_PASSWORD}")
         return run(*self.in_namespace, self.cluster.programs / "etcdctl", *flags, *words)
 
-    def call(self, path: str, body: dict[str, Any]) -> Any:
-        """Calls the JSON gateway as root. Returns an empty dictionary if that fails."""
-        address = f"{self.address}:2379"
-        token = ""
-        if self.cluster.has_password:
-            login = {"name": "root", "password": ROOT_PASSWORD}
-            token = request(address, "POST", "/v3/auth/authenticate", login).get("token", "")
-        return request(address, "POST", f"/v3/{path}", body, token)
-
     def write(self) -> bool:
-        return bool(self.call("kv/put", {"key": base64.b64encode(b"other").decode()}))
+        return bool(self.try_call("kv/put", key=b"other"))
 
     def id(self) -> int:
         return int(json.loads(self.etcdctl("member", "list", "--write-out=json"))["header"]["member_id"])
 
-    def is_leader(self) -> bool:
-        status = self.call("maintenance/status", {})
-        return bool(status) and status.get("leader") == status["header"]["member_id"]
-
     def join(self, through: "Member", is_learner: bool) -> None:
         # The cluster refuses a new member until the others have been connected for a few seconds.
         body = {"peerURLs": [self.peer_url], "isLearner": is_learner}
-        wait_until(f"{self.name} is added", lambda: through.call("cluster/member/add", body))
+        wait_until(f"{self.name} is added", lambda: through.try_call("cluster/member/add", **body))
         members = ",".join(f"{member.name}={member.peer_url}" for member in {self, *self.cluster.voters})
         self.start(ETCD_INITIAL_CLUSTER=members, ETCD_INITIAL_CLUSTER_STATE="existing")
         url = self.variables["ETCD_ADVERTISE_CLIENT_URLS"]
@@ -139,14 +114,8 @@ class Member:
 
     def restore(self, backup: str) -> None:
         shutil.rmtree(self.name)
-        run(
-            *(self.cluster.programs / "etcdutl", "snapshot", "restore", backup),
-            *("--bump-revision=1000000000", "--mark-compacted"),
-            *(f"--name={self.name}", f"--data-dir={self.name}"),
-            f"--initial-advertise-peer-urls={self.peer_url}",
-            f"--initial-cluster={self.variables['ETCD_INITIAL_CLUSTER']}",
-            f"--initial-cluster-token={self.variables['ETCD_INITIAL_CLUSTER_TOKEN']}",
-        )
+        token = f"--initial-cluster-token={self.variables['ETCD_INITIAL_CLUSTER_TOKEN']}"
+        run(*self.restore_command(backup), token, "--bump-revision=1000000000", "--mark-compacted")
 
 
 class Cluster:
@@ -170,7 +139,9 @@ class Cluster:
             ca = run("env", f"KEELSON_TLS_SECRET={secret}", programs / "etcdutl", "tls", "ca")
             Path("ca.crt").write_text(ca)
         else:
-            self.variables |= make_certificates()
+            names = ",".join(f"DNS:etcd{n}.zeabur.internal,IP:{NETWORK}.{n}" for n in range(1, 5))
+            make_certificates(Path(), names)
+            self.variables |= CERTIFICATE_FILES
 
         run("ip", "link", "add", "name", "bridge0", "address", "02:00:00:00:00:01", "up", "type", "bridge")
         run("ip", "address", "add", f"{NETWORK}.100/24", "dev", "bridge0")
@@ -187,7 +158,7 @@ class Cluster:
         wait_until("the cluster takes writes", first.write)
 
         def knows_version(member: Member) -> bool:
-            versions = request(f"{member.address}:2379", "GET", "/version")
+            versions = request(member.url, "GET", "/version")
             return (
                 bool(versions)
                 and versions["etcdcluster"].split(".")[:2] == versions["etcdserver"].split(".")[:2]
@@ -216,12 +187,12 @@ class Cluster:
         etcdctl("user", "grant-role", name, name)
 
     def make_leader(self, member: Member) -> None:
-        target = {"targetID": str(member.id())}
+        target = str(member.id())
 
         def transfer() -> bool:
             for other in self.voters:
                 if other is not member and other.is_leader():
-                    other.call("maintenance/transfer-leadership", target)
+                    other.try_call("maintenance/transfer-leadership", targetID=target)
             return member.is_leader()
 
         wait_until(f"{member.name} is the leader", transfer)

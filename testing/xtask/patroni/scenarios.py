@@ -5,7 +5,6 @@ import dataclasses
 import functools
 import re
 import shutil
-import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -82,9 +81,9 @@ def killed(member: Member) -> Iterator[None]:
 
 @contextlib.contextmanager
 def frozen(member: Member) -> Iterator[None]:
-    member.process.send_signal(signal.SIGSTOP)
+    member.freeze()
     yield
-    member.process.send_signal(signal.SIGCONT)
+    member.thaw()
 
 
 @contextlib.contextmanager
@@ -121,7 +120,7 @@ def stalled(member: Member) -> Iterator[None]:
     """strace holds up each thread that syncs a file, while the member's other threads keep running."""
     calls = "fsync,fdatasync,pwritev2"
     options = ["-f", "--output=syncs", f"--trace={calls}", f"--inject={calls}:delay_enter=1000s"]
-    tracer = subprocess.Popen(["strace", *options, f"--attach={member.process.pid}"])
+    tracer = subprocess.Popen(["strace", *options, f"--attach={member.pid}"])
     syncs = Path("syncs")
     wait_until("strace runs", syncs.exists)
     yield
@@ -152,7 +151,8 @@ def fail_follower(fault: Fault, deployment: Deployment) -> None:
 def rolling_restart(deployment: Deployment) -> None:
     deployment.start_databases("etcd1")
     for member in deployment.cluster.voters:
-        member.restart()
+        member.stop()
+        member.start().wait_until_serving()
         deployment.keep_writing(WRITE_INTERVAL_SECS)
 
 

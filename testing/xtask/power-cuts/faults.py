@@ -174,13 +174,10 @@ class Faults:
 
     def kill_before_sync(self) -> None:
         """A kill comes between a write of the store and its sync, and a power cut after the restart."""
-        assert self.member.process
         time.sleep(1)
         segments = [f"-P{file}" for file in glob.glob(self.member.data + "/member/kv/*.seg")]
         inject = "-einject=fdatasync:error=EIO:signal=KILL"
-        with subprocess.Popen(
-            ["strace", "-fqq", "-o/dev/null", *segments, inject, f"-p{self.member.process.pid}"]
-        ):
+        with subprocess.Popen(["strace", "-fqq", "-o/dev/null", *segments, inject, f"-p{self.member.pid}"]):
             time.sleep(1)
             self.load.writes(self.member, 24, size=600_000, keys=4, prefix="large", may_fail=True)
             self.member.has_exited(5)
@@ -199,7 +196,7 @@ class Faults:
         options = f"lowerdir={self.member.data},upperdir={upper},workdir={work},redirect_dir=off"
         must("mount", "-t", "overlay", "-o", options, "overlay", merged)
         must("cp", "-r", f"{self.rig.path(LOG_DISK)}/wal", f"{merged}/member/wal")
-        _, output = run(f"{self.member.programs}/etcdutl", "convert", "--to=bolt", f"--data-dir={merged}")
+        _, output = run(self.member.tool("etcdutl"), "convert", "--to=bolt", f"--data-dir={merged}")
         must("umount", merged)
         if "copy the data directory to a volume" not in output:
             raise Wrong(f"no advice: {output}")

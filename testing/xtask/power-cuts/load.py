@@ -9,7 +9,9 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple, TypeVar
 
-from member import Member, b64
+from etcd_member import b64
+
+from member import Member
 from rig import Rig, Wrong
 
 T = TypeVar("T")

@@ -1,31 +1,27 @@
 """A member on a recorded disk, and calls to it as JSON."""
 
-import base64
 import functools
-import http.client
 import json
 import signal
-import subprocess
 import threading
 import time
 from collections.abc import Sequence
-from typing import Any
+from pathlib import Path
+from typing import Any, Self
+
+import etcd_member
 
 from rig import Rig, Wrong, run
 
 READY_SECONDS = 60
 
 
-def b64(data: str | bytes) -> str:
-    return base64.b64encode(data.encode() if isinstance(data, str) else data).decode()
-
-
 @functools.cache
-def is_etcd_3_5(programs: str) -> bool:
-    return "Version: 3.5." in run(f"{programs}/etcd", "--version")[1]
+def is_etcd_3_5(program: Path) -> bool:
+    return "Version: 3.5." in run(program, "--version")[1]
 
 
-class Member:
+class Member(etcd_member.Member):
     """Member `number` of a cluster of `size`. Its data is on the disk with the same number."""
 
     def __init__(
@@ -37,57 +33,25 @@ class Member:
         size: int = 1,
         scheme: str = "http",
     ) -> None:
-        self.rig, self.programs, self.number, self.name = rig, programs, number, f"m{number}"
-        self.process: subprocess.Popen[bytes] | None = None
-        self.data, self.log = rig.path(number) + "/data", f"{rig.dir}/m{number}.log"
-        self.port, self.local = 2379 + 10 * number, threading.local()
-        self.url = f"http://127.0.0.1:{self.port}"
-        peers = [f"{scheme}://127.0.0.1:{2380 + 10 * n}" for n in range(size)]
-        self.identity = [
-            f"--name={self.name}",
-            f"--initial-advertise-peer-urls={peers[number]}",
-            "--initial-cluster=" + ",".join(f"m{n}={peer}" for n, peer in enumerate(peers)),
-        ]
-        self.flags = [
-            f"--listen-client-urls={self.url}",
-            f"--advertise-client-urls={self.url}",
-            f"--listen-peer-urls={peers[number]}",
-            *flags,
-        ]
+        url = f"http://127.0.0.1:{2379 + 10 * number}"
+        peer_urls = {f"m{n}": f"{scheme}://127.0.0.1:{2380 + 10 * n}" for n in range(size)}
+        super().__init__(Path(programs, "etcd"), Path(rig.dir), f"m{number}", url, peer_urls, *flags)
+        self.rig, self.number, self.local = rig, number, threading.local()
+        self.data = rig.path(number) + "/data"
         rig.killers.append(self.kill)
 
-    def start(self, *flags: str) -> "Member":
-        with open(self.log, "w") as log:
-            command = [
-                f"{self.programs}/etcd",
-                f"--data-dir={self.data}",
-                *self.identity,
-                *self.flags,
-                *flags,
-            ]
-            if is_etcd_3_5(self.programs):
-                command = [
-                    it.replace("--snapshot-catchup", "--experimental-snapshot-catchup") for it in command
-                ]
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
-        return self
+    def start(self, *flags: str) -> Self:
+        command = self.command(*flags)
+        if is_etcd_3_5(self.program):
+            command = [it.replace("--snapshot-catchup", "--experimental-snapshot-catchup") for it in command]
+        self.log.write_text("")
+        return self.spawn(command)
 
     def stop(self, how: int = signal.SIGTERM) -> None:
         if self.process:
-            self.process.send_signal(how)
-            self.process.wait(90)
-            self.process = None
+            super().stop(how)
             for line in self.complaints():
                 self.rig.messages[line.get("level", "") + ": " + line.get("msg", "")[:110]] += 1
-
-    def kill(self) -> None:
-        self.stop(signal.SIGKILL)
-
-    def has_exited(self, seconds: float) -> bool:
-        try:
-            return self.process is None or self.process.wait(seconds) is not None
-        except subprocess.TimeoutExpired:
-            return False
 
     def complaints(self) -> list[dict[str, str]]:
         with open(self.log, errors="replace") as log:
@@ -99,30 +63,24 @@ class Member:
         return words.replace(self.rig.dir, "")[:900]
 
     def etcdctl(self, *words: str) -> tuple[int, str]:
-        return run(f"{self.programs}/etcdctl", f"--endpoints={self.url}", "--command-timeout=60s", *words)
+        return run(self.tool("etcdctl"), f"--endpoints={self.url}", "--command-timeout=60s", *words)
 
     def call(self, path: str, **request: object) -> Any:
         """Each thread keeps a connection for as long as the process runs."""
         if getattr(self.local, "process", self) is not self.process:
             self.local.process = self.process
-            self.local.connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=30)
+            self.local.connection = etcd_member.connect(self.url)
         try:
-            self.local.connection.request("POST", "/v3/" + path, json.dumps(request).encode())
-            response = self.local.connection.getresponse()
-            body = response.read()
-        except (OSError, http.client.HTTPException) as error:
-            self.local.connection.close()
-            raise Wrong(f"{path}: {error!r}") from error
-        if response.status != 200:
-            raise Wrong(f"{path}: {body[:300].decode()}")
-        return json.loads(body)
+            return etcd_member.exchange(self.local.connection, "POST", f"/v3/{path}", request)
+        except etcd_member.CallError as error:
+            raise Wrong(str(error)) from error
 
     def ready(self) -> int:
         """Waits for a linearizable read, and returns its revision."""
         end = time.monotonic() + READY_SECONDS
         while True:
             try:
-                return int(self.call("kv/range", key=b64("x"))["header"]["revision"])
+                return int(self.call("kv/range", key=b"x")["header"]["revision"])
             except Wrong as error:
                 if self.has_exited(0.04):
                     raise Wrong(f"{self.name} does not start: {self.last_words()}") from error

@@ -9,9 +9,10 @@ import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from pathlib import Path
 
 from load import Load, before
-from member import Member, b64, start_all
+from member import Member, start_all
 from rig import MODES, Rig, Wrong, must, run, say
 
 # With these flags, a short run saves raft snapshots and removes log files.
@@ -101,7 +102,7 @@ class Single:
 
     def go_on(self, revision: int) -> None:
         """Shows that the members, which are at this revision, still work."""
-        self.member.call("kv/put", key=b64("after"), value=b64("the cut"))
+        self.member.call("kv/put", key=b"after", value=b"the cut")
 
 
 class Torn(Single):
@@ -244,7 +245,7 @@ class Mixed(Cluster):
 
     def create(self) -> list[Member]:
         members = super().create()
-        members[0].programs = self.programs.etcd
+        members[0].program = Path(self.programs.etcd, "etcd")
         return members
 
 
@@ -297,12 +298,12 @@ class Convert(Single):
 
     def record(self) -> None:
         member = self.member
-        member.programs = self.programs.etcd
+        member.program = Path(self.programs.etcd, "etcd")
         member.start().ready()
         self.small(member, 3)
         self.load.writes(member, 30)
         member.kill()
-        member.programs = self.programs.keelson
+        member.program = Path(self.programs.keelson, "etcd")
         self.begin_here()
         self.phase("import")
         member.start().ready()
@@ -310,7 +311,7 @@ class Convert(Single):
         member.stop()
         for target in ["bolt", "native"]:
             self.phase("to " + target)
-            must(f"{member.programs}/etcdutl", "convert", f"--to={target}", f"--data-dir={member.data}")
+            must(member.tool("etcdutl"), "convert", f"--to={target}", f"--data-dir={member.data}")
         member.start().ready()
         self.load.writes(member, 30)
 
@@ -319,11 +320,11 @@ class FromEtcd(Single):
     """etcd loses power, and Keelson starts on what it has left."""
 
     def record(self) -> None:
-        self.member.programs = self.programs.etcd
+        self.member.program = Path(self.programs.etcd, "etcd")
         self.member.start().ready()
         self.begin_here()
         self.small(self.member, 4)
-        self.member.programs = self.programs.keelson
+        self.member.program = Path(self.programs.keelson, "etcd")
 
 
 class Backup(Single):
@@ -361,8 +362,7 @@ class Restore(Single):
     """`etcdutl snapshot restore`, which is repeated if it has not ended, and the first start after it."""
 
     def restore(self, member: Member) -> tuple[int, str]:
-        command = [f"{member.programs}/etcdutl", "snapshot", "restore", self.backup]
-        return run(*command, f"--data-dir={member.data}", *member.identity)
+        return run(*member.restore_command(self.backup))
 
     def record(self) -> None:
         start_all(self.members)
@@ -441,7 +441,7 @@ class Archive(Single):
         target = f"{self.rig.dir}/restored"
         shutil.rmtree(target, ignore_errors=True)
         command = [f"{self.programs.keelson}/etcdutl", "archive", "restore", self.url]
-        status, output = run(*command, f"--data-dir={target}", *self.member.identity)
+        status, output = run(*command, *self.member.identity(), f"--data-dir={target}")
         found = re.search(r"Restored revision (\d+)", output)
         return (int(found[1]) if found and not status else 0), output[-400:]
 

@@ -201,6 +201,7 @@ fn kubernetes(folder: Option<PathBuf>) -> ExitCode {
     let folder = folder.unwrap_or_else(|| home.join("../../target/dist"));
     // With -B, Python writes no cache files into the source tree.
     let python = Command::new("python3")
+        .env("PYTHONPATH", home.join("python"))
         .arg("-B")
         .arg(home.join("../benchmark/kubernetes/main.py"))
         .arg(folder)

@@ -121,7 +121,7 @@ class Day:
     async def start_writers(self) -> None:
         """Turns authentication on, and starts applications that log in and keep writing."""
         await self.members.enable_auth()
-        other_port = self.members.ports[self.members.next_member()]
+        other_port = self.members.port(self.members.next_member())
         await self.start(lambda _: ["write", other_port])
         faults = await self.check_writes()
         if any(faults.values()):

@@ -5,23 +5,13 @@ The relay is the TLS client, so that the applications are the same on every rout
 
 import asyncio
 import ssl
-import subprocess
 from pathlib import Path
 
-from members import ATTEMPTS, Members, free_port
+from etcd_member import Process, free_urls, make_certificates
+
+from members import ATTEMPTS, Members, port_of
 
 ROUTES = ["direct", "gateway", "gateway+tls", "grpc-proxy", "grpc-proxy+tls"]
-
-
-def make_certificates(directory: Path) -> None:
-    """Writes ca.pem, and server.pem with server.key for the members and the proxy, which refuses a common name."""
-    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc"
-    for options in (
-        "-subj /CN=ca -out ca.pem -keyout ca.key -addext keyUsage=keyCertSign",
-        "-subj /O=server -out server.pem -keyout server.key -CA ca.pem -CAkey ca.key"
-        " -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1",
-    ):
-        subprocess.run(f"{request} {options}".split(), cwd=directory, check=True, capture_output=True)
 
 
 class Route:
@@ -31,9 +21,9 @@ class Route:
         self.kind, self.has_tls = name.removesuffix("+tls"), name.endswith("+tls")
         self.directory = directory
         if self.has_tls:
-            make_certificates(directory)
+            make_certificates(directory, "IP:127.0.0.1")
         self.members = Members(program, directory, self.has_tls)
-        self.proxy: subprocess.Popen[bytes] | None = None
+        self.proxy = Process(directory / "proxy.log")
         self.proxy_port = 0
 
     async def open(self) -> None:
@@ -49,31 +39,28 @@ class Route:
                 return
             except OSError:
                 await asyncio.sleep(0.2)
-        raise RuntimeError(f"the proxy does not serve: {(self.directory / 'proxy.log').read_text()}")
+        raise RuntimeError(f"the proxy does not serve: {self.proxy.log.read_text()}")
 
     def start_proxy(self) -> None:
-        self.proxy_port = free_port()
+        self.proxy_port = port_of(*free_urls(1))
         flags = [f"--listen-addr=127.0.0.1:{self.proxy_port}", f"--endpoints={','.join(self.members.urls)}"]
         if self.kind == "grpc-proxy":
             # The proxy would otherwise connect to its default address.
             flags.append("--advertise-client-url=")
             if self.has_tls:
-                flags += ["--cacert=ca.pem", "--cert=server.pem", "--key=server.key"]
-                flags += ["--cert-file=server.pem", "--key-file=server.key"]
-        with open(self.directory / "proxy.log", "ab") as log:
-            command = [str(self.members.program), self.kind, "start", *flags]
-            self.proxy = subprocess.Popen(command, cwd=self.directory, stderr=log)
+                ca, cert, key = (self.directory / name for name in ("ca.crt", "member.crt", "member.key"))
+                flags += [f"--cacert={ca}", f"--cert={cert}", f"--key={key}"]
+                flags += [f"--cert-file={cert}", f"--key-file={key}"]
+        self.proxy.spawn([self.members.program, self.kind, "start", *flags])
 
     def close(self) -> None:
-        if self.proxy:
-            self.proxy.kill()
-            self.proxy.wait()
+        self.proxy.kill()
         self.members.close()
 
     async def connect(self, is_http2: bool) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         context = None
         if self.has_tls:
-            context = ssl.create_default_context(cafile=self.directory / "ca.pem")
+            context = ssl.create_default_context(cafile=self.directory / "ca.crt")
             context.set_alpn_protocols(["h2" if is_http2 else "http/1.1"])
-        port = self.proxy_port if self.proxy else self.members.port()
+        port = self.proxy_port or self.members.port()
         return await asyncio.open_connection("127.0.0.1", port, ssl=context)
