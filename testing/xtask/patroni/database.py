@@ -52,7 +52,9 @@ def connection_settings(has_password: bool) -> dict[str, str]:
     return settings
 
 
-def bootstrap_settings() -> Any:
+def bootstrap_settings(has_failsafe_mode: bool) -> Any:
+    if not has_failsafe_mode:
+        return {"dcs": {"failsafe_mode": False}}
     guide = (REPOSITORY / "docs/operating/patroni.md").read_text()
     [block] = re.findall(r"```yaml\n(bootstrap:[^`]+)", guide)
     return yaml.safe_load(block)["bootstrap"]
@@ -63,7 +65,7 @@ class Node(Process):
 
     has_own_session = True
 
-    def __init__(self, cluster: Cluster, release: str, scope: str, number: int) -> None:
+    def __init__(self, cluster: Cluster, release: str, scope: str, number: int, bootstrap: Any) -> None:
         self.name = f"pg{number}"
         self.release = release
         self.port = 5440 + number
@@ -75,7 +77,7 @@ class Node(Process):
             "scope": scope,
             "name": self.name,
             "etcd3": connection_settings(cluster.has_password),
-            "bootstrap": bootstrap_settings(),
+            "bootstrap": bootstrap,
             "restapi": {"listen": self.api, "connect_address": self.api},
             "watchdog": {"mode": "off"},
             "postgresql": {
@@ -141,11 +143,13 @@ class Node(Process):
 class Database:
     """Two nodes. `outcome` has the worst that has happened to them."""
 
-    def __init__(self, cluster: Cluster, release: str, number: int, first_members: str) -> None:
+    def __init__(
+        self, cluster: Cluster, release: str, number: int, first_members: str, bootstrap: Any
+    ) -> None:
         self.release = release
         self.first_members = first_members
-        self.primary = Node(cluster, release, f"db{number}", 2 * number + 1)
-        self.replica = Node(cluster, release, f"db{number}", 2 * number + 2)
+        self.primary = Node(cluster, release, f"db{number}", 2 * number + 1, bootstrap)
+        self.replica = Node(cluster, release, f"db{number}", 2 * number + 2, bootstrap)
         self.outcome = Outcome.KEPT
 
     def start(self, initial_data: Path) -> None:

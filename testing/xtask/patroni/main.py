@@ -110,7 +110,8 @@ def print_table(title: str, servers: list[Path], trials: list[Trial]) -> None:
         groups[trial.scenario, trial.programs].append(trial)
     for scenario in dict.fromkeys(trial.scenario for trial in trials):
         cells = [cell(groups[scenario, programs], release) for programs, release in columns]
-        print(f"| {SCENARIOS[scenario].title} | {' | '.join(cells)} |")
+        mode = " (in failsafe mode)" if SCENARIOS[scenario].needs_failsafe_mode else ""
+        print(f"| {SCENARIOS[scenario].title}{mode} | {' | '.join(cells)} |")
 
 
 def parse_arguments() -> argparse.Namespace:

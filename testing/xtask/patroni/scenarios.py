@@ -6,18 +6,24 @@ import functools
 import re
 import shutil
 import subprocess
+import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from common import REPOSITORY, SetupError, note, run, wait_until
-from database import RELEASES, Database, Outcome
+from database import RELEASES, Database, Outcome, bootstrap_settings
 from members import MEMBER_ADDRESSES, TOKEN_TTL_SECS, Cluster, Member
+from slow_link import delayed
 
 # A fault outlasts Patroni's lock of 30 seconds.
 FAULT_SECS = 40
 WRITE_INTERVAL_SECS = 5
+# What a slow link adds to each round trip between members. It is below the election timeout.
+DELAY_SECS = 0.6
+# A starved member runs for 3 % of the time. Its pauses are shorter than the election timeout.
+STARVED_RUN_SECS, STARVED_PAUSE_SECS = 0.027, 0.873
 # A token names a log index. After this many writes, that index is beyond the log of a restored cluster.
 WRITES_BEFORE_LOGIN = 150
 
@@ -25,9 +31,10 @@ WRITES_BEFORE_LOGIN = 150
 class Deployment:
     """A cluster, and the databases that depend on it."""
 
-    def __init__(self, cluster: Cluster, initial_data: Path) -> None:
+    def __init__(self, cluster: Cluster, initial_data: Path, has_failsafe_mode: bool) -> None:
         self.cluster = cluster
         self.initial_data = initial_data
+        self.bootstrap = bootstrap_settings(has_failsafe_mode)
         self.databases: list[Database] = []
 
     def intact_databases(self) -> list[Database]:
@@ -42,7 +49,8 @@ class Deployment:
         """Starts a database of each release for each placement, which names the members to try first."""
         for placement in placements:
             for release in RELEASES:
-                self.databases.append(Database(self.cluster, release, len(self.databases), placement))
+                number = len(self.databases)
+                self.databases.append(Database(self.cluster, release, number, placement, self.bootstrap))
         self.for_each(lambda database: database.start(self.initial_data))
         self.keep_writing(TOKEN_TTL_SECS + WRITE_INTERVAL_SECS)
 
@@ -129,6 +137,25 @@ def stalled(member: Member) -> Iterator[None]:
     tracer.wait()
     if not re.search(calls.replace(",", "|"), syncs.read_text()):
         raise SetupError("no sync was stalled")
+
+
+@contextlib.contextmanager
+def starved(member: Member) -> Iterator[None]:
+    has_ended = threading.Event()
+
+    def starve() -> None:
+        while not has_ended.wait(STARVED_RUN_SECS):
+            member.freeze()
+            time.sleep(STARVED_PAUSE_SECS)
+            member.thaw()
+
+    with ThreadPoolExecutor() as pool:
+        starving = pool.submit(starve)
+        try:
+            yield
+        finally:
+            has_ended.set()
+        starving.result()
 
 
 def fail_leader(fault: Fault, deployment: Deployment) -> None:
@@ -233,6 +260,8 @@ class Scenario:
     title: str
     play: Callable[[Deployment], None]
     needs_password: bool = False
+    # Whether Patroni loses all members. Otherwise the mode is off, because it would hide a failure to renew.
+    needs_failsafe_mode: bool = False
     # Whether the scenario shows a mistake that the guide warns of, so that a demotion is no failure.
     may_demote: bool = False
 
@@ -251,20 +280,26 @@ SCENARIOS = {
     for target, subject, play in TARGETS
     for name, predicate, fault in FAULTS
 } | {
+    "slow-leader": Scenario(
+        "The leader has a slow link", functools.partial(fail_leader, functools.partial(delayed, DELAY_SECS))
+    ),
+    "starve-leader": Scenario("The leader is starved of CPU time", functools.partial(fail_leader, starved)),
     "rolling-restart": Scenario("Rolling restart", rolling_restart),
     "learner": Scenario("Patroni picks a learner", learner),
-    "dns-outage": Scenario("DNS outage", dns_outage),
+    "dns-outage": Scenario("DNS outage", dns_outage, needs_failsafe_mode=True),
     "first-member-down": Scenario("Patroni starts while the first member is down", first_member_down),
     "password-rotation": Scenario("Password rotation", password_rotation, needs_password=True),
-    "quorum-loss": Scenario("Quorum loss", quorum_loss),
-    "restore": Scenario("Restore", restore),
+    "quorum-loss": Scenario("Quorum loss", quorum_loss, needs_failsafe_mode=True),
+    "restore": Scenario("Restore", restore, needs_failsafe_mode=True),
     "restore-by-guide": Scenario(
         "Restore to before a switchover, following this guide",
         functools.partial(restore, switches_over=True, lets_locks_expire=True),
+        needs_failsafe_mode=True,
     ),
     "restore-old-lock": Scenario(
         "Restore to before a switchover, ignoring this guide",
         functools.partial(restore, switches_over=True),
+        needs_failsafe_mode=True,
         may_demote=True,
     ),
 }

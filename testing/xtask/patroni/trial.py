@@ -51,7 +51,7 @@ def main() -> int:
 
     cluster = Cluster(Path(programs), login == "password", Path(logs))
     cluster.bootstrap()
-    deployment = Deployment(cluster, Path(initial_data))
+    deployment = Deployment(cluster, Path(initial_data), SCENARIOS[scenario].needs_failsafe_mode)
     try:
         SCENARIOS[scenario].play(deployment)
     except SetupError as error:
