@@ -3,20 +3,11 @@
 use std::fs;
 use std::path::PathBuf;
 
-use testkit::server::Server;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{Cluster, Server, eventually, http, text};
 
-use crate::command::etcdctl;
-use crate::members::{LAST, Members};
-use crate::trial::{TrialResult, text};
-
-/// Starts a member that must refuse to run, and returns its error.
-pub async fn refusal(server: &mut Server) -> TrialResult<String> {
-    server.spawn()?;
-    assert!(!server.wait_for_exit().await?.success(), "{}", server.log_end());
-    Ok(server.log_lines().pop().unwrap_or_default())
-}
+use crate::members::LAST;
+use crate::trial::TrialResult;
 
 /// Returns the arguments of the first `etcdctl` command in `message` that begins with `start`.
 pub fn command<'a>(message: &'a str, start: &str) -> Result<&'a str, String> {
@@ -25,9 +16,9 @@ pub fn command<'a>(message: &'a str, start: &str) -> Result<&'a str, String> {
 }
 
 /// Runs an `etcdctl` command at a member until it succeeds. Each space separates two arguments.
-pub async fn retry(tools: &Tools, members: &Members, number: usize, command: &str) -> Result<String, String> {
+pub async fn retry(tools: &Tools, members: &Cluster, number: usize, command: &str) -> Result<String, String> {
     let words = Vec::from_iter(command.split(' '));
-    eventually(command, async || members.etcdctl(tools, number, &words).await).await
+    eventually(command, async || members[number].etcdctl(tools, &words).await).await
 }
 
 /// Stops a member, and moves its data directory away if it has one.
@@ -43,12 +34,12 @@ pub fn move_away(server: &mut Server) -> Result<(), String> {
 
 /// Runs a command that adds the stopped last member again and waits for its start, such as `member replace`.
 /// Meanwhile, starts that member without data.
-pub async fn replace_last(tools: &Tools, members: &mut Members, command: &str) -> TrialResult {
+pub async fn replace_last(tools: &Tools, members: &mut Cluster, command: &str) -> TrialResult {
     members.join_existing_as(LAST);
-    let mut last = members.0.remove(LAST);
+    let mut last = members.remove(LAST);
     let restart = async {
         eventually("the member is added again", async || {
-            let list = members.etcdctl(tools, 0, &["member", "list"]).await?;
+            let list = members[0].etcdctl(tools, &["member", "list"]).await?;
             list.contains("unstarted").then_some(()).ok_or(list)
         })
         .await?;
@@ -56,16 +47,12 @@ pub async fn replace_last(tools: &Tools, members: &mut Members, command: &str) -
         last.launch().await
     };
     tokio::try_join!(retry(tools, members, 0, command), restart)?;
-    members.0.push(last);
+    members.push(last);
     Ok(())
 }
 
 /// Waits until [`serves`] succeeds for each server.
-pub async fn check_served(
-    tools: &Tools,
-    servers: impl IntoIterator<Item = &Server>,
-    keys: &str,
-) -> TrialResult {
+pub async fn check_served(tools: &Tools, servers: &[Server], keys: &str) -> TrialResult {
     for server in servers {
         eventually("the member serves its clients", async || serves(tools, server, keys).await).await?;
     }
@@ -78,8 +65,8 @@ pub async fn serves(tools: &Tools, server: &Server, keys: &str) -> Result<(), St
     // The key is `json`, in base64.
     let put = http::request(server.address(), "POST", "/v3/kv/put", r#"{"key":"anNvbg=="}"#).await;
     let status = put.map_err(text)?.status;
-    let deleted = etcdctl(tools, server.address(), &["del", "json"]).await?;
-    let found = etcdctl(tools, server.address(), &["get", "", "--prefix"]).await?;
+    let deleted = server.etcdctl(tools, &["del", "json"]).await?;
+    let found = server.etcdctl(tools, &["get", "", "--prefix"]).await?;
 
     let is_served = status == "200 OK" && deleted == "1\n" && found == keys;
     let failure = || format!("{} responds {status}, deletes {deleted:?}, and has {found:?}", server.name());

@@ -31,18 +31,18 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage};
 use proto::authpb::{Permission, permission};
 use proto::etcdserverpb::*;
+use testkit::Server;
 use testkit::certificates::{self, Authority, Template};
+use testkit::grpc::channel;
 use testkit::http as http1;
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use tls::{Alpn, Identity, Settings, Trust};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
-
-use crate::grpc_client::channel;
 
 /// The callers, in the order of the tables of the trials in `access`.
 pub const CALLERS: [&str; 7] = ["nobody", "bad", "expired", "norole", "keyed", "root", "named"];

@@ -22,7 +22,7 @@ use proto::etcdserverpb::*;
 use proto::mvccpb::event::EventType;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use testkit::server::Server;
+use testkit::Server;
 use tokio::sync::Notify;
 use tonic::transport::{Channel, Endpoint};
 
@@ -87,8 +87,7 @@ const HISTORY_TIMEOUT: Duration = Duration::from_secs(20);
 pub async fn rounds(binary: &Path, rounds: usize, seed: u64) -> Result<usize, String> {
     let mut random = StdRng::seed_from_u64(seed);
     // A short election timeout makes restarts quick.
-    let flags = ["--heartbeat-interval=20", "--election-timeout=200"].map(str::to_owned);
-    let mut server = Server::start(binary, &flags).await?;
+    let mut server = Server::start(binary, &["--heartbeat-interval=20", "--election-timeout=200"]).await?;
     let mut round = Round { revision: 1, ..Round::default() };
     let mut writes = 0;
     for number in 0..rounds {

@@ -1,37 +1,18 @@
-//! Connections and timeouts for gRPC calls.
+//! Parts of gRPC that a usual client hides: the first bytes of a connection, and compressed messages.
 
 use std::io::Write;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use testkit::grpc::CONNECT_TIMEOUT;
 use testkit::raw_grpc::framed;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Response, Status};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A channel that connects when it is first used, and again after the connection is lost.
-pub fn channel(address: SocketAddr) -> Channel {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"));
-    let endpoint = endpoint.expect("an address makes a URL");
-    endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy()
-}
-
-/// Waits for the response to a call. After `CALL_TIMEOUT`, returns `DeadlineExceeded`.
-pub async fn with_timeout<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
-    match timeout(CALL_TIMEOUT, call).await {
-        Ok(response) => response.map(Response::into_inner),
-        Err(_) => Err(Status::deadline_exceeded("no answer comes")),
-    }
-}
+pub use testkit::grpc::{channel, with_timeout};
 
 /// Whether a gRPC client would count a connection to this address as ready, and send calls to it.
 pub async fn is_ready_for_grpc(address: SocketAddr) -> bool {

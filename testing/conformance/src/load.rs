@@ -35,6 +35,8 @@ use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use testkit::grpc::channel;
+use testkit::login::User;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -42,9 +44,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::crash::{operations, text};
-use crate::grpc_client::channel;
 use crate::history::{self, Call, Change, Counts, Keys, NEVER, Operation, Outcome};
-use crate::login::User;
 
 /// The number of clients that make calls concurrently.
 const CLIENTS: usize = 4;

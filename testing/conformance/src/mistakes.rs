@@ -111,13 +111,14 @@ fn run_each(
     }
     let mut failed = failed.into_inner().expect("no thread panics with the lock");
     failed.sort_unstable();
-    let Some((_, first)) = failed.first() else {
+    let Some((seed, first)) = failed.first() else {
         return Ok(());
     };
+    testkit::seeds::report_failed(*seed);
     // A shortened log has only the errors at its end.
     let failed: Vec<_> = failed.iter().map(|(seed, _)| seed.to_string()).collect();
     Err(format!(
-        "{} of {} sequences fail; to repeat them, set KEELSON_MISTAKE_SEEDS={}. The first is {first}",
+        "{} of {} sequences fail, with the seeds {}. The first is {first}",
         failed.len(),
         seeds.len(),
         failed.join(",")
@@ -215,8 +216,7 @@ pub fn parallel_sequences() -> usize {
 }
 
 pub fn selected_seeds(usual: &str) -> Result<Vec<u64>, String> {
-    let seeds = std::env::var("KEELSON_MISTAKE_SEEDS").unwrap_or(usual.into());
-    parse_seeds(&seeds).ok_or(format!("not a list of seeds: {seeds:?}"))
+    parse_seeds(usual).map(testkit::seeds::selected).ok_or(format!("not a list of seeds: {usual:?}"))
 }
 
 /// Parses numbers and ranges, which exclude their end. `None` if there is no seed.

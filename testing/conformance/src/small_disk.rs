@@ -7,8 +7,8 @@ use std::process::Command;
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tempfile::TempDir;
+use testkit::Server;
 use testkit::binaries::write_script;
-use testkit::server::Server;
 
 use crate::trial::TrialError;
 

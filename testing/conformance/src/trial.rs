@@ -6,7 +6,7 @@
 //! ```text
 //! Trial::new("put_is_acknowledged", async |tools| {
 //!     let server = Server::start(&tools.ours, &[]).await?;
-//!     assert_eq!(etcdctl(tools, server.address(), &["put", "a", "1"]).await?, "OK\n");
+//!     assert_eq!(server.etcdctl(tools, &["put", "a", "1"]).await?, "OK\n");
 //!     Ok(())
 //! })
 //! ```
@@ -22,11 +22,12 @@ use std::process::ExitCode;
 use std::sync::{Arc, LazyLock};
 
 use libtest_mimic::{Arguments, Completion, Failed};
-use testkit::server;
+use testkit::network::namespaces::Namespaces;
 use testkit::tools::{RECORDED_VERSION, Tools};
+use testkit::{seeds, server};
 use tokio::runtime::Runtime;
 
-use crate::cluster::namespaces::Namespaces;
+pub use testkit::text;
 
 /// Trials spend most of their time waiting for the timers of servers.
 const TRIALS_PER_CORE: usize = 2;
@@ -125,12 +126,13 @@ pub fn run(trials: impl IntoIterator<Item = Trial>) -> ExitCode {
     let tools = Arc::new(LazyLock::new(Tools::find));
     let trials = trials.into_iter().map(|trial| {
         let tools = tools.clone();
+        let name = trial.name.clone();
         let run = move || {
             let tools = tools.as_ref().as_ref()?;
             if trial.needs_etcd {
                 tools.reference_minor()?;
             }
-            run_one(trial.work, tools)
+            run_one(&name, trial.work, tools)
         };
         let kind = if trial.needs_etcd { "needs the real etcd" } else { "" };
         libtest_mimic::Trial::ignorable_test(trial.name, run)
@@ -143,15 +145,22 @@ pub fn run(trials: impl IntoIterator<Item = Trial>) -> ExitCode {
     libtest_mimic::run(&arguments, trials.collect()).exit_code()
 }
 
-fn run_one(work: Work, tools: &Tools) -> Result<Completion, Failed> {
+fn run_one(name: &str, work: Work, tools: &Tools) -> Result<Completion, Failed> {
     let logs = tempfile::Builder::new().prefix("keelson-logs-").tempdir()?;
     server::move_logs_to(logs.path());
+    seeds::begin_trial();
 
     match catch_panic(|| work(tools)) {
         Ok(()) => Ok(Completion::Completed),
         Err(TrialError::Unsupported(reason)) => Ok(Completion::ignored_with(reason)),
         Err(TrialError::Failed(error)) => {
-            Err(format!("{error}\nThe servers' logs are in {}", logs.keep().display()).into())
+            let logs = logs.keep();
+            let command = seeds::command_to_repeat(name);
+            Err(format!(
+                "{error}\nThe servers' logs are in {}\nTo repeat this test: {command}",
+                logs.display()
+            )
+            .into())
         }
     }
 }
@@ -211,18 +220,7 @@ pub fn assert_fails_with(result: Result<impl fmt::Debug, String>, part: &str) {
     assert!(has_failed_so, "expected an error with {part:?}, got {result:?}");
 }
 
-/// Converts an error for an attempt of [`testkit::eventually`].
-pub fn text(error: impl ToString) -> String {
-    error.to_string()
-}
-
-/// Reads a number from an environment variable.
-///
-/// # Panics
-/// If the value is not a number, because the test must not silently run with another one.
+/// Reads a number from an environment variable. See [`seeds::number`].
 pub fn number(variable: &str, default: usize) -> usize {
-    match std::env::var(variable) {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable} is not a number: {text:?}")),
-        Err(_) => default,
-    }
+    seeds::number(variable).map_or(default, |number| number as usize)
 }

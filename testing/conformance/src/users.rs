@@ -5,10 +5,8 @@ use std::path::Path;
 use proto::authpb::Permission;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb::*;
+use testkit::{Cluster, Network};
 use tonic::Status;
-
-use crate::cluster::Cluster;
-use crate::cluster::network::Network;
 
 pub const ROLES: [&str; 2] = ["many", "few"];
 
@@ -23,8 +21,7 @@ const FLAGS: [&str; 1] = ["--bcrypt-cost=4"];
 /// Starts a cluster with authentication enabled. The first two users have the first role, the last two the
 /// second.
 pub async fn with_users(binaries: &[&Path]) -> Result<Cluster, String> {
-    let flags = FLAGS.map(str::to_owned);
-    let cluster = Cluster::start(Network::relayed()?, binaries, &flags).await?;
+    let cluster = Cluster::start_in(Network::relayed()?, binaries, &FLAGS).await?;
     cluster.leader().await?;
     let created = async {
         for name in USERS.into_iter().chain(["root"]) {
@@ -33,11 +30,11 @@ pub async fn with_users(binaries: &[&Path]) -> Result<Cluster, String> {
                 password: "pw".into(),
                 ..AuthUserAddRequest::default()
             };
-            cluster.user_add(0, user).await?;
+            cluster[0].user_add(user).await?;
         }
         for role in ROLES {
             let role = AuthRoleAddRequest { name: role.into() };
-            cluster.role_add(0, role).await?;
+            cluster[0].role_add(role).await?;
         }
         let holders = [
             ("root", "root"),
@@ -48,9 +45,9 @@ pub async fn with_users(binaries: &[&Path]) -> Result<Cluster, String> {
         ];
         for (user, role) in holders {
             let grant = AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
-            cluster.user_grant_role(0, grant).await?;
+            cluster[0].user_grant_role(grant).await?;
         }
-        cluster.auth_enable(0, AuthEnableRequest {}).await
+        cluster[0].auth_enable(AuthEnableRequest {}).await
     };
     created.await.map_err(|status: Status| status.to_string())?;
     for role in ROLES {
@@ -66,5 +63,5 @@ pub fn permission(perm_type: Type, key: &str, end: &str) -> Permission {
 
 pub async fn grant(cluster: &Cluster, number: usize, role: &str, perm: Permission) -> Result<(), Status> {
     let grant = AuthRoleGrantPermissionRequest { name: role.into(), perm: Some(perm) };
-    cluster.role_grant_permission(number, grant).await.map(drop)
+    cluster[number].role_grant_permission(grant).await.map(drop)
 }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::http;
 use crate::server::Server;
 
 /// All metrics of a server at one moment.
@@ -25,10 +24,7 @@ pub struct Sample {
 impl Scrape {
     /// Reads the metrics from a server's port for metrics.
     pub async fn of(server: &Server) -> Result<Self, String> {
-        let at = server.ports.at(server.ports.metrics);
-        let answer = http::request(at, "GET", "/metrics", "").await;
-        let body = answer.map_err(|error| error.to_string())?.body;
-        Self::parse(&String::from_utf8_lossy(&body))
+        Self::parse(&server.page("/metrics").await?)
     }
 
     fn parse(text: &str) -> Result<Self, String> {

@@ -5,14 +5,23 @@ use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
+use crate::login::User;
+use crate::network::relays::MemberRelay;
 use crate::ports::{MEMBER_NAME, Ports};
-use crate::{http, tools};
+use crate::{Flags, http, seeds, tools};
+
+mod calls;
+mod observe;
+
+pub use calls::{Call, NO_TOKEN, put_request};
 
 /// The time that a server may take to start or to stop. Both take well below a second, but more on a busy
 /// machine.
@@ -44,8 +53,16 @@ pub struct Server {
     directory: TempDir,
     /// The ports stay the same after a restart.
     pub ports: Ports,
-    member: MemberConfig,
+    /// A change takes effect at the next start.
+    pub member: MemberConfig,
+    client_scheme: &'static str,
+    peer_scheme: &'static str,
     child: Option<Child>,
+    is_serving: AtomicBool,
+    root: Arc<User>,
+    is_in_cluster: bool,
+    id: Option<u64>,
+    relay: Option<MemberRelay>,
 }
 
 /// The name and the peers of a member, as its flags describe them.
@@ -91,11 +108,16 @@ impl MemberConfig {
 impl Server {
     /// Starts the only member of a new cluster, and waits until it is ready. `flags` come after the usual
     /// ones.
-    pub async fn start(binary: &Path, flags: &[String]) -> Result<Self, String> {
-        let ports = Ports::free();
-        let mut server = Self::new(binary, flags, ports, MemberConfig::alone(ports))?;
+    pub async fn start(binary: &Path, flags: impl Flags) -> Result<Self, String> {
+        let mut server = Self::alone(binary, flags)?;
         server.launch().await?;
         Ok(server)
+    }
+
+    /// The only member of a new cluster, which is not started yet, so that the test can change it.
+    pub fn alone(binary: &Path, flags: impl Flags) -> Result<Self, String> {
+        let ports = Ports::free();
+        Self::new(binary, flags, ports, MemberConfig::alone(ports))
     }
 
     /// Starts the only member of a cluster with existing data, which are moved into the server's directory.
@@ -107,44 +129,56 @@ impl Server {
         Ok(server)
     }
 
-    /// Starts the members `a` and `b` of a new cluster, which has no quorum without either. `prepare` may
-    /// change them before.
-    pub async fn start_pair(
-        binary: &Path,
-        prepare: impl FnOnce(&mut [Self; 2]),
-    ) -> Result<[Self; 2], String> {
-        let [a, b] = [("a", Ports::free()), ("b", Ports::free())];
-        let urls = [a, b].map(|(name, ports)| format!("{name}=http://{}", ports.at(ports.peer)));
-        let new = |(name, ports)| {
-            let member =
-                MemberConfig { initial_cluster: urls.join(","), ..MemberConfig::discovered(name, ports) };
-            Self::new(binary, &[], ports, member)
-        };
-        let mut servers = [new(a)?, new(b)?];
-        prepare(&mut servers);
-        servers.iter_mut().try_for_each(Self::spawn)?;
-        for server in &mut servers {
-            server.ready().await?;
-        }
-        Ok(servers)
-    }
-
     /// Sets an environment variable for the next start.
     pub fn set_variable(&mut self, name: &str, value: &str) {
         self.variables.push((name.to_owned(), value.to_owned()));
     }
 
     /// A server without data that is not started yet.
-    pub fn new(binary: &Path, flags: &[String], ports: Ports, member: MemberConfig) -> Result<Self, String> {
+    pub fn new(binary: &Path, flags: impl Flags, ports: Ports, member: MemberConfig) -> Result<Self, String> {
         Ok(Self {
             binary: binary.to_owned(),
-            flags: flags.to_vec(),
+            flags: flags.to_strings(),
             variables: Vec::new(),
             directory: tempfile::tempdir().map_err(|e| e.to_string())?,
             ports,
             member,
+            client_scheme: "http",
+            peer_scheme: "http",
             child: None,
+            is_serving: AtomicBool::new(false),
+            root: Arc::new(User::root()),
+            is_in_cluster: false,
+            id: None,
+            relay: None,
         })
+    }
+
+    pub(crate) fn put_into_cluster(&mut self, root: Arc<User>, relay: Option<MemberRelay>) {
+        if relay.is_some() {
+            self.member.advertised_port = Ports::next();
+        }
+        self.root = root;
+        self.relay = relay;
+        self.is_in_cluster = true;
+    }
+
+    /// Serves clients at a URL with `https` from the next start on. Flags or variables have to provide the
+    /// certificate. The calls of this type do not use TLS.
+    pub fn use_tls_for_clients(&mut self) {
+        self.client_scheme = "https";
+    }
+
+    /// Makes the client port accept connections with and without TLS from the next start on.
+    pub fn accept_tls_from_clients(&mut self) {
+        self.add_flag(format!("--listen-client-urls=http://{0},https://{0}", self.address()));
+    }
+
+    /// Serves peers at a URL with `https` from the next start on, also in its own `--initial-cluster`.
+    pub fn use_tls_for_peers(&mut self) {
+        let plain_url = self.peer_url();
+        self.peer_scheme = "https";
+        self.member.initial_cluster = self.member.initial_cluster.replace(&plain_url, &self.peer_url());
     }
 
     /// Starts the process and waits until it is ready. It continues with the data it has written before.
@@ -155,8 +189,7 @@ impl Server {
 
     /// Starts the process without waiting for it.
     pub fn spawn(&mut self) -> Result<(), String> {
-        let [client, peer, metrics] =
-            [self.ports.client, self.ports.peer, self.ports.metrics].map(|port| self.ports.at(port));
+        let peer = self.ports.at(self.ports.peer);
         let log = File::options().create(true).append(true).open(self.log()).map_err(|e| e.to_string())?;
         let child = self
             .ports
@@ -164,11 +197,11 @@ impl Server {
             .command(&self.binary)
             .args(self.member.flags())
             .arg(format!("--data-dir={}", self.data_dir().display()))
-            .arg(format!("--listen-client-urls=http://{client}"))
-            .arg(format!("--advertise-client-urls=http://{client}"))
-            .arg(format!("--listen-peer-urls=http://{peer}"))
+            .arg(format!("--listen-client-urls={}", self.client_url()))
+            .arg(format!("--advertise-client-urls={}", self.client_url()))
+            .arg(format!("--listen-peer-urls={}://{peer}", self.peer_scheme))
             .arg(format!("--initial-advertise-peer-urls={}", self.peer_url()))
-            .arg(format!("--listen-metrics-urls=http://{metrics}"))
+            .arg(format!("--listen-metrics-urls=http://{}", self.metrics_address()))
             .args(self.flags.iter().map(|flag| tools::flag_for(&self.binary, flag)))
             .envs(self.variables.iter().cloned())
             .stdin(Stdio::null())
@@ -176,6 +209,9 @@ impl Server {
             .stderr(log)
             .spawn()
             .map_err(|e| format!("{}: {e}", self.binary.display()))?;
+        if let Some(relay) = &mut self.relay {
+            relay.open(child.id(), self.member.advertised_port, self.ports.peer);
+        }
         self.child = Some(child);
         Ok(())
     }
@@ -183,6 +219,7 @@ impl Server {
     /// Waits until `/health` responds with success, which needs an elected leader and a linearizable read.
     /// Alarms are excluded, because a server that has one is ready as well.
     pub async fn ready(&mut self) -> Result<(), String> {
+        let address = if self.client_scheme == "http" { self.address() } else { self.metrics_address() };
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
             if let Some(status) = self.try_exit_status()? {
@@ -190,12 +227,35 @@ impl Server {
             }
             // The client port accepts connections before it responds.
             let path = "/health?exclude=NOSPACE&exclude=CORRUPT";
-            match tokio::time::timeout(TIMEOUT, http::request(self.address(), "GET", path, "")).await {
-                Ok(Ok(response)) if response.status == "200 OK" => return Ok(()),
+            match tokio::time::timeout(TIMEOUT, http::request(address, "GET", path, "")).await {
+                Ok(Ok(response)) if response.status == "200 OK" => {
+                    if self.is_in_cluster {
+                        self.id = self.read_id().await;
+                    }
+                    self.set_serving(true);
+                    return Ok(());
+                }
                 _ => sleep(POLL_INTERVAL).await,
             }
         }
         Err(format!("the server does not get ready; its log ends with\n{}", self.log_end()))
+    }
+
+    /// Whether the server has become ready, and has not been stopped, frozen, unplugged or removed since.
+    pub fn is_serving(&self) -> bool {
+        self.is_serving.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_serving(&self, is_serving: bool) {
+        self.is_serving.store(is_serving, Ordering::Relaxed);
+    }
+
+    /// The ID that a member of a [`Cluster`](crate::Cluster) had when it last became ready.
+    ///
+    /// # Panics
+    /// If the server is not in a `Cluster`, or has never been ready.
+    pub fn id(&self) -> u64 {
+        self.id.expect("the member of a cluster has been ready")
     }
 
     /// Ends the process with SIGTERM, as a service manager does, and waits for it.
@@ -206,25 +266,43 @@ impl Server {
 
     /// Sends SIGTERM, and does not wait.
     pub fn terminate(&self) -> Result<(), String> {
+        self.set_serving(false);
         self.signal(Signal::TERM)
     }
 
     /// Ends the process with SIGKILL. Writes that it has not passed to the kernel are lost.
     pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
+        if let Some(child) = &mut self.child {
             // Both calls fail only if the process has already ended.
             let _ = child.kill();
             let _ = child.wait();
+        }
+        self.forget_process();
+    }
+
+    /// Kills the process and removes its data, like the loss of a disk.
+    pub fn wipe(&mut self) -> Result<(), String> {
+        self.kill();
+        self.remove_data()
+    }
+
+    fn forget_process(&mut self) {
+        self.child = None;
+        self.set_serving(false);
+        if let Some(relay) = &self.relay {
+            relay.close();
         }
     }
 
     /// Stops the process with SIGSTOP, like a machine that hangs: its connections stay open. [`Server::thaw`]
     /// continues it.
     pub fn freeze(&self) -> Result<(), String> {
+        self.set_serving(false);
         self.signal(Signal::STOP)
     }
 
     pub fn thaw(&self) -> Result<(), String> {
+        self.set_serving(true);
         self.signal(Signal::CONT)
     }
 
@@ -243,12 +321,27 @@ impl Server {
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
             if let Some(status) = self.try_exit_status()? {
-                self.child = None;
+                self.forget_process();
                 return Ok(status);
             }
             sleep(POLL_INTERVAL).await;
         }
         Err("the server does not stop".into())
+    }
+
+    /// Starts a server that must refuse to run, and returns the last line of its log.
+    pub async fn refusal(&mut self) -> Result<String, String> {
+        self.spawn()?;
+        self.wait_for_failure().await
+    }
+
+    /// Waits until the process ends with exit code 1, and returns the last line of its log.
+    pub async fn wait_for_failure(&mut self) -> Result<String, String> {
+        let status = self.wait_for_exit().await?;
+        if status.code() != Some(1) {
+            return Err(format!("the server ended with {status}; its log ends with\n{}", self.log_end()));
+        }
+        Ok(self.log_lines().pop().unwrap_or_default())
     }
 
     /// Changes the flags about the member for the next start.
@@ -257,8 +350,17 @@ impl Server {
     }
 
     /// Adds a flag for the next start.
-    pub fn add_flag(&mut self, flag: String) {
-        self.flags.push(flag);
+    pub fn add_flag(&mut self, flag: impl Into<String>) {
+        self.flags.push(flag.into());
+    }
+
+    pub fn add_flags(&mut self, flags: impl Flags) {
+        self.flags.extend(flags.to_strings());
+    }
+
+    /// Removes the flags that the test has added and that begin with `start`, for the next start.
+    pub fn remove_flag(&mut self, start: &str) {
+        self.flags.retain(|flag| !flag.starts_with(start));
     }
 
     /// Changes the binary for the next start.
@@ -302,7 +404,16 @@ impl Server {
     }
 
     pub fn peer_url(&self) -> String {
-        format!("http://{}", self.ports.at(self.member.advertised_port))
+        format!("{}://{}", self.peer_scheme, self.ports.at(self.member.advertised_port))
+    }
+
+    pub fn client_url(&self) -> String {
+        format!("{}://{}", self.client_scheme, self.address())
+    }
+
+    /// How the flag `--initial-cluster` lists this member.
+    pub fn initial_cluster_entry(&self) -> String {
+        format!("{}={}", self.name(), self.peer_url())
     }
 
     /// Replaces this server's addresses and directory in `text` by names that end with `suffix`.
@@ -319,22 +430,6 @@ impl Server {
     fn log(&self) -> PathBuf {
         self.directory.path().join("log")
     }
-
-    pub fn has_logged(&self, text: &str) -> bool {
-        let log = fs::read(self.log()).unwrap_or_default();
-        String::from_utf8_lossy(&log).contains(text)
-    }
-
-    pub fn log_lines(&self) -> Vec<String> {
-        let log = fs::read(self.log()).unwrap_or_default();
-        String::from_utf8_lossy(&log).lines().map(str::to_owned).collect()
-    }
-
-    /// The last lines of the log, for error messages.
-    pub fn log_end(&self) -> String {
-        let lines = self.log_lines();
-        lines[lines.len().saturating_sub(10)..].join("\n")
-    }
 }
 
 impl Drop for Server {
@@ -344,6 +439,9 @@ impl Drop for Server {
             // Names repeat within a test. A server that was never started has no log.
             let unique = self.directory().file_name().unwrap_or_default().display();
             let _ = fs::rename(self.log(), directory.join(format!("{}{unique}.log", self.name())));
+        } else if std::thread::panicking() {
+            eprintln!("The log of {} ends with\n{}", self.name(), self.log_end());
+            seeds::print_command_after_panic();
         }
     }
 }

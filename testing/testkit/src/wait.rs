@@ -31,3 +31,8 @@ pub async fn eventually<T>(
 pub fn ensure(holds: bool, otherwise: &str) -> Result<(), String> {
     if holds { Ok(()) } else { Err(otherwise.to_owned()) }
 }
+
+/// Converts an error for an attempt of [`eventually`].
+pub fn text(error: impl ToString) -> String {
+    error.to_string()
+}

@@ -232,57 +232,51 @@ fn run_script(task: &str, script: &str, arguments: &[&str]) -> ExitCode {
 }
 
 /// How many crashes of a single server take as long as one round of a cluster's faults: about a minute.
-const CRASHES_PER_ROUND: u32 = 100;
+const CRASHES_PER_ROUND: u64 = 100;
 
 /// Sequences of operators' mistakes for each round, without Go members and again with them.
 const MISTAKES_PER_ROUND: u64 = 25;
 
-/// Groups of trials in crate `conformance` that do something else with each seed.
-const RANDOMIZED: [&str; 5] = ["crash::", "cluster::", "random_requests::", "permissions::", "mistakes::"];
-
-/// One round of faults, in members with as many runtimes as they can have.
-const LARGE_HOST: [(&str, &str); 2] = [("GOMAXPROCS", "32"), ("KEELSON_FAULT_ROUNDS", "1")];
-
 /// The usual ten rounds make a soak of an hour.
-const SOAK_SECS_PER_ROUND: u32 = 360;
+const SOAK_SECS_PER_ROUND: u64 = 360;
 
 /// Runs the randomized tests for many rounds, with a new seed each night. Then it runs the faults as on a
 /// large host, and the soak.
 fn nightly(rounds: &str) -> ExitCode {
-    let Ok(count) = rounds.parse::<u32>() else {
+    let Ok(count) = rounds.parse::<u32>().map(u64::from) else {
         eprintln!("cargo xtask nightly: not a number of rounds: {rounds}");
         return ExitCode::FAILURE;
     };
     let day =
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_secs() / 86_400);
-    let sequences = u64::from(count) * MISTAKES_PER_ROUND;
-    let mistake_seeds = format!("{}..{}", day * sequences, (day + 1) * sequences);
-    let day = day.to_string();
-    println!("seed {day}");
-    let run = |group: &str, variables: &[(&str, &str)]| {
+    let run = |group: &str, seed: u64, rounds: u64, variables: &[(&str, &str)]| {
+        println!("{group} with seed {seed} and {rounds} rounds");
         let cargo = Command::new("cargo")
             .args(["test", "--workspace", "--test", "conformance", "--"])
             .args([group, "--include-ignored"])
-            .env("KEELSON_CRASH_ROUNDS", (count * CRASHES_PER_ROUND).to_string())
-            .env("KEELSON_CRASH_SEED", &day)
             .env("KEELSON_CLUSTERS", "all")
-            .env("KEELSON_FAULT_ROUNDS", rounds)
-            .env("KEELSON_FAULT_SEED", &day)
-            .env("KEELSON_RANDOM_ROUNDS", rounds)
-            .env("KEELSON_RANDOM_SEED", &day)
-            .env("KEELSON_PERMISSION_ROUNDS", rounds)
-            .env("KEELSON_PERMISSION_SEED", &day)
-            .env("KEELSON_MISTAKE_SEEDS", &mistake_seeds)
+            .env("KEELSON_SEED", seed.to_string())
+            .env("KEELSON_ROUNDS", rounds.to_string())
             .envs(variables.iter().copied())
             .status();
         cargo.is_ok_and(|status| status.success())
     };
 
-    // A failure does not keep the other groups from running.
-    let mut passed = RANDOMIZED.map(|group| run(group, &[])).to_vec();
-    passed.push(run("cluster::", &LARGE_HOST));
+    // Each sequence of mistakes has a seed of its own, so a night begins after the seeds of the last one.
+    let sequences = count * MISTAKES_PER_ROUND;
     let soak_secs = (count * SOAK_SECS_PER_ROUND).to_string();
-    passed.push(run("soak::", &[("KEELSON_SOAK_SECONDS", &soak_secs)]));
+
+    // A failure does not keep the other groups from running.
+    let passed = [
+        run("crash::", day, count * CRASHES_PER_ROUND, &[]),
+        run("cluster::", day, count, &[]),
+        run("random_requests::", day, count, &[]),
+        run("permissions::", day, count, &[]),
+        run("mistakes::", day * sequences, sequences, &[]),
+        // One round of faults, in members with as many runtimes as they can have.
+        run("cluster::", day, 1, &[("GOMAXPROCS", "32")]),
+        run("soak::", day, 1, &[("KEELSON_SOAK_SECONDS", &soak_secs)]),
+    ];
 
     if passed.contains(&false) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }

@@ -2,69 +2,27 @@
 //! same data.
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use store::{Options, Store};
+use testkit::{Server, command, tools};
 
-/// The path of a binary of the real etcd.
-fn reference_binary(name: &str) -> PathBuf {
-    testkit::tools::etcd().with_file_name(name)
-}
+/// A member of the real etcd.
+struct Go(Server);
 
-fn free_url() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    format!("http://{}", listener.local_addr().unwrap())
-}
-
-/// A running member of the real etcd.
-struct Go {
-    process: Child,
-    client: String,
-}
-
-impl Drop for Go {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
+#[derive(Clone, Copy)]
+enum Ending {
+    Terminated,
+    Killed,
 }
 
 impl Go {
-    fn start(data_dir: &Path, peer: &str) -> Go {
-        let client = free_url();
-        let process = Command::new(reference_binary("etcd"))
-            .arg("--data-dir")
-            .arg(data_dir)
-            .args(["--name", "m", "--snapshot-count", "40", "--log-level", "error"])
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
-            .args(["--initial-cluster", &format!("m={peer}")])
-            .stdout(Stdio::null())
-            .spawn()
-            .unwrap();
-        let go = Go { process, client };
-        let first_read = go.try_ctl("get --write-out=json --command-timeout=20s --dial-timeout=20s none");
-        assert!(first_read.status.success(), "{}", String::from_utf8_lossy(&first_read.stderr));
-        go
-    }
-
-    fn try_ctl(&self, words: &str) -> Output {
-        Command::new(reference_binary("etcdctl"))
-            .args(["--endpoints", &self.client])
-            .args(words.split(' '))
-            .output()
-            .unwrap()
-    }
-
     fn ctl(&self, words: &str) -> String {
-        let output = self.try_ctl(words);
-        assert!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap()
+        let line = format!("--endpoints={} {words}", self.0.endpoint());
+        command::run(&tools::etcd().with_file_name("etcdctl"), &Vec::from_iter(line.split(' '))).unwrap()
     }
 
     /// The hashes at every fifth revision from `first` on.
@@ -84,11 +42,6 @@ impl Go {
         ["lease list", "user list", "role get r", "alarm list", "get --prefix --keys-only k"]
             .map(|words| self.ctl(words))
             .into()
-    }
-
-    fn stop(mut self, signal: Signal) {
-        kill_process(Pid::from_child(&self.process), signal).unwrap();
-        self.process.wait().unwrap();
     }
 }
 
@@ -119,11 +72,9 @@ fn assert_hashes(data_dir: &Path, expected: &BTreeMap<i64, u64>) {
     assert!(compared > 3);
 }
 
-fn convert_both_ways(signal: Signal) {
-    let directory = tempfile::tempdir().unwrap();
-    let data_dir = directory.path().join("m.etcd");
-    let peer = free_url();
-    let go = Go::start(&data_dir, &peer);
+async fn convert_both_ways(ending: Ending) {
+    let mut go = Go(Server::start(tools::etcd(), &["--snapshot-count=40"]).await.unwrap());
+    let data_dir = go.0.data_dir();
     for i in 0..40 {
         go.ctl(&format!("put k{} v{i}", i % 7));
     }
@@ -143,7 +94,10 @@ fn convert_both_ways(signal: Signal) {
 
     let (done, text) = convert(&data_dir, "native");
     assert!(!done && text.contains("lock"), "a running server keeps its folder: {text}");
-    go.stop(signal);
+    match ending {
+        Ending::Terminated => _ = go.0.stop().await.unwrap(),
+        Ending::Killed => go.0.kill(),
+    }
 
     let (done, text) = convert(&data_dir, "native");
     assert!(done, "{text}");
@@ -160,34 +114,34 @@ fn convert_both_ways(signal: Signal) {
         !done && text.contains("is at cluster version 3.") && text.contains("downgrade enable"),
         "{text}"
     );
-    let minor = testkit::tools::Tools::find().unwrap().reference_minor().unwrap();
+    let minor = tools::Tools::find().unwrap().reference_minor().unwrap();
     let (done, text) = convert(&data_dir, &format!("bolt --target-version {minor}"));
     assert!(done && text.contains("kv.converted"), "{text}");
     let (done, text) = convert(&data_dir, "bolt");
     assert!(done && text.contains("Nothing to convert"), "{text}");
-    let go = Go::start(&data_dir, &peer);
+    go.0.launch().await.unwrap();
     assert_eq!(go.facts(), facts);
     assert_eq!(go.hashes(20), hashes);
     for i in 0..20 {
         go.ctl(&format!("put k{} x{i}", i % 5));
     }
     let hashes = go.hashes(20);
-    go.stop(Signal::TERM);
+    go.0.stop().await.unwrap();
     let (done, text) = convert(&data_dir, "native");
     assert!(done, "{text}");
     assert_hashes(&data_dir, &hashes);
 }
 
-#[test]
+#[tokio::test]
 #[ignore = "needs the real etcd: cargo xtask compare"]
-fn convert_keeps_hashes_after_etcd_was_terminated() {
-    convert_both_ways(Signal::TERM);
+async fn convert_keeps_hashes_after_etcd_was_terminated() {
+    convert_both_ways(Ending::Terminated).await;
 }
 
-#[test]
+#[tokio::test]
 #[ignore = "needs the real etcd: cargo xtask compare"]
-fn convert_keeps_hashes_after_etcd_was_killed() {
-    convert_both_ways(Signal::KILL);
+async fn convert_keeps_hashes_after_etcd_was_killed() {
+    convert_both_ways(Ending::Killed).await;
 }
 
 #[test]

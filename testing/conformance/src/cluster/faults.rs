@@ -10,13 +10,11 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
-use testkit::eventually;
+use testkit::command::etcdctl;
 use testkit::tools::Tools;
+use testkit::{Cluster, Network, eventually};
 
-use crate::cluster::Cluster;
 use crate::cluster::kept_data::KeptData;
-use crate::cluster::network::Network;
-use crate::command::etcdctl;
 use crate::load::{Load, Report};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,9 +99,9 @@ pub const SOME_FAULTS: [Fault; 5] = [
 /// The kind of network between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NetworkKind {
-    /// See [`crate::cluster::relays`].
+    /// See [`testkit::network::relays`].
     Relays,
-    /// See [`crate::cluster::namespaces`].
+    /// See [`testkit::network::namespaces`].
     Namespaces,
 }
 
@@ -164,7 +162,7 @@ pub async fn run(
     seed: u64,
 ) -> Result<Report, String> {
     let binaries = tools.member_binaries(members.ours);
-    let cluster = Cluster::start(network, &binaries, &flags()).await?;
+    let cluster = Cluster::start_in(network, &binaries, &flags()).await?;
     cluster.leader().await?;
     let kept_data = if members.has_auth { Some(KeptData::create(tools, &cluster).await?) } else { None };
     let load = Load::start(&cluster.addresses(), seed);
@@ -217,17 +215,17 @@ impl Run<'_> {
             Fault::KillLeader => self.kill(leader).await?,
             Fault::LoseQuorum => {
                 let followers = self.others(leader);
-                followers.iter().for_each(|number| self.cluster.kill(*number));
+                followers.iter().for_each(|number| self.cluster[*number].kill());
                 self.load.wait_for_timeout().await?;
                 // One after the other, so that only the member with the longest log can be elected.
                 for number in followers {
-                    self.cluster.launch(number).await?;
+                    self.cluster[number].launch().await?;
                 }
             }
             Fault::RestartLeader => {
-                self.cluster.stop(leader).await?;
+                self.cluster[leader].stop().await?;
                 self.check_progress(leader).await?;
-                self.cluster.launch(leader).await?;
+                self.cluster[leader].launch().await?;
             }
             Fault::FreezeFollower => self.freeze(follower).await?,
             Fault::FreezeLeader => self.freeze(leader).await?,
@@ -259,7 +257,7 @@ impl Run<'_> {
                 let mut numbers = vec![leader, follower];
                 numbers.retain(|number| !self.is_last_etcd_member(*number));
                 let number = *numbers.choose(&mut self.random).unwrap_or(&leader);
-                self.cluster.replace(number).await?;
+                self.cluster.replace_member(number).await?;
             }
             Fault::Learner => self.learner(leader, follower).await?,
             Fault::LostDisks => {
@@ -303,15 +301,15 @@ impl Run<'_> {
     }
 
     async fn kill(&mut self, number: usize) -> Result<(), String> {
-        self.cluster.kill(number);
+        self.cluster[number].kill();
         self.check_progress(number).await?;
-        self.cluster.launch(number).await
+        self.cluster[number].launch().await
     }
 
     async fn freeze(&mut self, number: usize) -> Result<(), String> {
-        self.cluster.freeze(number)?;
+        self.cluster[number].freeze()?;
         self.check_progress(number).await?;
-        self.cluster.thaw(number)
+        self.cluster[number].thaw()
     }
 
     /// Cuts what a member sends, what it receives, or both.
@@ -338,11 +336,11 @@ impl Run<'_> {
     /// its log after it has sent one.
     async fn snapshot(&mut self, number: usize) -> Result<(), String> {
         for _ in 0..STOPS_MAX {
-            self.cluster.kill(number);
+            self.cluster[number].kill();
             self.load.wait_for_writes(WRITES_UNTIL_SNAPSHOT).await?;
-            self.cluster.launch(number).await?;
+            self.cluster[number].launch().await?;
             self.cluster.wait_for_equal_hashes_under_load().await?;
-            if self.cluster.snapshots_received(number).await? > 0 {
+            if self.cluster[number].snapshots_received().await? > 0 {
                 return Ok(());
             }
         }
@@ -351,14 +349,13 @@ impl Run<'_> {
 
     /// Deletes the data of a member, and checks that a new member with another ID takes its place.
     async fn lose_disk(&mut self, number: usize) -> Result<(), String> {
-        let lost_id = self.cluster.id(number);
-        self.cluster.kill(number);
-        self.cluster.server(number).remove_data()?;
+        let lost_id = self.cluster[number].id();
+        self.cluster[number].wipe()?;
         self.check_progress(number).await?;
         if self.binaries[number] == self.tools.ours {
-            let server = self.cluster.server_mut(number);
-            server.add_flag("--auto-replace-delay=1ms".to_owned());
-            self.cluster.launch(number).await?;
+            let server = &mut self.cluster[number];
+            server.add_flag("--auto-replace-delay=1ms");
+            self.cluster[number].launch().await?;
         } else {
             self.replace_by_command(number).await?
         }
@@ -372,7 +369,7 @@ impl Run<'_> {
             }
         });
         let ids: Vec<u64> = voters.await?.iter().map(|member| member.id).collect();
-        if ids.contains(&self.cluster.id(number)) && !ids.contains(&lost_id) {
+        if ids.contains(&self.cluster[number].id()) && !ids.contains(&lost_id) {
             self.load.wait_for_writes(WRITES_AFTER_FAULT).await
         } else {
             Err(format!("{lost_id:x} lost its data, and the voters are {ids:x?}"))
@@ -382,8 +379,8 @@ impl Run<'_> {
     /// Has a member replaced by `etcdctl member replace`, and starts it when the command says so.
     async fn replace_by_command(&mut self, number: usize) -> Result<(), String> {
         let other = self.others(number)[0];
-        let endpoint = self.cluster.address(other);
-        let (tools, name) = (self.tools.with_our_tools(), self.cluster.server(number).name().to_owned());
+        let endpoint = self.cluster[other].address();
+        let (tools, name) = (self.tools.with_our_tools(), self.cluster[number].name().to_owned());
         let mut replace =
             tokio::spawn(async move { etcdctl(&tools, endpoint, &["member", "replace", &name]).await });
         let added = eventually("a learner is added", async || {
@@ -406,13 +403,13 @@ impl Run<'_> {
     async fn learner(&mut self, leader: usize, follower: usize) -> Result<(), String> {
         let old = *[leader, follower].choose(&mut self.random).unwrap_or(&leader);
         let binary = self.binaries[old].clone();
-        let new = self.cluster.add(&binary, true).await?;
+        let new = self.cluster.add_learner(&binary).await?;
         self.binaries.push(binary);
         self.load.wait_for_writes(WRITES_DURING_FAULT).await?;
         self.cluster.promote(new).await?;
-        self.load.add_member(self.cluster.address(new));
-        self.load.remove_member(self.cluster.address(old));
+        self.load.add_member(self.cluster[new].address());
+        self.load.remove_member(self.cluster[old].address());
         self.load.wait_for_writes(WRITES_DURING_FAULT).await?;
-        self.cluster.remove(old).await
+        self.cluster.remove_member(old).await
     }
 }

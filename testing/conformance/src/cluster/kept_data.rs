@@ -12,16 +12,14 @@ use grpc::etcdserverpb::lease_client::LeaseClient;
 use grpc::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::*;
-use testkit::eventually;
+use testkit::grpc::{channel, with_timeout};
+use testkit::login::User;
 use testkit::tools::Tools;
+use testkit::{Cluster, eventually};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use crate::cluster::Cluster;
-use crate::command::etcdctl;
-use crate::grpc_client::{channel, with_timeout};
 use crate::load;
-use crate::login::User;
 
 /// A lease that does not expire during the test.
 const LEASE: i64 = 7;
@@ -49,7 +47,7 @@ impl KeptData {
         create_lease(cluster).await.map_err(|status| status.to_string())?;
         for words in user_commands() {
             let words: Vec<_> = words.split(' ').collect();
-            etcdctl(tools, cluster.address(0), &words).await?;
+            cluster[0].etcdctl(tools, &words).await?;
         }
         Ok(Self { users: users(tools, cluster, 0).await?, changes: 0 })
     }
@@ -65,7 +63,7 @@ impl KeptData {
         self.changes += 1;
         change_password(cluster, number, &format!("secret{}", self.changes)).await?;
         for member in cluster.running() {
-            let at = channel(cluster.address(member));
+            let at = channel(cluster[member].address());
             check_permissions(&at, &with_old_password, &self.reader())
                 .await
                 .map_err(|error| format!("at m{}: {error}", member + 1))?;
@@ -99,17 +97,16 @@ fn user_commands() -> [String; 11] {
 
 async fn create_lease(cluster: &Cluster) -> Result<(), Status> {
     let grant = LeaseGrantRequest { ttl: 100_000, id: LEASE };
-    cluster.lease_grant(0, grant).await?;
+    cluster[0].lease_grant(grant).await?;
     let put = PutRequest { key: LEASED.into(), lease: LEASE, ..PutRequest::default() };
-    cluster.put(0, put).await.map(drop)
+    cluster[0].put_with(put).await.map(drop)
 }
 
 async fn check_lease(cluster: &Cluster, number: usize) -> Result<(), String> {
     eventually("the lease is there with its key", async || {
         let request = LeaseTimeToLiveRequest { id: LEASE, keys: true };
-        let response = cluster.call(number, request, async |at, request| {
-            LeaseClient::new(at).lease_time_to_live(request).await
-        });
+        let response = cluster[number]
+            .call(request, async |at, request| LeaseClient::new(at).lease_time_to_live(request).await);
         let response = response.await.map_err(|status| status.to_string())?;
         if response.ttl > 0 && response.keys == [LEASED.as_bytes()] {
             Ok(())
@@ -125,8 +122,7 @@ async fn users(tools: &Tools, cluster: &Cluster, number: usize) -> Result<[Strin
     let run = async |words: &str| {
         let words: Vec<_> = ["--user=root:pw"].into_iter().chain(words.split(' ')).collect();
         // The login and these reads go through the log, so an election can drop them.
-        eventually("the member responds", async || etcdctl(tools, cluster.address(number), &words).await)
-            .await
+        eventually("the member responds", async || cluster[number].etcdctl(tools, &words).await).await
     };
     Ok([
         run(&format!("user get {READER} --detail")).await?,
@@ -144,9 +140,8 @@ async fn change_password(cluster: &Cluster, number: usize, password: &str) -> Re
             password: password.to_owned(),
             ..AuthUserChangePasswordRequest::default()
         };
-        let changed = cluster.call(number, change, async |at, request| {
-            AuthClient::new(at).user_change_password(request).await
-        });
+        let changed = cluster[number]
+            .call(change, async |at, request| AuthClient::new(at).user_change_password(request).await);
         changed.await.map(drop).map_err(|status| status.to_string())
     })
     .await

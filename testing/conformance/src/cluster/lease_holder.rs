@@ -11,14 +11,14 @@ use futures_util::stream;
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::*;
+use testkit::grpc::{channel, with_timeout};
+use testkit::login::User;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tonic::{Code, Response, Status};
 
-use crate::grpc_client::{channel, with_timeout};
 use crate::load::{self, OPERATION_TIMEOUT};
-use crate::login::User;
 
 /// The lease that is renewed.
 const RENEWED: i64 = 8;

@@ -83,7 +83,7 @@ impl JsonClient {
         let method = if method.is_empty() { "POST" } else { &method };
         let connection = TcpStream::connect(at).await?;
         let mut response = http::exchange(connection, at, method, path, &headers, &body).await?;
-        let text = String::from_utf8_lossy(&response.body).into_owned();
+        let text = response.text();
         let path = path.to_owned();
         self.remember(&text, &path, names);
         let mut out = ResponseText::new("json", names);

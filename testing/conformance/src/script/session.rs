@@ -50,11 +50,10 @@ use prost::Message;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::*;
 use sha2::{Digest, Sha256};
-use testkit::eventually;
-use testkit::http;
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
+use testkit::{Cluster, Server, eventually, http};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
@@ -399,30 +398,20 @@ impl RunningServer {
         flags: &[String],
         members: usize,
     ) -> Result<Vec<Self>, ScriptError> {
-        let ports: Vec<_> = (1..=members).map(|number| (number, Ports::free())).collect();
-        let entries = ports.iter().map(|(number, ports)| format!("m{number}={}", ports.peer_url()));
-        let cluster = entries.collect::<Vec<_>>().join(",");
-        let mut servers = Vec::new();
-        for (number, ports) in ports {
-            let member = MemberConfig {
-                initial_cluster: cluster.clone(),
-                ..MemberConfig::discovered(&format!("m{number}"), ports)
-            };
-            let mut server = Server::new(binary, flags, ports, member)?;
-            server.spawn()?;
-            servers.push(server);
+        let mut cluster = Cluster::start(&vec![binary; members], flags).await?;
+        for server in cluster.iter() {
+            wait_for_cluster_version(server).await?;
         }
+        cluster.move_leader(0).await?;
+
         let mut running = Vec::new();
-        for mut server in servers {
-            server.ready().await?;
-            wait_for_cluster_version(&server).await?;
+        for server in cluster.drain(..) {
             running.push(Self::connect(server).await?);
         }
         let ids: Vec<_> = running.iter().map(|running| running.names.member).collect();
         for running in &mut running {
             running.names.members.clone_from(&ids);
         }
-        lead(&mut running, ids[0]).await?;
         Ok(running)
     }
 
@@ -816,29 +805,6 @@ impl RunningServer {
         self.clients = Clients::connect(&self.server).await?;
         Ok(format!("{}:{end} ready", command.name))
     }
-}
-
-/// Makes a member the leader, and waits until all members know.
-async fn lead(members: &mut [RunningServer], leader: u64) -> Result<(), ScriptError> {
-    let all = async {
-        loop {
-            let mut leaders = Vec::new();
-            for member in &mut *members {
-                let status = member.clients.maintenance.status(StatusRequest {}).await?;
-                leaders.push(status.into_inner().leader);
-            }
-            if leaders.iter().all(|known| *known == leader) {
-                return Ok::<_, Status>(());
-            }
-            let target_id = leader;
-            for member in members.iter_mut().filter(|member| member.names.member == leaders[0]) {
-                // If this fails, it is repeated.
-                let _ = member.clients.maintenance.move_leader(MoveLeaderRequest { target_id }).await;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    Ok(timeout(RESPONSE_TIMEOUT, all).await??)
 }
 
 /// Waits for a response. An error of the server is a response as well, but a lost connection is an error of

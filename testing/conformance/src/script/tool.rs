@@ -24,7 +24,7 @@ use std::time::Duration;
 use prost::Message;
 use proto::etcdserverpb::*;
 use regex::{Captures, Regex};
-use testkit::server::Server;
+use testkit::Server;
 use testkit::tools::Tools;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;

@@ -15,17 +15,16 @@ mod shape;
 
 use std::fs;
 
-use conformance::advice::{check_served, command, move_away, refusal, replace_last, retry, serves};
-use conformance::command::{convert_to_etcd, doctor, run_on_thread};
-use conformance::files::{copy, files_ending, flip_bit};
-use conformance::members::{LAST, Members, wipe};
-use conformance::observe::wait_for_health;
+use conformance::advice::{check_served, command, move_away, replace_last, retry, serves};
+use conformance::members::LAST;
 use conformance::trial::{Trial, TrialResult};
 use serde_json::Value;
-use testkit::eventually;
+use testkit::command::{convert_to_etcd, doctor, run_on_thread};
+use testkit::files::{copy, files_ending, flip_bit};
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
+use testkit::{Cluster, Server, eventually};
 use types::advice::{LOGS_CONTRADICT, MEMBERS_DIFFER, NO_QUORUM, REPLACE_MEMBER, SETTINGS_DIFFER};
 
 use self::shape::{Shape, add_and_start, on_each_shape, start};
@@ -85,11 +84,11 @@ pub(crate) fn trials() -> Vec<Trial> {
 
 async fn start_and_replace(tools: &Tools) -> TrialResult {
     const CONNECTED: &str = "all members are connected";
-    let mut members = Members::new(tools.member_binaries(3), &["--auto-replace-delay=1ms".to_owned()])?;
-    members.0[0].spawn()?;
-    logged(&members.0[0], "waiting for another member to confirm").await?;
-    members.0[1..].iter_mut().try_for_each(Server::spawn)?;
-    let line = logged(&members.0[0], CONNECTED).await?;
+    let mut members = Cluster::new(&tools.member_binaries(3), &["--auto-replace-delay=1ms"])?;
+    members[0].spawn()?;
+    members[0].wait_for_log_fields(&["waiting for another member to confirm"]).await?;
+    members[1..].iter_mut().try_for_each(Server::spawn)?;
+    let line = members[0].wait_for_log_fields(&[CONNECTED]).await?;
     let listed = line["members"].as_str().unwrap_or_default().split(',');
     let names = Vec::from_iter(listed.filter_map(|member| Some(member.split_once('=')?.0)));
     assert_eq!(names, ["m1", "m2", "m3"]);
@@ -97,37 +96,37 @@ async fn start_and_replace(tools: &Tools) -> TrialResult {
     put_key(tools, &members).await?;
 
     let follower = usize::from(line["leader"] == "m1");
-    logged(&members.0[follower], CONNECTED).await?;
-    wipe(&mut members.0[follower])?;
-    members.0[follower].launch().await?;
+    members[follower].wait_for_log_fields(&[CONNECTED]).await?;
+    members[follower].wipe()?;
+    members[follower].launch().await?;
     eventually("the new member names all members", async || {
-        let lines = members.0[follower].log_lines();
+        let lines = members[follower].log_lines();
         let count = lines.iter().filter(|line| line.contains(CONNECTED)).count();
         (count == 2).then_some(()).ok_or(format!("{count} lines"))
     })
     .await?;
 
-    for line in members.0.iter().flat_map(Server::log_lines) {
+    for line in members.iter().flat_map(Server::log_lines) {
         let words = ["etcdutl", "runbooks.md", "empty cluster", "no quorum"];
         assert!(!words.iter().any(|word| line.contains(word)), "{line}");
     }
-    check_served(tools, &members.0, KEYS).await
+    check_served(tools, &members, KEYS).await
 }
 
 async fn correct_a_token(tools: &Tools) -> TrialResult {
-    let mut members = Members::new([tools.ours.as_path(); 2], &["--initial-cluster-token=a".to_owned()])?;
-    members.0[1].add_flag("--initial-cluster-token=typo".to_owned());
-    members.0.iter_mut().try_for_each(Server::spawn)?;
-    for server in &members.0 {
-        wait_for_health(server, &[SETTINGS_DIFFER]).await?;
+    let mut members = Cluster::new(&[tools.ours.as_path(); 2], &["--initial-cluster-token=a"])?;
+    members[1].add_flag("--initial-cluster-token=typo");
+    members.spawn()?;
+    for server in members.iter() {
+        server.wait_for_health(&[SETTINGS_DIFFER]).await?;
         assert!(!server.has_logged("runbooks.md"), "{}", server.log_end());
     }
 
-    move_away(&mut members.0[1])?;
-    members.0[1].add_flag("--initial-cluster-token=a".to_owned());
-    members.0[1].launch().await?;
+    move_away(&mut members[1])?;
+    members[1].add_flag("--initial-cluster-token=a");
+    members[1].launch().await?;
     put_key(tools, &members).await?;
-    check_served(tools, &members.0, KEYS).await
+    check_served(tools, &members, KEYS).await
 }
 
 async fn outvote_the_right_member(tools: &Tools, shape: Shape) -> TrialResult {
@@ -136,7 +135,7 @@ async fn outvote_the_right_member(tools: &Tools, shape: Shape) -> TrialResult {
     // A conversion loses the lineage's identity. One member at a time learns it again from the others,
     // whereas two together could begin a new one.
     let value = regex::bytes::Regex::new(VALUE)?;
-    for server in &mut members.0[1..] {
+    for server in &mut members[1..] {
         server.stop().await?;
         convert_to_etcd(tools, &server.data_dir(), None).await?;
         let path = server.data_dir().join("member/snap/db");
@@ -146,21 +145,21 @@ async fn outvote_the_right_member(tools: &Tools, shape: Shape) -> TrialResult {
         eventually("the identity", async || fs::metadata(&identity).map_err(|error| error.to_string()))
             .await?;
     }
-    for server in &mut members.0 {
+    for server in members.iter_mut() {
         server.kill();
-        server.add_flag("--corrupt-check-time=1s".to_owned());
+        server.add_flag("--corrupt-check-time=1s");
     }
-    members.0.iter_mut().try_for_each(Server::spawn)?;
+    members.spawn()?;
 
-    eventually("a write is refused", async || match members.etcdctl(tools, 1, &["put", "k", "v"]).await {
+    eventually("a write is refused", async || match members[1].etcdctl(tools, &["put", "k", "v"]).await {
         Err(error) if error.contains(MEMBERS_DIFFER) => Ok(()),
         other => Err(format!("{other:?}")),
     })
     .await?;
-    let lines = members.0.iter().flat_map(Server::log_lines);
+    let lines = members.iter().flat_map(Server::log_lines);
     let raised = Vec::from_iter(lines.filter(|line| line.contains("; raising alarm CORRUPT")));
     assert!(!raised.is_empty() && raised.iter().all(|line| line.contains(MEMBERS_DIFFER)), "{raised:?}");
-    assert_eq!(cure_of(tools, &members.0[0], "alarm-corrupt").await?, MEMBERS_DIFFER);
+    assert_eq!(cure_of(tools, &members[0], "alarm-corrupt").await?, MEMBERS_DIFFER);
 
     // These are the steps of the runbook, with a majority that turns out to be wrong.
     for number in 0..=LAST {
@@ -171,9 +170,9 @@ async fn outvote_the_right_member(tools: &Tools, shape: Shape) -> TrialResult {
         retry(tools, &members, number, "endpoint refetch --from=m1").await?;
     }
     eventually("the alarm stays cleared", async || {
-        members.etcdctl(tools, 0, &["alarm", "disarm"]).await?;
-        members.etcdctl(tools, 1, &["put", "k", "v"]).await?;
-        for server in &members.0 {
+        members[0].etcdctl(tools, &["alarm", "disarm"]).await?;
+        members[1].etcdctl(tools, &["put", "k", "v"]).await?;
+        for server in members.iter() {
             serves(tools, server, &format!("{KEYS}k\nv\n")).await?;
         }
         Ok(())
@@ -185,48 +184,51 @@ async fn outvote_the_right_member(tools: &Tools, shape: Shape) -> TrialResult {
 async fn start_two_from_old_copies(tools: &Tools, shape: Shape) -> TrialResult {
     let tools = &tools.with_our_tools();
     let mut members = start(tools, shape).await?;
-    members.0.iter_mut().for_each(Server::kill);
+    members.kill();
     let old = tempfile::tempdir()?;
-    for server in &members.0[..LAST] {
+    for server in &members[..LAST] {
         copy(&server.data_dir(), &old.path().join(server.name()))?;
     }
     members.launch().await?;
     retry(tools, &members, LAST, "put only-last yes").await?;
-    members.0[..LAST].iter_mut().for_each(Server::kill);
+    members[..LAST].iter_mut().for_each(Server::kill);
     let last_term = term(tools, &members, LAST).await?;
-    members.0[LAST].stop().await?;
+    members[LAST].stop().await?;
 
-    for server in &members.0[..LAST] {
+    for server in &members[..LAST] {
         server.remove_data()?;
         copy(&old.path().join(server.name()), &server.data_dir())?;
     }
     // In a later term, the two keep their leader when the last member returns.
     loop {
-        members.0[..LAST].iter_mut().try_for_each(Server::spawn)?;
+        members[..LAST].iter_mut().try_for_each(Server::spawn)?;
         retry(tools, &members, 0, "put only-others yes").await?;
         if term(tools, &members, 0).await? > last_term + 1 {
             break;
         }
-        members.0[..LAST].iter_mut().for_each(Server::kill);
+        members[..LAST].iter_mut().for_each(Server::kill);
     }
-    members.0[LAST].spawn()?;
+    members[LAST].spawn()?;
 
-    let last = &members.0[LAST];
-    wait_for_health(last, &[LOGS_CONTRADICT]).await?;
-    assert_eq!(logged(last, "the raft logs of two members contradict").await?["cure"], LOGS_CONTRADICT);
+    let last = &members[LAST];
+    last.wait_for_health(&[LOGS_CONTRADICT]).await?;
+    assert_eq!(
+        last.wait_for_log_fields(&["the raft logs of two members contradict"]).await?["cure"],
+        LOGS_CONTRADICT
+    );
     eventually("doctor needs no other endpoint", async || {
         let report = doctor(tools, &[last])?;
         (report.contains("out-of-service") && report.contains(LOGS_CONTRADICT)).then_some(()).ok_or(report)
     })
     .await?;
 
-    members.0[LAST].stop().await?;
-    let from = format!("--from={}", members.0[LAST].data_dir().display());
+    members[LAST].stop().await?;
+    let from = format!("--from={}", members[LAST].data_dir().display());
     let keys = run_on_thread(&tools.etcdctl, &["get", "--prefix", "", &from]).await?;
     assert!(keys.contains("only-last\nyes"), "{keys}");
     replace_last(tools, &mut members, "member replace m3").await?;
     retry(tools, &members, 0, "put only-last yes").await?;
-    check_served(tools, &members.0, &format!("{KEYS}only-last\nyes\nonly-others\nyes\n")).await
+    check_served(tools, &members, &format!("{KEYS}only-last\nyes\nonly-others\nyes\n")).await
 }
 
 async fn damage_a_log(tools: &Tools, shape: Shape) -> TrialResult {
@@ -234,14 +236,14 @@ async fn damage_a_log(tools: &Tools, shape: Shape) -> TrialResult {
     let mut members = start(tools, shape).await?;
     let learner = format!("member add forgotten --learner --peer-urls={}", Ports::free().peer_url());
     retry(tools, &members, 0, &learner).await?;
-    let last = &mut members.0[LAST];
+    let last = &mut members[LAST];
     last.stop().await?;
     flip_bit(&files_ending(&last.data_dir().join("member/wal"), ".wal")?[0], 40)?;
-    assert!(refusal(last).await?.contains(REPLACE_MEMBER), "{}", last.log_end());
+    assert!(last.refusal().await?.contains(REPLACE_MEMBER), "{}", last.log_end());
 
     // A forgotten learner takes the only place for the replacement.
     let error = eventually("the learner is in the way", async || {
-        match members.etcdctl(tools, 0, &["member", "replace", "m3"]).await {
+        match members[0].etcdctl(tools, &["member", "replace", "m3"]).await {
             Err(error) if error.contains("has a learner already") => Ok(error),
             other => Err(format!("{other:?}")),
         }
@@ -250,21 +252,21 @@ async fn damage_a_log(tools: &Tools, shape: Shape) -> TrialResult {
     remove(tools, &members, command(&error, "member remove")?).await?;
 
     replace_last(tools, &mut members, "member replace m3").await?;
-    check_served(tools, &members.0, KEYS).await
+    check_served(tools, &members, KEYS).await
 }
 
 async fn stop_members(tools: &Tools, shape: Shape) -> TrialResult {
     let mut members = start(tools, shape).await?;
-    members.0[LAST].kill();
-    let cure = cure_of(tools, &members.0[0], "no-response").await?;
+    members[LAST].kill();
+    let cure = cure_of(tools, &members[0], "no-response").await?;
     let without_manual = cure.replace("etcdctl docs", "");
     let names_a_tool = without_manual.contains("etcdctl") || without_manual.contains("etcdutl");
     assert!(cure.contains("runbooks.md") && !names_a_tool, "{cure}");
 
-    members.0[1].kill();
-    assert_eq!(cure_of(tools, &members.0[0], "no-leader").await?, NO_QUORUM);
-    members.0[1..].iter_mut().try_for_each(Server::spawn)?;
-    check_served(tools, &members.0, KEYS).await
+    members[1].kill();
+    assert_eq!(cure_of(tools, &members[0], "no-leader").await?, NO_QUORUM);
+    members[1..].iter_mut().try_for_each(Server::spawn)?;
+    check_served(tools, &members, KEYS).await
 }
 
 async fn add_a_removed_member(tools: &Tools, shape: Shape) -> TrialResult {
@@ -272,52 +274,52 @@ async fn add_a_removed_member(tools: &Tools, shape: Shape) -> TrialResult {
     let mut members = start(tools, shape).await?;
     let id = members.id_of(tools, LAST).await?;
     remove(tools, &members, &format!("member remove {id}")).await?;
-    members.0[LAST].wait_for_exit().await?;
+    members[LAST].wait_for_exit().await?;
 
     // The order matters: the first member of a grown cluster would serve an empty store with its old flags.
-    let line = logged(&members.0[LAST], "data-dir used by this member must be removed").await?;
+    let line = members[LAST].wait_for_log_fields(&["data-dir used by this member must be removed"]).await?;
     let cure = line["cure"].as_str().unwrap_or_default();
     let steps = ["keep this member stopped", "`etcdctl member add`", "start this member with the settings"];
     let positions = steps.map(|step| cure.find(step));
     assert!(positions[0].is_some() && positions.is_sorted(), "{cure}");
 
-    move_away(&mut members.0[LAST])?;
+    move_away(&mut members[LAST])?;
     add_and_start(tools, &mut members, LAST, 0).await?;
     retry(tools, &members, LAST, "put later yes").await?;
-    check_served(tools, &members.0, &format!("{KEYS}later\nyes\n")).await
+    check_served(tools, &members, &format!("{KEYS}later\nyes\n")).await
 }
 
 /// The member's flags list the others, so it can ask them why it may not start.
 async fn start_a_removed_member(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
     let mut members = start(tools, Shape::Static).await?;
-    let backup = members.0[0].directory().join("backup.db").display().to_string();
-    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
+    let backup = members[0].directory().join("backup.db").display().to_string();
+    members[0].etcdctl(tools, &["snapshot", "save", &backup]).await?;
     let id = members.id_of(tools, LAST).await?;
     remove(tools, &members, &format!("member remove {id}")).await?;
-    members.0[LAST].wait_for_exit().await?;
+    members[LAST].wait_for_exit().await?;
 
-    move_away(&mut members.0[LAST])?;
-    let error = refusal(&mut members.0[LAST]).await?;
+    move_away(&mut members[LAST])?;
+    let error = members[LAST].refusal().await?;
     assert!(error.contains("has removed member"), "{error}");
     let add = command(&error, "member add")?;
     retry(tools, &members, 0, add).await?;
 
     // The operator changes their mind, and then changes it back.
-    let cure = cure_of(tools, &members.0[0], "never-started").await?;
+    let cure = cure_of(tools, &members[0], "never-started").await?;
     remove(tools, &members, cure.split_once("remove it: etcdctl ").ok_or(cure.as_str())?.1).await?;
     assert_eq!(retry(tools, &members, 0, "member list").await?.lines().count(), 2);
     retry(tools, &members, 0, add).await?;
 
     // A restored directory has the former ID.
-    move_away(&mut members.0[LAST])?;
+    move_away(&mut members[LAST])?;
     members.restore(tools, LAST, &backup, &[])?;
-    let error = refusal(&mut members.0[LAST]).await?;
+    let error = members[LAST].refusal().await?;
     assert!(error.contains("now has the ID") && error.contains("move its data directory away"), "{error}");
-    move_away(&mut members.0[LAST])?;
+    move_away(&mut members[LAST])?;
     members.join_existing_as(LAST);
-    members.0[LAST].launch().await?;
-    check_served(tools, &members.0, KEYS).await
+    members[LAST].launch().await?;
+    check_served(tools, &members, KEYS).await
 }
 
 async fn start_a_copy(tools: &Tools, shape: Shape) -> TrialResult {
@@ -330,17 +332,17 @@ async fn start_a_copy(tools: &Tools, shape: Shape) -> TrialResult {
         Shape::Grown => format!("m4={}", ports.peer_url()),
     };
     let member = MemberConfig { initial_cluster, ..MemberConfig::discovered("m4", ports) };
-    members.0.push(Server::new(&tools.ours, &[], ports, member)?);
-    members.0[LAST].stop().await?;
-    copy(&members.0[LAST].data_dir(), &members.0[COPY].data_dir())?;
-    members.0[LAST].launch().await?;
+    members.push(Server::new(&tools.ours, &[], ports, member)?);
+    members[LAST].stop().await?;
+    copy(&members[LAST].data_dir(), &members[COPY].data_dir())?;
+    members[LAST].launch().await?;
 
-    let error = refusal(&mut members.0[COPY]).await?;
+    let error = members[COPY].refusal().await?;
     assert!(error.contains("add this server as a new member"), "{error}");
     assert_eq!(command(&error, "member add")?, format!("member add m4 --peer-urls={}", ports.peer_url()));
-    move_away(&mut members.0[COPY])?;
+    move_away(&mut members[COPY])?;
     add_and_start(tools, &mut members, COPY, 0).await?;
-    check_served(tools, &members.0, KEYS).await
+    check_served(tools, &members, KEYS).await
 }
 
 async fn move_a_member(tools: &Tools, shape: Shape) -> TrialResult {
@@ -348,39 +350,39 @@ async fn move_a_member(tools: &Tools, shape: Shape) -> TrialResult {
     let mut members = start(tools, shape).await?;
     let ports = Ports::free();
     let mut moved = Server::new(&tools.ours, &[], ports, MemberConfig::discovered("m3", ports))?;
-    members.0[LAST].stop().await?;
-    copy(&members.0[LAST].data_dir(), &moved.data_dir())?;
-    members.0[LAST].launch().await?;
+    members[LAST].stop().await?;
+    copy(&members[LAST].data_dir(), &moved.data_dir())?;
+    members[LAST].launch().await?;
     // The copy lacks this write, which its original acknowledges.
     retry(tools, &members, LAST, "put later yes").await?;
 
-    let error = refusal(&mut moved).await?;
+    let error = moved.refusal().await?;
     assert!(error.contains("If the member has moved here, stop the other process"), "{error}");
-    members.0[LAST].stop().await?;
+    members[LAST].stop().await?;
     retry(tools, &members, 0, command(&error, "member update")?).await?;
     moved.launch().await?;
-    members.0[LAST] = moved;
-    check_served(tools, &members.0, &format!("{KEYS}later\nyes\n")).await
+    members[LAST] = moved;
+    check_served(tools, &members, &format!("{KEYS}later\nyes\n")).await
 }
 
 /// A second process has no data, and the flags of member m2, which list all members in both shapes.
 async fn start_a_clone(tools: &Tools, shape: Shape, takes_its_place: bool) -> TrialResult {
     let tools = &tools.with_our_tools();
     let mut members = start(tools, shape).await?;
-    let (original, own) = (members.0[1].ports, Ports::free());
+    let (original, own) = (members[1].ports, Ports::free());
     let initial_cluster = members.initial_cluster();
     let joins = matches!(shape, Shape::Grown);
     let member = MemberConfig { initial_cluster, joins, ..MemberConfig::discovered("m2", own) };
     let flags = [format!("--initial-advertise-peer-urls={}", original.peer_url())];
     let mut clone = Server::new(&tools.ours, &flags, own, member)?;
-    let error = refusal(&mut clone).await?;
+    let error = clone.refusal().await?;
     assert!(error.contains("give it a --name and peer URLs of its own and add it"), "{error}");
     assert!(error.contains("If it is to take the place of that member, stop the member first"), "{error}");
 
     if takes_its_place {
-        members.0.remove(1).stop().await?;
+        members.remove(1).stop().await?;
         clone.ports = original;
-        clone.add_flag("--auto-replace-delay=1ms".to_owned());
+        clone.add_flag("--auto-replace-delay=1ms");
     } else {
         retry(tools, &members, 0, &format!("member add m4 --peer-urls={}", own.peer_url())).await?;
         let initial_cluster = format!("{},m4={}", members.initial_cluster(), own.peer_url());
@@ -392,21 +394,21 @@ async fn start_a_clone(tools: &Tools, shape: Shape, takes_its_place: bool) -> Tr
         clone.add_flag(format!("--initial-advertise-peer-urls={}", own.peer_url()));
     }
     clone.launch().await?;
-    members.0.push(clone);
-    check_served(tools, &members.0, KEYS).await
+    members.push(clone);
+    check_served(tools, &members, KEYS).await
 }
 
 async fn hide_the_metrics(tools: &Tools, shape: Shape) -> TrialResult {
     let tools = &tools.with_our_tools();
     let mut members = start(tools, shape).await?;
-    members.0.iter_mut().for_each(Server::kill);
+    members.kill();
     // With this flag, the client URLs serve only gRPC.
-    for server in &mut members.0[..LAST] {
+    for server in &mut members[..LAST] {
         server.add_flag(format!("--listen-client-http-urls=http://127.0.0.1:{}", Ports::next()));
         server.spawn()?;
     }
     let error = eventually("the command cannot tell whether the member runs", async || {
-        match members.etcdctl(tools, 0, &["member", "replace", "m3"]).await {
+        match members[0].etcdctl(tools, &["member", "replace", "m3"]).await {
             Err(error) if error.contains("no other member serves /metrics") => Ok(error),
             other => Err(format!("{other:?}")),
         }
@@ -415,10 +417,10 @@ async fn hide_the_metrics(tools: &Tools, shape: Shape) -> TrialResult {
 
     remove(tools, &members, command(&error, "member remove")?).await?;
     replace_last(tools, &mut members, command(&error, "member add")?).await?;
-    check_served(tools, &members.0[LAST..], KEYS).await?;
+    check_served(tools, &members[LAST..], KEYS).await?;
     eventually("all members vote", async || {
-        let list = members.etcdctl(tools, 0, &["member", "list"]).await?;
-        (list.matches(", false").count() == members.0.len()).then_some(()).ok_or(list)
+        let list = members[0].etcdctl(tools, &["member", "list"]).await?;
+        (list.matches(", false").count() == members.len()).then_some(()).ok_or(list)
     })
     .await?;
     Ok(())
@@ -428,16 +430,17 @@ async fn reuse_an_address(tools: &Tools, shape: Shape) -> TrialResult {
     const REMOVE: &str = "If this is a new cluster, run `etcdctl member remove";
     let tools = &tools.with_our_tools();
     let mut members = start(tools, shape).await?;
-    let mut new = members.0.remove(1);
-    wipe(&mut new)?;
+    let mut new = members.remove(1);
+    new.wipe()?;
     let initial_cluster = format!("m2={}", new.peer_url());
     new.set_member(MemberConfig { initial_cluster, ..MemberConfig::discovered("m2", new.ports) });
     new.spawn()?;
-    let advice = logged(&new, REMOVE).await?.to_string();
+    let advice = new.wait_for_log_fields(&[REMOVE]).await?.to_string();
 
     // While the old cluster is down, the member has other advice, which must harm neither cluster.
-    members.0.iter_mut().for_each(Server::kill);
-    logged(&new, "To bootstrap a new cluster instead, move this member's data directory away").await?;
+    members.kill();
+    new.wait_for_log_fields(&["To bootstrap a new cluster instead, move this member's data directory away"])
+        .await?;
     move_away(&mut new)?;
     new.launch().await?;
     new.kill();
@@ -446,32 +449,22 @@ async fn reuse_an_address(tools: &Tools, shape: Shape) -> TrialResult {
     remove(tools, &members, command(&advice, "member remove")?).await?;
     move_away(&mut new)?;
     new.launch().await?;
-    let new = Members(vec![new]);
-    assert_eq!(retry(tools, &new, 0, &format!("get {KEY}")).await?, "");
-    put_key(tools, &new).await?;
-    check_served(tools, &new.0, KEYS).await?;
-    check_served(tools, &members.0, KEYS).await
+    assert_eq!(new.get(KEY).await?, None);
+    new.put_eventually(KEY, VALUE).await?;
+    check_served(tools, std::slice::from_ref(&new), KEYS).await?;
+    check_served(tools, &members, KEYS).await
 }
 
-async fn put_key(tools: &Tools, members: &Members) -> Result<String, String> {
+async fn put_key(tools: &Tools, members: &Cluster) -> Result<String, String> {
     retry(tools, members, 0, &format!("put {KEY} {VALUE}")).await
 }
 
 /// Runs a `member remove` command. An attempt that has timed out may have taken effect.
-async fn remove(tools: &Tools, members: &Members, command: &str) -> Result<(), String> {
+async fn remove(tools: &Tools, members: &Cluster, command: &str) -> Result<(), String> {
     let words = Vec::from_iter(command.split(' '));
-    eventually(command, async || match members.etcdctl(tools, 0, &words).await {
+    eventually(command, async || match members[0].etcdctl(tools, &words).await {
         Err(error) if !error.contains("member not found") => Err(error),
         _ => Ok(()),
-    })
-    .await
-}
-
-/// Waits for a line with `text` in a member's log.
-async fn logged(server: &Server, text: &str) -> Result<Value, String> {
-    eventually(text, async || {
-        let line = server.log_lines().into_iter().find(|line| line.contains(text));
-        serde_json::from_str(&line.ok_or_else(|| server.log_end())?).map_err(|error| error.to_string())
     })
     .await
 }
@@ -487,7 +480,7 @@ async fn cure_of(tools: &Tools, server: &Server, id: &str) -> Result<String, Str
     .await
 }
 
-async fn term(tools: &Tools, members: &Members, number: usize) -> TrialResult<u64> {
+async fn term(tools: &Tools, members: &Cluster, number: usize) -> TrialResult<u64> {
     let response = retry(tools, members, number, "get a --consistency=s --write-out=json").await?;
     let header = &serde_json::from_str::<Value>(&response)?["header"];
     Ok(header["raft_term"].as_u64().ok_or(response.as_str())?)

@@ -10,16 +10,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use conformance::advice::check_served;
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::command::{doctor, etcdctl, member_flags, run};
-use conformance::trial::{Trial, TrialResult, assert_fails_with, text};
+use conformance::trial::{Trial, TrialResult, assert_fails_with};
 use serde_json::Value;
 use tempfile::TempDir;
-use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::command::{doctor, etcdctl, member_flags, run};
 use testkit::tools::Tools;
-use testkit::{ensure, eventually, http};
+use testkit::{Cluster, Server, ensure, eventually, http, text};
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
@@ -110,7 +106,7 @@ impl Place {
     /// Makes a server use the archive from its next start on.
     fn add_to(&self, server: &mut Server) {
         self.flags().into_iter().for_each(|flag| server.add_flag(flag));
-        server.add_flag("--bcrypt-cost=4".to_owned());
+        server.add_flag("--bcrypt-cost=4");
         self.variables.iter().for_each(|(name, value)| server.set_variable(name, value));
     }
 
@@ -141,30 +137,25 @@ impl Place {
     }
 }
 
-fn new_server(binary: &Path) -> Result<Server, String> {
-    let ports = Ports::free();
-    Server::new(binary, &[], ports, MemberConfig::alone(ports))
-}
-
 async fn archive_as_learner(tools: &Tools) -> TrialResult {
     let place = Place::directory(tools)?;
-    let mut cluster = Cluster::start(Network::relayed()?, &[tools.reference.as_path()], &[]).await?;
-    let learner = cluster.add(&tools.ours, true).await?;
-    cluster.stop(learner).await?;
-    place.add_to(cluster.server_mut(learner));
-    cluster.spawn(learner).await?;
+    let mut cluster = Cluster::start(&[tools.reference.as_path()], &[]).await?;
+    let learner = cluster.add_learner(&tools.ours).await?;
+    cluster[learner].stop().await?;
+    place.add_to(&mut cluster[learner]);
+    cluster[learner].spawn()?;
     place.wait_for(1).await?;
     let mut writer = load::Writer::new(&cluster, 1);
     writer.write(40).await?;
     writer.sample_and_compact(2).await?;
     writer.check_restores(tools, &place, &tools.reference).await?;
-    let status = etcdctl(&tools.with_our_tools(), cluster.address(0), &["archive", "check"]).await?;
+    let status = cluster[0].etcdctl(&tools.with_our_tools(), &["archive", "check"]).await?;
     assert!(status.contains("passed"), "{status}");
     Ok(())
 }
 
 async fn lose_everything(tools: &Tools) -> TrialResult {
-    let (place, mut server) = (Place::directory(tools)?, new_server(&tools.ours)?);
+    let (place, mut server) = (Place::directory(tools)?, Server::alone(&tools.ours, &[])?);
     let (address, flags) = (server.address(), member_flags(&server));
     let ctl = async |line: &str| etcdctl(tools, address, &line.split(' ').collect::<Vec<_>>()).await;
     let restore = async |more: &str| {
@@ -202,8 +193,7 @@ async fn lose_everything(tools: &Tools) -> TrialResult {
         ensure(report.contains("archive-fails") && report.contains("another history"), &report)
     })
     .await?;
-    server.kill();
-    server.remove_data()?;
+    server.wipe()?;
     assert_fails_with(restore("--revision=4").await, "the latest is revision 3");
     assert_fails_with(restore("--at=2020-01-01 12:00").await, "the earliest is revision");
     restore("--revision=2").await?;
@@ -242,17 +232,17 @@ async fn lose_everything(tools: &Tools) -> TrialResult {
     assert!(status.contains("002-"), "{status}");
     place.etcdutl("verify", &[]).await?;
     ctl("--user=root:secret auth disable").await?;
-    check_served(tools, [&server], "key\nprecious\n").await
+    check_served(tools, &[server], "key\nprecious\n").await
 }
 
 async fn archive_in_data_dir(tools: &Tools) -> TrialResult {
-    let mut server = new_server(&tools.ours)?;
+    let mut server = Server::alone(&tools.ours, &[])?;
     server.launch().await?;
     server.stop().await?;
     server.add_flag(format!("--archive-url=file://{}/archive", server.data_dir().display()));
     server.launch().await?;
     eventually("status and log have the warning", async || {
-        let status = etcdctl(tools, server.address(), &["archive", "status"]).await?;
+        let status = server.etcdctl(tools, &["archive", "status"]).await?;
         let warning = "the archive is in the data directory";
         ensure(status.contains(warning) && server.has_logged(warning), &status)
     })
@@ -263,11 +253,11 @@ async fn archive_in_data_dir(tools: &Tools) -> TrialResult {
 async fn defragment_before_the_upload(tools: &Tools) -> TrialResult {
     const WARNING: &str = "defragmentation has kept compacted values for the archive";
     let place = Place::directory(tools)?;
-    let mut server = new_server(&tools.ours)?;
+    let mut server = Server::alone(&tools.ours, &[])?;
     place.add_to(&mut server);
     server.launch().await?;
     place.wait_for(1).await?;
-    etcdctl(tools, server.address(), &["defrag"]).await?;
+    server.etcdctl(tools, &["defrag"]).await?;
     assert!(!server.has_logged(WARNING), "{}", server.log_end());
 
     // Without its directory, the archive accepts no uploads.
@@ -275,15 +265,14 @@ async fn defragment_before_the_upload(tools: &Tools) -> TrialResult {
     fs::rename(place.path("archive"), place.path("unmounted"))?;
     server.launch().await?;
     for command in ["put key secret", "put key replaced", "compaction --current --physical", "defrag"] {
-        etcdctl(tools, server.address(), &Vec::from_iter(command.split(' '))).await?;
+        server.etcdctl(tools, &Vec::from_iter(command.split(' '))).await?;
     }
-    eventually("the warning is logged", async || ensure(server.has_logged(WARNING), &server.log_end()))
-        .await?;
+    server.wait_for_log(&[WARNING]).await?;
     Ok(())
 }
 
 async fn give_key_as_file(tools: &Tools) -> TrialResult {
-    let (place, mut server) = (Place::directory(tools)?, new_server(&tools.ours)?);
+    let (place, mut server) = (Place::directory(tools)?, Server::alone(&tools.ours, &[])?);
     let key = fs::read_to_string(place.path("key"))?;
     let secret = key.lines().last().unwrap_or_default();
     server.add_flag(format!("--archive-url={}", place.url));
@@ -294,14 +283,14 @@ async fn give_key_as_file(tools: &Tools) -> TrialResult {
         ensure(report.contains("a secret key was given"), &report).map(|()| report)
     })
     .await?;
-    let refused = etcdctl(tools, server.address(), &["--debug", "--key", secret, "get", "key"]).await;
+    let refused = server.etcdctl(tools, &["--debug", "--key", secret, "get", "key"]).await;
     assert_fails_with(refused, "not its content");
     assert!(!report.contains(secret) && !server.has_logged(secret), "the key is shown: {report}");
     Ok(())
 }
 
 async fn damage_an_object(tools: &Tools) -> TrialResult {
-    let (place, mut server) = (Place::directory(tools)?, new_server(&tools.ours)?);
+    let (place, mut server) = (Place::directory(tools)?, Server::alone(&tools.ours, &[])?);
     place.add_to(&mut server);
     server.launch().await?;
     let address = server.address();
@@ -337,7 +326,7 @@ async fn damage_an_object(tools: &Tools) -> TrialResult {
     })
     .await?;
     place.etcdutl("restore", &["--output", &place.path("restored")]).await?;
-    let metrics = http::request(server.ports.at(server.ports.metrics), "GET", "/metrics", "").await?;
+    let metrics = http::request(server.metrics_address(), "GET", "/metrics", "").await?;
     let metrics = String::from_utf8_lossy(&metrics.body);
     assert!(
         metrics.contains("\nkeelson_archive_last_revision 2\n"),

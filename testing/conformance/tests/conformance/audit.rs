@@ -7,9 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bytes::Bytes;
-use conformance::command::etcdctl;
-use conformance::grpc_client::channel;
-use conformance::trial::{Trial, TrialResult, text};
+use conformance::trial::{Trial, TrialResult};
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -20,11 +18,10 @@ use proto::etcdserverpb::{
 };
 use serde_json::{Value, json};
 use testkit::certificates::{self, Authority, Template};
-use testkit::ports::Ports;
+use testkit::grpc::channel;
 use testkit::raw_grpc::{self, framed, uncompressed};
-use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
-use testkit::{ensure, eventually, http};
+use testkit::{Cluster, Server, ensure, eventually, http, text};
 
 /// Every value and password in these trials. No line may have it, as text or in Base64.
 const SECRET: &str = "s3cr3t";
@@ -60,7 +57,7 @@ impl AuditLog {
     fn of(server: &mut Server) -> Self {
         let path = server.directory().join("audit.log");
         server.add_flag(format!("--audit-log={}", path.display()));
-        server.add_flag("--bcrypt-cost=4".into());
+        server.add_flag("--bcrypt-cost=4");
         AuditLog(path)
     }
 
@@ -90,14 +87,8 @@ fn lines_of(path: &Path) -> Result<Vec<Value>, String> {
     complete.map(|line| serde_json::from_str(line).map_err(text)).collect()
 }
 
-/// A server that is not started yet.
-fn server(tools: &Tools, flags: &[&str]) -> TrialResult<Server> {
-    let (ports, flags) = (Ports::free(), flags.iter().map(text).collect::<Vec<_>>());
-    Ok(Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))?)
-}
-
 async fn start(tools: &Tools, flags: &[&str]) -> TrialResult<(Server, AuditLog)> {
-    let mut server = server(tools, flags)?;
+    let mut server = Server::alone(&tools.ours, flags)?;
     let log = AuditLog::of(&mut server);
     server.launch().await?;
     Ok((server, log))
@@ -106,7 +97,7 @@ async fn start(tools: &Tools, flags: &[&str]) -> TrialResult<(Server, AuditLog)>
 /// Runs our etcdctl with words that are separated by spaces.
 async fn run(tools: &Tools, server: &Server, command: &str) -> Result<String, String> {
     let words: Vec<_> = command.split(' ').collect();
-    etcdctl(&tools.with_our_tools(), server.address(), &words).await
+    server.etcdctl(&tools.with_our_tools(), &words).await
 }
 
 /// Creates root, and ann who may write `/app/`. Returns a token of ann.
@@ -351,22 +342,16 @@ async fn refused(tools: &Tools) -> TrialResult {
     Ok(())
 }
 
-async fn metric(server: &Server, name: &'static str) -> Result<f64, String> {
-    let scrape = testkit::metrics::Scrape::of(server).await?;
-    let value = scrape.select((name, &[])).next().map(|sample| sample.value);
-    value.ok_or_else(|| format!("no {name}"))
-}
-
 /// The leader of two members has no quorum while the other is frozen, so its client gives up first.
 async fn abandoned(tools: &Tools) -> TrialResult {
-    let mut logs = Vec::new();
-    let mut pair =
-        Server::start_pair(&tools.ours, |pair| logs.extend(pair.iter_mut().map(AuditLog::of))).await?;
+    let mut pair = Cluster::new(&[tools.ours.as_path(); 2], &[])?;
+    let logs = Vec::from_iter(pair.iter_mut().map(AuditLog::of));
+    pair.launch().await?;
     // On a busy machine, the other member may stop too late, the deadline may pass before the proposal, or
     // the leader may resign.
     for attempt in 0..20 {
         let leader = eventually("a leader", async || {
-            let is_first = metric(&pair[0], "etcd_server_is_leader").await? == 1.0;
+            let is_first = pair[0].metric("etcd_server_is_leader").await? == 1.0;
             let leader = usize::from(!is_first);
             run(tools, &pair[leader], "del /ready").await.map(|_| leader)
         })
@@ -399,7 +384,7 @@ async fn abandoned(tools: &Tools) -> TrialResult {
 
         pair[1 - leader].kill();
         eventually("no leader", async || {
-            let has_leader = metric(&pair[leader], "etcd_server_has_leader").await?;
+            let has_leader = pair[leader].metric("etcd_server_has_leader").await?;
             ensure(has_leader == 0.0, "it has a leader")
         })
         .await?;
@@ -412,7 +397,7 @@ async fn abandoned(tools: &Tools) -> TrialResult {
 }
 
 async fn certificate_names(tools: &Tools) -> TrialResult {
-    let mut server = server(tools, &["--client-cert-auth"])?;
+    let mut server = Server::alone(&tools.ours, &["--client-cert-auth"])?;
     let (log, directory) = (AuditLog::of(&mut server), server.directory().to_owned());
     let authority = Authority::new("ca")?;
     certificates::write(&directory.join("ca.pem"), authority.pem())?;

@@ -2,15 +2,14 @@
 
 use std::fs;
 
-use conformance::command::etcdctl;
-use conformance::files::{files_ending, flip_bit};
-use conformance::members::{LAST, Members, has_keys, wipe};
-use conformance::observe::{wait_for_exit_without_quorum, wait_for_health};
+use conformance::members::{LAST, has_keys, wait_for_exit_without_quorum};
 use conformance::trial::{Trial, TrialResult};
+use testkit::command::etcdctl;
+use testkit::files::{files_ending, flip_bit};
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
-use testkit::{ensure, eventually, http};
+use testkit::{Cluster, Server, ensure, eventually, http};
 use tokio::net::TcpStream;
 
 const ADD_AT_ONCE: &str = "--strict-reconfig-check=false";
@@ -59,59 +58,59 @@ pub(crate) fn trials() -> Vec<Trial> {
 }
 
 async fn start_beside_a_silent_pod(tools: &Tools) -> TrialResult {
-    let mut members = Members::new([tools.ours.as_path()], &[WAIT_TO_JOIN.to_owned()])?;
+    let mut members = Cluster::new(&[tools.ours.as_path()], &[WAIT_TO_JOIN])?;
     let possible = format!("{},m2=http://localhost:{}", members.initial_cluster(), Ports::free().peer);
-    members.0[0].set_variable("KEELSON_POSSIBLE_MEMBERS", &possible);
-    members.0[0].spawn()?;
-    wait_for_reason(&members.0[0], "a pod that was scaled away").await
+    members[0].set_variable("KEELSON_POSSIBLE_MEMBERS", &possible);
+    members[0].spawn()?;
+    wait_for_reason(&members[0], "a pod that was scaled away").await
 }
 
 async fn force_without_data(tools: &Tools) -> TrialResult {
-    let mut members = Members::new([tools.ours.as_path(); 3], &[WAIT_FOR_ALL.to_owned()])?;
-    members.0[0].add_flag("--force-new-cluster".to_owned());
-    members.0[0].spawn()?;
-    wait_for_health(&members.0[0], &[WAIT_FOR_ALL]).await?;
+    let mut members = Cluster::new(&[tools.ours.as_path(); 3], &[WAIT_FOR_ALL])?;
+    members[0].add_flag("--force-new-cluster");
+    members[0].spawn()?;
+    members[0].wait_for_health(&[WAIT_FOR_ALL]).await?;
     Ok(())
 }
 
 async fn lose_two_directories_while_the_third_is_away(tools: &Tools) -> TrialResult {
     const REMINDER: &str = "waiting for another member to confirm this member's ID";
-    async fn start_without_the_first(members: &mut Members) -> TrialResult {
+    async fn start_without_the_first(members: &mut Cluster) -> TrialResult {
         // A member logs the flag after many rounds of requests. Without the flag, it would take part after
         // one.
         let reminders = |server: &Server| {
             let lines = server.log_lines().into_iter();
             lines.filter(|line| line.contains(REMINDER) && line.contains(WAIT_FOR_ALL)).count()
         };
-        let before: Vec<usize> = members.0[1..].iter().map(reminders).collect();
-        members.0[1..].iter_mut().try_for_each(Server::spawn)?;
-        for (server, before) in members.0[1..].iter().zip(before) {
+        let before: Vec<usize> = members[1..].iter().map(reminders).collect();
+        members[1..].iter_mut().try_for_each(Server::spawn)?;
+        for (server, before) in members[1..].iter().zip(before) {
             eventually("the member logs what it waits for", async || {
                 ensure(reminders(server) > before, &server.log_end())
             })
             .await?;
-            wait_for_health(server, &[WAIT_FOR_ALL]).await?;
+            server.wait_for_health(&[WAIT_FOR_ALL]).await?;
         }
         Ok(())
     }
-    let mut members = Members::new([tools.ours.as_path(); 3], &[WAIT_FOR_ALL.to_owned()])?;
+    let mut members = Cluster::new(&[tools.ours.as_path(); 3], &[WAIT_FOR_ALL])?;
     start_without_the_first(&mut members).await?;
-    members.0[0].spawn()?;
-    for server in &mut members.0 {
+    members[0].spawn()?;
+    for server in members.iter_mut() {
         server.ready().await?;
     }
-    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+    members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
 
     // Members with data need only a majority.
-    members.0.iter_mut().for_each(Server::kill);
-    members.0[1..].iter_mut().try_for_each(Server::spawn)?;
-    members.0[1].ready().await?;
-    has_keys(tools, &members, 1, "before\nkept\n").await?;
+    members.kill();
+    members[1..].iter_mut().try_for_each(Server::spawn)?;
+    members[1].ready().await?;
+    has_keys(tools, &members[1], "before\nkept\n").await?;
 
-    members.0[1..].iter_mut().try_for_each(wipe)?;
+    members[1..].iter_mut().try_for_each(Server::wipe)?;
     start_without_the_first(&mut members).await?;
-    members.0[0].spawn()?;
-    for server in &mut members.0[1..] {
+    members[0].spawn()?;
+    for server in &mut members[1..] {
         wait_for_exit_without_quorum(server).await?;
     }
     Ok(())
@@ -120,53 +119,52 @@ async fn lose_two_directories_while_the_third_is_away(tools: &Tools) -> TrialRes
 /// The cluster begins with one member. All later ones have flags that would bootstrap a cluster of three.
 async fn scale_like_a_stateful_set(tools: &Tools) -> TrialResult {
     let flags = [WAIT_TO_JOIN, WAIT_FOR_ALL, REPLACE_AT_ONCE, ADD_AT_ONCE].map(String::from);
-    let mut members = Members::new([tools.ours.as_path(); 3], &flags)?;
+    let mut members = Cluster::new(&[tools.ours.as_path(); 3], &flags)?;
     let (tools, three) = (&tools.with_our_tools(), members.initial_cluster());
-    let (first, ports) = (members.0[0].address(), members.0[0].ports);
+    let (first, ports) = (members[0].address(), members[0].ports);
     let one = format!("m1={}", ports.peer_url());
     let set = async |list: &str| etcdctl(tools, first, &["member", "set", list]).await;
-    members.0[0]
-        .set_member(MemberConfig { initial_cluster: one.clone(), ..MemberConfig::discovered("m1", ports) });
-    members.0[0].launch().await?;
-    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+    members[0].member.initial_cluster = one.clone();
+    members[0].launch().await?;
+    members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
 
     // The new members and `member set` start while the only voter is away.
-    members.0[0].kill();
-    for server in &mut members.0[1..] {
+    members[0].kill();
+    for server in &mut members[1..] {
         server.spawn()?;
         wait_for_reason(server, "a new cluster begins only when all").await?;
     }
-    tokio::try_join!(set(&three), members.0[0].launch())?;
-    members.0[2].ready().await?;
+    tokio::try_join!(set(&three), members[0].launch())?;
+    members[2].ready().await?;
 
-    wipe(&mut members.0[1])?;
-    members.0[1].launch().await?;
-    has_keys(tools, &members, 1, "before\nkept\n").await?;
+    members[1].wipe()?;
+    members[1].launch().await?;
+    has_keys(tools, &members[1], "before\nkept\n").await?;
 
     // The first member still has the flags with which it bootstrapped the cluster alone.
-    members.0[0].set_variable("KEELSON_POSSIBLE_MEMBERS", &three);
-    wipe(&mut members.0[0])?;
-    members.0[0].launch().await?;
-    has_keys(tools, &members, 0, "before\nkept\n").await?;
+    members[0].set_variable("KEELSON_POSSIBLE_MEMBERS", &three);
+    members[0].wipe()?;
+    members[0].launch().await?;
+    has_keys(tools, &members[0], "before\nkept\n").await?;
 
     // A removed member keeps its data until its address is added again, even if the cluster is down for a
     // while.
     set(&one).await?;
-    members.0[2].wait_for_exit().await?;
+    members[2].wait_for_exit().await?;
     let stores_aside = |server: &Server| {
         let entries = fs::read_dir(server.data_dir().join("member")).into_iter().flatten().flatten();
         entries.filter(|it| it.file_name().to_string_lossy().starts_with("kv.set-aside")).count()
     };
-    members.0[2].spawn()?;
-    wait_for_reason(&members.0[2], "was removed, and waits").await?;
-    members.0[0].kill();
-    wait_for_reason(&members.0[2], "waits for its cluster to have a quorum").await?;
-    members.0[0].launch().await?;
-    assert_eq!(stores_aside(&members.0[2]), 0, "the data was moved early");
-    set(&format!("{one},m3={}", members.0[2].peer_url())).await?;
-    members.0[2].ready().await?;
-    has_keys(tools, &members, 2, "before\nkept\n").await?;
-    assert_eq!(stores_aside(&members.0[2]), 1, "the old data is not kept");
+    members[2].spawn()?;
+    wait_for_reason(&members[2], "was removed, and waits").await?;
+    members[0].kill();
+    wait_for_reason(&members[2], "waits for its cluster to have a quorum").await?;
+    members[0].launch().await?;
+    assert_eq!(stores_aside(&members[2]), 0, "the data was moved early");
+    set(&format!("{one},m3={}", members[2].peer_url())).await?;
+    members[2].ready().await?;
+    has_keys(tools, &members[2], "before\nkept\n").await?;
+    assert_eq!(stores_aside(&members[2]), 1, "the old data is not kept");
     Ok(())
 }
 
@@ -175,17 +173,17 @@ async fn restore_two_of_three(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
     let source = Server::start(&tools.ours, &[]).await?;
     let backup = source.directory().join("backup.db").display().to_string();
-    etcdctl(tools, source.address(), &["put", "saved", "kept"]).await?;
-    etcdctl(tools, source.address(), &["snapshot", "save", &backup]).await?;
+    source.etcdctl(tools, &["put", "saved", "kept"]).await?;
+    source.etcdctl(tools, &["snapshot", "save", &backup]).await?;
     let flags = [WAIT_TO_JOIN, WAIT_FOR_ALL].map(String::from);
-    let mut members = Members::new([tools.ours.as_path(); 3], &flags)?;
+    let mut members = Cluster::new(&[tools.ours.as_path(); 3], &flags)?;
     for number in 0..LAST {
         members.restore(tools, number, &backup, &[])?;
-        members.0[number].spawn()?;
-        wait_for_reason(&members.0[number], "a new cluster begins only when all").await?;
+        members[number].spawn()?;
+        wait_for_reason(&members[number], "a new cluster begins only when all").await?;
     }
-    members.0[LAST].launch().await?;
-    has_keys(tools, &members, LAST, "saved\nkept\n").await?;
+    members[LAST].launch().await?;
+    has_keys(tools, &members[LAST], "saved\nkept\n").await?;
     Ok(())
 }
 
@@ -203,14 +201,14 @@ fn joiner(tools: &Tools, first: &Server) -> TrialResult<Server> {
 async fn add_learner(tools: &Tools, first: &Server, peer_url: &str) -> TrialResult {
     let urls = format!("--peer-urls={peer_url}");
     let words = ["member", "add", "new", "--learner", &urls];
-    etcdctl(tools, first.address(), &words).await?;
+    first.etcdctl(tools, &words).await?;
     Ok(())
 }
 
 /// Waits until `/readyz` fails with this reason, and checks that `/livez` passes.
 async fn wait_for_reason(server: &Server, reason: &str) -> TrialResult {
     let get = async |path: &str| {
-        let response = http::request(server.ports.at(server.ports.metrics), "GET", path, "").await;
+        let response = http::request(server.metrics_address(), "GET", path, "").await;
         response.map_err(|error| error.to_string())
     };
     eventually("/readyz has the reason", async || {
@@ -235,38 +233,36 @@ async fn expect_error(server: &mut Server, error: &str) -> TrialResult {
 /// A restored cluster sends each new member a snapshot, which can cover that member's own publication.
 async fn join_by_a_snapshot(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
-    let mut members = Members::start([tools.ours.as_path()]).await?;
-    let backup = members.0[0].directory().join("backup.db").display().to_string();
-    members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
-    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
-    wipe(&mut members.0[0])?;
+    let mut members = Cluster::start(&[tools.ours.as_path()], &[]).await?;
+    let backup = members[0].directory().join("backup.db").display().to_string();
+    members[0].etcdctl(tools, &["put", "saved", "kept"]).await?;
+    members[0].etcdctl(tools, &["snapshot", "save", &backup]).await?;
+    members[0].wipe()?;
     members.restore(tools, 0, &backup, &[])?;
     members.launch().await?;
 
     // This makes the timeout of requests so long that a busy machine does not reach it.
-    let mut new = joiner(tools, &members.0[0])?;
-    new.add_flag("--election-timeout=50000".to_owned());
-    add_learner(tools, &members.0[0], &new.peer_url()).await?;
+    let mut new = joiner(tools, &members[0])?;
+    new.add_flag("--election-timeout=50000");
+    add_learner(tools, &members[0], &new.peer_url()).await?;
     new.spawn()?;
-    eventually("the member serves", async || ensure(new.has_logged("ready to serve"), &new.log_end()))
-        .await?;
+    new.wait_for_log(&["ready to serve"]).await?;
     assert!(new.has_logged("applied snapshot") && !new.has_logged("request timed out"), "{}", new.log_end());
     Ok(())
 }
 
 async fn start_before_the_addition(tools: &Tools) -> TrialResult {
     const REASONS: [&str; 2] = ["waits for another member to respond", "waits to be added"];
-    let ports = Ports::free();
-    let mut first = Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))?;
+    let mut first = Server::alone(&tools.ours, &[])?;
     let mut new = joiner(tools, &first)?;
-    new.add_flag(WAIT_TO_JOIN.to_owned());
+    new.add_flag(WAIT_TO_JOIN);
     new.spawn()?;
     wait_for_reason(&new, REASONS[0]).await?;
     first.launch().await?;
     wait_for_reason(&new, REASONS[1]).await?;
-    let list = [&first, &new].map(|server| format!("{}={}", server.name(), server.peer_url()));
+    let list = [&first, &new].map(|server| server.initial_cluster_entry());
     let words = ["member", "set", &list.join(",")];
-    etcdctl(&tools.with_our_tools(), first.address(), &words).await?;
+    first.etcdctl(&tools.with_our_tools(), &words).await?;
     new.ready().await?;
     let lines = new.log_lines();
     let counts = REASONS.map(|reason| lines.iter().filter(|line| line.contains(reason)).count());
@@ -281,10 +277,10 @@ async fn join_after_another_addition(tools: &Tools) -> TrialResult {
     add_learner(tools, &first, &new.peer_url()).await?;
     add_learner(tools, &first, &Ports::free().peer_url()).await?;
     expect_error(&mut new, "member count is unequal").await?;
-    new.add_flag(WAIT_TO_JOIN.to_owned());
+    new.add_flag(WAIT_TO_JOIN);
     new.spawn()?;
     eventually("the member has started", async || {
-        let list = etcdctl(tools, first.address(), &["member", "list"]).await?;
+        let list = first.etcdctl(tools, &["member", "list"]).await?;
         ensure(list.contains(", started, new, "), &list)
     })
     .await?;
@@ -294,11 +290,11 @@ async fn join_after_another_addition(tools: &Tools) -> TrialResult {
 async fn start_without_an_addition(tools: &Tools) -> TrialResult {
     let first = Server::start(&tools.ours, &[]).await?;
     let mut new = joiner(tools, &first)?;
-    new.add_flag("--join-timeout=600ms".to_owned());
+    new.add_flag("--join-timeout=600ms");
     expect_error(&mut new, "member count is unequal").await?;
 
     // The wait is longer than that of `stop`, so only the signal can end it.
-    new.add_flag(WAIT_TO_JOIN.to_owned());
+    new.add_flag(WAIT_TO_JOIN);
     new.spawn()?;
     wait_for_reason(&new, "waits to be added").await?;
     new.stop().await?;
@@ -307,28 +303,28 @@ async fn start_without_an_addition(tools: &Tools) -> TrialResult {
 
 /// The wiped first member of a grown cluster is not replaced yet, and then starts while the others are down.
 async fn restart_all_during_the_wait(tools: &Tools) -> TrialResult {
-    let mut members = Members::grow(tools, &tools.ours, &[ADD_AT_ONCE.to_owned()]).await?;
-    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
-    wipe(&mut members.0[0])?;
-    members.0[0].add_flag("--auto-replace-delay=1h".to_owned());
-    members.0[0].spawn()?;
-    wait_for_health(&members.0[0], &["this member has lost its data"]).await?;
-    let directory = members.0[0].data_dir().join("member");
+    let mut members = Cluster::grow(&tools.ours, &[ADD_AT_ONCE]).await?;
+    members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
+    members[0].wipe()?;
+    members[0].add_flag("--auto-replace-delay=1h");
+    members[0].spawn()?;
+    members[0].wait_for_health(&["this member has lost its data"]).await?;
+    let directory = members[0].data_dir().join("member");
     let files = files_ending(&directory, "")?;
 
-    members.0.iter_mut().for_each(Server::kill);
-    members.0[0].add_flag(REPLACE_AT_ONCE.to_owned());
-    members.0[0].add_flag(WAIT_TO_JOIN.to_owned());
-    members.0[0].spawn()?;
-    wait_for_health(&members.0[0], &["the members of its cluster do not respond"]).await?;
+    members.kill();
+    members[0].add_flag(REPLACE_AT_ONCE);
+    members[0].add_flag(WAIT_TO_JOIN);
+    members[0].spawn()?;
+    members[0].wait_for_health(&["the members of its cluster do not respond"]).await?;
     eventually("the client port refuses connections", async || {
-        ensure(TcpStream::connect(members.0[0].address()).await.is_err(), "it accepts one")
+        ensure(TcpStream::connect(members[0].address()).await.is_err(), "it accepts one")
     })
     .await?;
     assert_eq!(files_ending(&directory, "")?, files, "the start has created files");
-    members.0[1..].iter_mut().try_for_each(Server::spawn)?;
-    members.0[0].ready().await?;
-    has_keys(tools, &members, 0, "before\nkept\n").await?;
+    members[1..].iter_mut().try_for_each(Server::spawn)?;
+    members[0].ready().await?;
+    has_keys(tools, &members[0], "before\nkept\n").await?;
     Ok(())
 }
 
@@ -337,10 +333,10 @@ async fn list_others_after_running_alone(tools: &Tools) -> TrialResult {
     let mut server = Server::start(&tools.ours, &[]).await?;
     server.stop().await?;
     assert!(!server.has_logged(WARNING), "it warns without other members");
-    let own = format!("{}={}", server.name(), server.peer_url());
+    let own = server.initial_cluster_entry();
     server.add_flag(format!("--initial-cluster={own},other=http://127.0.0.1:1"));
     server.launch().await?;
-    eventually("the member warns", async || ensure(server.has_logged(WARNING), &server.log_end())).await?;
+    server.wait_for_log(&[WARNING]).await?;
     Ok(())
 }
 
@@ -351,38 +347,34 @@ async fn move_a_cluster_of_one(tools: &Tools) -> TrialResult {
     old.stop().await?;
     assert!(!old.has_logged(WARNING), "it warns before it has moved");
     let moved = Server::start_with_data(&tools.ours, &old.data_dir(), Ports::free()).await?;
-    let warning = eventually("the member warns", async || {
-        let mut lines = moved.log_lines().into_iter();
-        lines.find(|line| line.contains(WARNING)).ok_or(moved.log_end())
-    })
-    .await?;
+    let warning = moved.wait_for_log(&[WARNING]).await?;
     let command = warning.split('`').nth(1).ok_or("it prints no command")?;
     let words: Vec<_> = command.split(' ').skip(1).collect();
-    etcdctl(tools, moved.address(), &words).await?;
-    let listed = etcdctl(tools, moved.address(), &["member", "list"]).await?;
+    moved.etcdctl(tools, &words).await?;
+    let listed = moved.etcdctl(tools, &["member", "list"]).await?;
     assert!(listed.contains(&moved.peer_url()), "{listed}");
     Ok(())
 }
 
 /// Each machine in turn is emptied, and started with the new token.
 async fn bootstrap_with_a_new_token(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    members.etcdctl(tools, 0, &["put", "old", "1"]).await?;
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    members[0].etcdctl(tools, &["put", "old", "1"]).await?;
     for number in 0..=LAST {
-        let server = &mut members.0[number];
-        wipe(server)?;
-        server.add_flag(NEW_TOKEN.to_owned());
-        server.add_flag(REPLACE_AT_ONCE.to_owned());
+        let server = &mut members[number];
+        server.wipe()?;
+        server.add_flag(NEW_TOKEN);
+        server.add_flag(REPLACE_AT_ONCE);
         server.spawn()?;
         if number == 0 {
-            wait_for_health(server, &["TWO HISTORIES"]).await?;
+            server.wait_for_health(&["TWO HISTORIES"]).await?;
         } else {
             server.ready().await?;
-            has_keys(tools, &members, number, "").await?;
+            has_keys(tools, &members[number], "").await?;
         }
     }
-    for server in &members.0 {
-        wait_for_health(server, &[r#""health":"true","reason":"""#]).await?;
+    for server in members.iter() {
+        server.wait_for_health(&[r#""health":"true","reason":"""#]).await?;
         assert!(!server.has_logged("gives up"), "{}", server.log_end());
     }
     Ok(())
@@ -390,15 +382,15 @@ async fn bootstrap_with_a_new_token(tools: &Tools) -> TrialResult {
 
 /// The stranger's list has the URL of another member too, so it reaches the cluster.
 async fn start_stranger_at_a_members_url(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
     let id = members.id_of(tools, LAST).await?;
     let initial_cluster = members.initial_cluster().replace("m3=", "stranger=");
-    let last = &mut members.0[LAST];
-    wipe(last)?;
+    let last = &mut members[LAST];
+    last.wipe()?;
     last.set_member(MemberConfig { initial_cluster, ..MemberConfig::discovered("stranger", last.ports) });
-    last.add_flag(REPLACE_AT_ONCE.to_owned());
+    last.add_flag(REPLACE_AT_ONCE);
     last.spawn()?;
-    wait_for_health(last, &["another name or other initial members"]).await?;
+    last.wait_for_health(&["another name or other initial members"]).await?;
     assert_eq!(members.id_of(tools, LAST).await?, id, "the member was replaced");
     Ok(())
 }
@@ -406,92 +398,89 @@ async fn start_stranger_at_a_members_url(tools: &Tools) -> TrialResult {
 /// The restore has changed the cluster ID, and the first member's flags list only itself.
 async fn wipe_first_of_a_restored_cluster(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
-    let mut members = Members::grow(tools, &tools.ours, &[ADD_AT_ONCE.to_owned()]).await?;
-    let backup = members.0[0].directory().join("backup.db").display().to_string();
-    members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
-    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
-    members.0.iter_mut().try_for_each(wipe)?;
+    let mut members = Cluster::grow(&tools.ours, &[ADD_AT_ONCE]).await?;
+    let backup = members[0].directory().join("backup.db").display().to_string();
+    members[0].etcdctl(tools, &["put", "saved", "kept"]).await?;
+    members[0].etcdctl(tools, &["snapshot", "save", &backup]).await?;
+    members.iter_mut().try_for_each(Server::wipe)?;
     (0..=LAST).try_for_each(|number| members.restore(tools, number, &backup, &[]))?;
     members.launch().await?;
-    has_keys(tools, &members, LAST, "saved\nkept\n").await?;
-    wipe(&mut members.0[0])?;
-    members.0[0].add_flag(REPLACE_AT_ONCE.to_owned());
-    members.0[0].spawn()?;
-    wait_for_health(&members.0[0], &["`etcdctl member replace NAME`"]).await?;
-    let replace = async || members.etcdctl(tools, 1, &["member", "replace", "m1"]).await;
+    has_keys(tools, &members[LAST], "saved\nkept\n").await?;
+    members[0].wipe()?;
+    members[0].add_flag(REPLACE_AT_ONCE);
+    members[0].spawn()?;
+    members[0].wait_for_health(&["`etcdctl member replace NAME`"]).await?;
+    let replace = async || members[1].etcdctl(tools, &["member", "replace", "m1"]).await;
     eventually("the member is replaced", replace).await?;
-    members.0[0].ready().await?;
-    has_keys(tools, &members, 0, "saved\nkept\n").await?;
+    members[0].ready().await?;
+    has_keys(tools, &members[0], "saved\nkept\n").await?;
     Ok(())
 }
 
 async fn join_another_cluster_after_waiting(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
     let other = Server::start(&tools.ours, &[]).await?;
-    etcdctl(tools, other.address(), &["put", "other", "1"]).await?;
-    let last = &mut members.0[LAST];
-    wipe(last)?;
+    other.etcdctl(tools, &["put", "other", "1"]).await?;
+    let last = &mut members[LAST];
+    last.wipe()?;
     last.spawn()?;
-    wait_for_health(last, &["this member has lost its data"]).await?;
+    last.wait_for_health(&["this member has lost its data"]).await?;
     last.kill();
     let urls = format!("--peer-urls={}", last.peer_url());
-    etcdctl(tools, other.address(), &["member", "add", "m3", &urls]).await?;
-    last.set_member(MemberConfig {
-        initial_cluster: format!("{}={},m3={}", other.name(), other.peer_url(), last.peer_url()),
-        joins: true,
-        ..MemberConfig::discovered("m3", last.ports)
-    });
+    other.etcdctl(tools, &["member", "add", "m3", &urls]).await?;
+    last.member.initial_cluster = [&other, &*last].map(Server::initial_cluster_entry).join(",");
+    last.member.joins = true;
     last.launch().await?;
-    has_keys(tools, &members, LAST, "other\n1\n").await?;
+    has_keys(tools, &members[LAST], "other\n1\n").await?;
     Ok(())
 }
 
 /// While the last member is down, the others move to new peer URLs. So its log has no address at which a
 /// member runs.
 async fn move_all_while_one_is_down(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
-    members.0[LAST].stop().await?;
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
+    members[LAST].stop().await?;
     for number in 0..=LAST {
         let id = members.id_of(tools, number).await?;
-        let server = &mut members.0[number];
+        let server = &mut members[number];
         server.ports.peer = Ports::next();
         server.set_member(MemberConfig::discovered(server.name(), server.ports));
         let urls = format!("--peer-urls={}", server.peer_url());
-        let update = async || members.etcdctl(tools, 0, &["member", "update", &id, &urls]).await;
+        let update = async || members[0].etcdctl(tools, &["member", "update", &id, &urls]).await;
         eventually("the peer URL is updated", update).await?;
-        members.0[number].kill();
+        members[number].kill();
         members.join_existing_as(number);
-        members.0[number].launch().await?;
+        members[number].launch().await?;
     }
-    has_keys(tools, &members, LAST, "before\nkept\n").await?;
+    has_keys(tools, &members[LAST], "before\nkept\n").await?;
     Ok(())
 }
 
 async fn force_beside_a_quorum(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    members.0[0].stop().await?;
-    eventually("the others write", async || members.etcdctl(tools, 1, &["put", "later", "kept"]).await)
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    members[0].stop().await?;
+    eventually("the others write", async || members[1].etcdctl(tools, &["put", "later", "kept"]).await)
         .await?;
-    let first = &mut members.0[0];
-    first.add_flag("--force-new-cluster".to_owned());
+    let first = &mut members[0];
+    first.add_flag("--force-new-cluster");
     first.spawn()?;
     let is_refused = !first.wait_for_exit().await?.success() && first.has_logged("but they have a quorum");
     assert!(is_refused, "{}", first.log_end());
-    first.add_flag("--force-new-cluster=false".to_owned());
+    first.add_flag("--force-new-cluster=false");
     first.launch().await?;
-    has_keys(tools, &members, 0, "later\nkept\n").await?;
+    has_keys(tools, &members[0], "later\nkept\n").await?;
     Ok(())
 }
 
 /// The member opens its data twice, and can't read the key or bind the socket the second time.
 async fn restart_under_confinement(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
     let elsewhere = tempfile::tempdir()?;
     let (key, socket) = (elsewhere.path().join("key"), elsewhere.path().join("socket:0"));
     fs::write(&key, "a secret")?;
-    let last = &mut members.0[LAST];
+    let last = &mut members[LAST];
     last.stop().await?;
     flip_bit(&last.data_dir().join("member/kv/MANIFEST"), 10)?;
     last.add_flag(format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display()));
@@ -499,6 +488,6 @@ async fn restart_under_confinement(tools: &Tools) -> TrialResult {
     last.launch().await?;
     assert!(last.has_logged("replaced the store"), "{}", last.log_end());
     tokio::net::UnixStream::connect(socket).await?;
-    has_keys(tools, &members, LAST, "before\nkept\n").await?;
+    has_keys(tools, &members[LAST], "before\nkept\n").await?;
     Ok(())
 }

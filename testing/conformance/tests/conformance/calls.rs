@@ -5,7 +5,7 @@ use std::io::Read;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use conformance::grpc_client::{channel, compressed};
+use conformance::grpc_client::compressed;
 use conformance::trial::{Trial, TrialResult};
 use flate2::read::GzDecoder;
 use grpc::etcdserverpb::lease_client::LeaseClient;
@@ -13,12 +13,14 @@ use prost::Message;
 use proto::etcdserverpb::range_request::SortTarget;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TxnRequest,
+    LeaseGrantRequest, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TxnRequest,
     WatchCreateRequest, WatchRequest, WatchResponse, request_op,
 };
 use proto::v3lockpb::LockRequest;
+use testkit::Server;
+use testkit::grpc::channel;
 use testkit::raw_grpc::{self, Response, framed, uncompressed};
-use testkit::server::Server;
+use testkit::server::put_request;
 use testkit::tools::Tools;
 
 pub(crate) fn trials() -> Vec<Trial> {
@@ -49,10 +51,6 @@ fn decompressed((flag, message): &(u8, Bytes)) -> Vec<u8> {
     decompressed
 }
 
-fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() }
-}
-
 fn get(key: &str) -> RangeRequest {
     RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() }
 }
@@ -78,7 +76,7 @@ async fn gzip(tools: &Tools) -> TrialResult {
         // The larger value is compressed on another thread.
         let value = "some text ".repeat(50_000);
         for value in ["", &value] {
-            let put = compressed(&put("a", value).encode_to_vec());
+            let put = compressed(&put_request("a", value).encode_to_vec());
             assert_eq!(call(at, PUT, &[GZIP], put).await?.grpc_status().0, "0");
             let found = call(at, RANGE, &[GZIP], compressed(&get("a").encode_to_vec())).await?;
             assert_eq!(found.grpc_status().0, "0");
@@ -167,7 +165,7 @@ fn watch(key: &str) -> WatchRequest {
 async fn compressed_watch(tools: &Tools) -> TrialResult {
     with_server(tools, async |server| {
         let at = server.address();
-        call(at, PUT, &[], uncompressed(&put("a", "1"))).await?;
+        call(at, PUT, &[], uncompressed(&put_request("a", "1"))).await?;
         let create = compressed(&watch("a").encode_to_vec());
         let stream = raw_grpc::call(at, WATCH, &[GZIP], &[create], true, 2).await?;
         let responses =
@@ -257,7 +255,7 @@ async fn range_stream(tools: &Tools) -> TrialResult {
     with_server(tools, async |server| {
         let at = server.address();
         for _ in 0..7 {
-            call(at, PUT, &[], uncompressed(&put("a", "1"))).await?;
+            call(at, PUT, &[], uncompressed(&put_request("a", "1"))).await?;
         }
         for (revision, count_only) in [(0, false), (5, false), (5, true), (8, false)] {
             let range = RangeRequest { revision, count_only, ..get("a") };
@@ -280,7 +278,7 @@ async fn sorted_range_stream(tools: &Tools) -> TrialResult {
     with_server(tools, async |server| {
         let at = server.address();
         for (key, value) in [("a", "2"), ("b", "3"), ("c", "1"), ("a", "2")] {
-            call(at, PUT, &[], uncompressed(&put(key, value))).await?;
+            call(at, PUT, &[], uncompressed(&put_request(key, value))).await?;
         }
         for (target, keys) in [
             (SortTarget::Key, "abc"),

@@ -2,10 +2,6 @@
 
 use std::net::SocketAddr;
 
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::command::etcdctl;
-use conformance::grpc_client::channel;
 use conformance::trial::{Trial, TrialResult};
 use futures_util::{StreamExt, stream};
 use grpc::etcdserverpb::kv_client::KvClient;
@@ -15,10 +11,11 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::*;
 use serde_json::Value;
+use testkit::grpc::channel;
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{Cluster, Server, eventually, http};
 
 pub(crate) fn trials() -> Vec<Trial> {
     macro_rules! trials {
@@ -61,13 +58,9 @@ fn create(start_revision: i64) -> WatchRequest {
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
-async fn wait_for_line(server: &Server, text: &str) -> TrialResult {
-    let logged = async || server.has_logged(text).then_some(()).ok_or_else(|| server.log_end());
-    Ok(eventually(text, logged).await?)
-}
-
 async fn wait_for_limit(server: &Server, name: &str) -> TrialResult {
-    wait_for_line(server, &format!(r#""a limit was reached","limit":"{name}""#)).await
+    server.wait_for_log(&[&format!(r#""a limit was reached","limit":"{name}""#)]).await?;
+    Ok(())
 }
 
 /// The exit status of `etcdctl` is ignored, and both its outputs are returned.
@@ -135,7 +128,7 @@ async fn gateway_watch_ends_with_an_error_when_the_member_stops(tools: &Tools) -
 
 /// jetcd 0.8.5 closes a watcher by cancelling it and ending its side of the stream.
 async fn closed_watchers_free_their_streams(tools: &Tools) -> TrialResult {
-    let server = Server::start(&tools.ours, &["--max-concurrent-streams=4".into()]).await?;
+    let server = Server::start(&tools.ours, &["--max-concurrent-streams=4"]).await?;
     let mut watches = WatchClient::new(channel(server.address()));
     for _ in 0..10 {
         let cancel = WatchRequest {
@@ -151,14 +144,15 @@ async fn closed_watchers_free_their_streams(tools: &Tools) -> TrialResult {
 }
 
 async fn limit_of_streams_is_logged(tools: &Tools) -> TrialResult {
-    let server = Server::start(&tools.ours, &["--max-concurrent-streams=1".into()]).await?;
+    let server = Server::start(&tools.ours, &["--max-concurrent-streams=1"]).await?;
     let mut watches = WatchClient::new(channel(server.address()));
     let _open = watches.watch(stream::iter([create(0)])).await?;
-    wait_for_line(
-        &server,
-        r#""msg":"a limit was reached","limit":"streams of a connection","remote-addr":"127."#,
-    )
-    .await
+    server
+        .wait_for_log(&[
+            r#""msg":"a limit was reached","limit":"streams of a connection","remote-addr":"127."#,
+        ])
+        .await?;
+    Ok(())
 }
 
 async fn limit_of_watchers_is_logged(tools: &Tools) -> TrialResult {
@@ -182,7 +176,7 @@ async fn limit_of_watchers_is_logged(tools: &Tools) -> TrialResult {
 }
 
 async fn limits_of_size_are_logged(tools: &Tools) -> TrialResult {
-    let server = Server::start(&tools.ours, &["--max-request-bytes=10000".into()]).await?;
+    let server = Server::start(&tools.ours, &["--max-request-bytes=10000"]).await?;
     let mut kv = KvClient::new(channel(server.address()));
     for (value_bytes, limit) in [(20_000, "request"), (600_000, "gRPC message")] {
         assert!(kv.put(put("k".into(), value_bytes)).await.is_err());
@@ -194,7 +188,7 @@ async fn limits_of_size_are_logged(tools: &Tools) -> TrialResult {
 }
 
 async fn limit_of_size_is_logged_within_a_stream(tools: &Tools) -> TrialResult {
-    let server = Server::start(&tools.ours, &["--max-request-bytes=10000".into()]).await?;
+    let server = Server::start(&tools.ours, &["--max-request-bytes=10000"]).await?;
     let oversized = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
             key: vec![b'k'; 600_000].into(),
@@ -209,14 +203,15 @@ async fn limit_of_size_is_logged_within_a_stream(tools: &Tools) -> TrialResult {
 
 async fn limit_of_logins_is_logged(tools: &Tools) -> TrialResult {
     const LINE: &str = "refusing logins after too many wrong passwords";
-    let server = Server::start(&tools.ours, &["--bcrypt-cost=4".into()]).await?;
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4"]).await?;
     printed(tools, server.address(), &["user", "add", "root:secret"]).await?;
     printed(tools, server.address(), &["auth", "enable"]).await?;
     // The limit allows more guesses on a slow machine.
     for guess in (0..50).take_while(|_| !server.has_logged(LINE)) {
         printed(tools, server.address(), &[&format!("--user=root:{guess}"), "get", "k"]).await?;
     }
-    wait_for_line(&server, LINE).await
+    server.wait_for_log(&[LINE]).await?;
+    Ok(())
 }
 
 async fn watch_from_a_future_revision_is_reported(tools: &Tools) -> TrialResult {
@@ -229,22 +224,21 @@ async fn watch_from_a_future_revision_is_reported(tools: &Tools) -> TrialResult 
 
     let mut future = watches.watch(stream::iter([create(5000)])).await?.into_inner();
     future.message().await?;
-    wait_for_line(&server, r#"a future revision","start-revision":5000,"current-revision":1"#).await?;
+    server.wait_for_log(&[r#"a future revision","start-revision":5000,"current-revision":1"#]).await?;
     assert!(findings(tools, server.address()).await?.contains(&"future-watch".into()));
     Ok(())
 }
 
 async fn leader_renews_a_lease_while_it_applies_a_long_entry(tools: &Tools) -> TrialResult {
     const OPERATIONS: usize = 128;
-    let flags = ["--election-timeout=5000".to_owned()];
-    let cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    let cluster = Cluster::start(&tools.member_binaries(3), &["--election-timeout=5000"]).await?;
     let leader = cluster.leader().await?;
-    let mut kv = KvClient::new(channel(cluster.address(leader)));
+    let mut kv = KvClient::new(channel(cluster[leader].address()));
     for batch in 0..100 {
         let puts = (0..OPERATIONS).map(|number| Request::RequestPut(put(format!("{batch}/{number}"), 1)));
         kv.txn(txn(puts)).await?;
     }
-    let mut leases = LeaseClient::new(channel(cluster.address(leader)));
+    let mut leases = LeaseClient::new(channel(cluster[leader].address()));
     let id = leases.lease_grant(LeaseGrantRequest { ttl: 600, id: 0 }).await?.into_inner().id;
 
     // Each range reads and sorts all keys.
@@ -260,7 +254,7 @@ async fn leader_renews_a_lease_while_it_applies_a_long_entry(tools: &Tools) -> T
     let long = txn(ranges.chain([Request::RequestPut(put("k".into(), 1))]));
     let writer = tokio::spawn(async move { while kv.txn(long.clone()).await.is_ok() {} });
     let renewal_overtakes_apply = async || {
-        let status = async || cluster.status(leader).await.map_err(|status| status.to_string());
+        let status = async || cluster[leader].status().await.map_err(|status| status.to_string());
         let committed = status().await?.raft_index;
         let renewal = stream::iter([LeaseKeepAliveRequest { id }]);
         let responses = leases.clone().lease_keep_alive(renewal).await;
@@ -275,7 +269,7 @@ async fn leader_renews_a_lease_while_it_applies_a_long_entry(tools: &Tools) -> T
 }
 
 async fn member_without_a_leader_names_the_cause_and_logs_its_backlog(tools: &Tools) -> TrialResult {
-    let [left, mut other] = Server::start_pair(&tools.ours, |_| ()).await?;
+    let [left, mut other] = Cluster::start(&[tools.ours.as_path(); 2], &[]).await?.into_members();
     other.kill();
     let mut leases = LeaseClient::new(channel(left.address()));
     let mut responses = leases.lease_keep_alive(stream::iter([LeaseKeepAliveRequest { id: 1 }])).await?;
@@ -292,16 +286,16 @@ async fn member_without_a_leader_names_the_cause_and_logs_its_backlog(tools: &To
 }
 
 async fn learner_can_be_defragmented(tools: &Tools) -> TrialResult {
-    let mut cluster = Cluster::start(Network::relayed()?, &[&tools.ours], &[]).await?;
-    let learner = cluster.add(&tools.ours, true).await?;
-    let printed = etcdctl(tools, cluster.address(learner), &["defrag"]).await?;
+    let mut cluster = Cluster::start(&[&tools.ours], &[]).await?;
+    let learner = cluster.add_learner(&tools.ours).await?;
+    let printed = cluster[learner].etcdctl(tools, &["defrag"]).await?;
     assert!(printed.starts_with("Finished defragmenting"), "{printed}");
     Ok(())
 }
 
 async fn fields_of_a_status_have_the_term_once(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
-    let fields = etcdctl(tools, server.address(), &["endpoint", "status", "-w", "fields"]).await?;
+    let fields = server.etcdctl(tools, &["endpoint", "status", "-w", "fields"]).await?;
     assert_eq!(fields.matches("RaftTerm").count(), 1, "{fields}");
     Ok(())
 }
@@ -320,7 +314,10 @@ async fn second_voter_comes_with_a_warning(tools: &Tools) -> TrialResult {
 
 async fn doctor_asks_a_member_about_those_that_it_cannot_reach(tools: &Tools) -> TrialResult {
     let closed = format!("--advertise-client-urls=http://127.0.0.1:{}", Ports::next());
-    let [reached, hidden] = Server::start_pair(&tools.ours, |[_, hidden]| hidden.add_flag(closed)).await?;
+    let mut cluster = Cluster::new(&[tools.ours.as_path(); 2], &[])?;
+    cluster[1].add_flag(closed);
+    cluster.launch().await?;
+    let [reached, hidden] = cluster.into_members();
     let is_out_of_reach = async || {
         let ids = findings(tools, reached.address()).await.map_err(|error| format!("{error:?}"))?;
         let is_right = ids.contains(&"out-of-reach".into()) && !ids.contains(&"no-response".into());

@@ -7,16 +7,16 @@
 //! * `KEELSON_CLUSTERS=all` runs all trials, with all faults, and migrations, which take minutes.
 //!   `cargo xtask nightly` does this. With `KEELSON_CLUSTERS=real`, all members are etcd's, which tests the
 //!   test itself.
-//! * `KEELSON_FAULT_ROUNDS` is how often each fault is injected (1), and `KEELSON_FAULT_SEED` determines
+//! * `KEELSON_ROUNDS` is how often each fault is injected (1), and `KEELSON_SEED` determines
 //!   their order (1).
 //! * `KEELSON_FAULTS=KillLeader,Snapshot` selects faults.
 
 use conformance::cluster::faults::NetworkKind::{Namespaces, Relays};
 use conformance::cluster::faults::{self, ALL_FAULTS, Fault, Members, NetworkKind, SOME_FAULTS};
-use conformance::cluster::network::Network;
 use conformance::script;
-use conformance::trial::{self, Trial, TrialResult, number};
+use conformance::trial::{self, Trial, TrialResult};
 use testkit::tools::Tools;
+use testkit::{Network, seeds};
 
 mod crowded_store;
 mod elections;
@@ -169,7 +169,7 @@ fn with_auth(name: &str, ours: usize) -> Trial {
 fn selected_faults(network: NetworkKind, seed: u64) -> Result<Vec<Fault>, String> {
     match std::env::var("KEELSON_FAULTS") {
         Ok(names) => names.split(',').map(fault_by_name).collect(),
-        Err(_) => Ok(faults::shuffled(network, number("KEELSON_FAULT_ROUNDS", 1), seed)),
+        Err(_) => Ok(faults::shuffled(network, seeds::rounds(1), seed)),
     }
 }
 
@@ -180,7 +180,7 @@ fn run_with_faults(
     faults: impl FnOnce(u64) -> Result<Vec<Fault>, String> + Send + 'static,
 ) -> Trial {
     let work = async move |tools: &Tools| {
-        let seed = number("KEELSON_FAULT_SEED", 1) as u64;
+        let seed = seeds::seed();
         let faults = faults(seed)?;
         match network {
             Relays => inject(tools, Network::relayed()?, members, &faults, seed).await,
@@ -260,7 +260,7 @@ fn fault_by_name(name: &str) -> Result<Fault, String> {
 /// Migrates a cluster of etcd to Keelson and back.
 fn migrate(name: &str, members: usize) -> Trial {
     let work = async move |tools: &Tools| {
-        let seed = number("KEELSON_FAULT_SEED", 1) as u64;
+        let seed = seeds::seed();
         let report = migration::migrate_and_back(tools, members, seed).await?;
         println!("there and back: {report:?}");
         Ok(())

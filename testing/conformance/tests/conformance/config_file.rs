@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use conformance::trial::{Trial, TrialResult};
-use testkit::http;
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
+use testkit::{Server, http};
 use tokio::net::TcpStream;
 
 /// Replaces the names of addresses and of the directory in a file.

@@ -15,14 +15,10 @@ mod stored_values;
 use std::net::SocketAddr;
 
 use conformance::browser::Browser;
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::command::etcdctl;
 use conformance::trial::{Trial, TrialResult};
 use serde_json::Value;
-use testkit::server::Server;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{Cluster, Server, eventually, http};
 use tokio::net::TcpStream;
 
 pub(crate) fn trials() -> Vec<Trial> {
@@ -74,23 +70,23 @@ fn url(address: SocketAddr) -> String {
 
 /// The port of a member that serves metrics and the console.
 fn console(server: &Server) -> SocketAddr {
-    server.ports.at(server.ports.metrics)
+    server.metrics_address()
 }
 
 /// Whether the page shows a member in this role.
 fn has_role(cluster: &Cluster, number: usize, role: &str) -> String {
-    let name = cluster.server(number).name();
+    let name = cluster[number].name();
     format!("document.querySelector('[data-member={name}][data-role={role}]')")
 }
 
 async fn next_leader(tools: &Tools) -> TrialResult {
     let browser = Browser::start().await?;
-    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
+    let mut cluster = Cluster::start(&tools.member_binaries(3), &[]).await?;
     let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
-    browser.open(&url(console(cluster.server(follower)))).await?;
+    browser.open(&url(console(&cluster[follower]))).await?;
     browser.wait_for(&has_role(&cluster, leader, "leader")).await?;
     browser.wait_for("document.getElementById('status').textContent === 'Healthy'").await?;
-    cluster.kill(leader);
+    cluster[leader].kill();
     let next = cluster.leader().await?;
     browser.wait_for(&has_role(&cluster, next, "leader")).await?;
     browser.wait_for(&has_role(&cluster, leader, "unreachable")).await?;
@@ -105,7 +101,7 @@ async fn keys_as_text(tools: &Tools) -> TrialResult {
     let browser = Browser::start().await?;
     let server = Server::start(&tools.ours, &[]).await?;
     let key = format!("/{HTML}/{HTML}/1");
-    etcdctl(tools, server.address(), &["put", &key, HTML]).await?;
+    server.etcdctl(tools, &["put", &key, HTML]).await?;
     browser.open(&url(console(&server))).await?;
     let shows_key = format!("document.getElementById('prefixes').textContent.includes({HTML:?})");
     browser.wait_for(&shows_key).await?;
@@ -130,7 +126,7 @@ async fn enable_auth(tools: &Tools, server: &Server) -> TrialResult {
         "auth enable",
     ] {
         let words: Vec<_> = command.split(' ').collect();
-        etcdctl(tools, server.address(), &words).await?;
+        server.etcdctl(tools, &words).await?;
     }
     Ok(())
 }
@@ -164,7 +160,7 @@ async fn log_in(browser: &Browser, name: &str, password: &str) -> TrialResult {
 
 async fn details_of_root(tools: &Tools) -> TrialResult {
     let browser = Browser::start().await?;
-    let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4"]).await?;
     enable_auth(tools, &server).await?;
     browser.open(&url(console(&server))).await?;
     browser.wait_for(&shows("Log in as a user with the role root")).await?;
@@ -182,7 +178,7 @@ async fn details_of_root(tools: &Tools) -> TrialResult {
 
 async fn permitted_keys(tools: &Tools) -> TrialResult {
     let browser = Browser::start().await?;
-    let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4"]).await?;
     enable_auth(tools, &server).await?;
     browser.open(&format!("{}#keys", url(console(&server)))).await?;
     browser.wait_for(&shows("Log in to see the keys")).await?;
@@ -192,7 +188,7 @@ async fn permitted_keys(tools: &Tools) -> TrialResult {
     click(&browser, ".entries button", "1").await?;
     browser.wait_for(&shows("permitted-value")).await?;
     let root = ["--user=root:rootpw", "put", "/app/config/1", "new-value"];
-    etcdctl(tools, server.address(), &root).await?;
+    server.etcdctl(tools, &root).await?;
     browser.wait_for(&shows("new-value")).await?;
     click(&browser, ".path button", "All keys").await?;
     browser.wait_for(&shows("/app/")).await?;
@@ -227,7 +223,7 @@ async fn changed_keys(tools: &Tools) -> TrialResult {
         click(&browser, "#confirm-dialog button", "Change it").await?;
         browser.wait_for("document.querySelector('.detail pre')?.textContent === 'edited-value'").await?;
         let get = ["--user=root:rootpw", "get", "/app/config/1", "--print-value-only"];
-        let value = etcdctl(tools, server.address(), &get).await?;
+        let value = server.etcdctl(tools, &get).await?;
         assert_eq!(value, "edited-value\n", "the value is {value:?}");
     }
     Ok(())
@@ -245,7 +241,7 @@ async fn get(address: SocketAddr, host: &str, path: &str) -> Result<(String, Val
 
 async fn unknown_hosts(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
-    etcdctl(tools, server.address(), &["put", "/a/b/1", "1"]).await?;
+    server.etcdctl(tools, &["put", "/a/b/1", "1"]).await?;
     let address = console(&server);
     let has_prefix = async |host: &str, path: &str| {
         let (status, body) = get(address, host, path).await?;

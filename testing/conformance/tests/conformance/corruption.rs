@@ -7,11 +7,6 @@
 use std::fs;
 use std::path::Path;
 
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::command::{convert_to_etcd, doctor_on_thread, etcdctl};
-use conformance::grpc_client::channel;
-use conformance::observe::{get, wait_for_health};
 use conformance::trial::{Trial, TrialResult};
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -19,8 +14,10 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::*;
+use testkit::command::{convert_to_etcd, doctor_on_thread};
+use testkit::grpc::channel;
 use testkit::tools::Tools;
-use testkit::{ensure, eventually};
+use testkit::{Cluster, ensure, eventually, text};
 use tonic::Response;
 
 pub(crate) fn trials() -> Vec<Trial> {
@@ -85,18 +82,18 @@ impl Check {
 /// raise the alarm CORRUPT for this member only. With [`Check::Initial`], the member has to refuse to start.
 pub(crate) async fn check_detection(tools: &Tools, binaries: [&Path; 3], check: Check) -> TrialResult {
     let flags: Vec<_> = check.flags().iter().map(|flag| (*flag).to_owned()).collect();
-    let mut cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;
+    let mut cluster = Cluster::start(&binaries, &flags).await?;
     let corrupt = binaries.len() - 1;
     cluster.move_leader(0).await?;
-    put(&cluster, KEY, CORRECT_VALUE).await?;
+    cluster[0].put(KEY, CORRECT_VALUE).await?;
     cluster.wait_for_equal_hashes().await?;
-    cluster.stop(corrupt).await?;
-    let data = cluster.server(corrupt).data_dir();
+    cluster[corrupt].stop().await?;
+    let data = cluster[corrupt].data_dir();
     if binaries[corrupt] == tools.ours {
         convert_to_etcd(tools, &data, None).await?;
     }
     replace_value(&data.join("member/snap/db"))?;
-    match (cluster.launch(corrupt).await, check) {
+    match (cluster[corrupt].launch().await, check) {
         (Err(refusal), Check::Initial) => return check_refusal(&refusal),
         (Ok(()), Check::Initial) => panic!("a member with wrong data serves"),
         (started, _) => started?,
@@ -115,18 +112,18 @@ pub(crate) async fn check_detection(tools: &Tools, binaries: [&Path; 3], check: 
 /// The last member has a wrong value. That is reported, and the cluster goes on.
 async fn check_reports(tools: &Tools, cluster: &Cluster, is_ours: bool) -> TrialResult {
     eventually("doctor compares the hashes", async || {
-        let report = doctor_on_thread(tools, cluster.server(0)).await?;
+        let report = doctor_on_thread(tools, &cluster[0]).await?;
         ensure(report.contains("hashes-differ"), &report)
     })
     .await?;
     if is_ours {
-        let identity = cluster.server(2).data_dir().join("member/kv/HISTORY");
+        let identity = cluster[2].data_dir().join("member/kv/HISTORY");
         let has_identity = async || fs::metadata(&identity).map_err(|error| error.to_string());
         eventually("the member has learned the identity again", has_identity).await?;
         compare_and_put(cluster).await?;
-        wait_for_health(cluster.server(2), &["\"true\"", "CONTENTS DIFFER"]).await?;
+        cluster[2].wait_for_health(&["\"true\"", "CONTENTS DIFFER"]).await?;
     }
-    eventually("a write", async || put(cluster, "later", "").await).await?;
+    cluster[0].put_eventually("later", "").await?;
     Ok(())
 }
 
@@ -134,43 +131,44 @@ async fn check_reports(tools: &Tools, cluster: &Cluster, is_ours: bool) -> Trial
 /// shows the value.
 async fn check_comparison(tools: &Tools) -> TrialResult {
     const DIFFERS: &str = "the contents of this member differ";
-    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"].map(str::to_owned);
-    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
-    let (corrupt, id) = (2, cluster.id(2));
+    let mut cluster =
+        Cluster::start(&tools.member_binaries(3), &["--snapshot-count=10", "--snapshot-catchup-entries=2"])
+            .await?;
+    let (corrupt, id) = (2, cluster[2].id());
     cluster.move_leader(0).await?;
-    put(&cluster, KEY, CORRECT_VALUE).await?;
+    cluster[0].put(KEY, CORRECT_VALUE).await?;
     cluster.wait_for_equal_hashes().await?;
-    cluster.stop(corrupt).await?;
-    let data = cluster.server(corrupt).data_dir();
+    cluster[corrupt].stop().await?;
+    let data = cluster[corrupt].data_dir();
     convert_to_etcd(tools, &data, None).await?;
     replace_value(&data.join("member/snap/db"))?;
-    cluster.launch(corrupt).await?;
+    cluster[corrupt].launch().await?;
     eventually("the member has learned the identity again", async || {
         fs::metadata(data.join("member/kv/HISTORY")).map_err(|error| error.to_string())
     })
     .await?;
-    cluster.stop(corrupt).await?;
+    cluster[corrupt].stop().await?;
     for _ in 0..40 {
-        eventually("a write", async || put(&cluster, "missed", "").await).await?;
+        cluster[0].put_eventually("missed", "").await?;
     }
-    cluster.launch(corrupt).await?;
+    cluster[corrupt].launch().await?;
 
     // The second round shows that the member remembers it.
     for _ in 0..2 {
-        wait_for_health(cluster.server(corrupt), &["\"true\"", "CONTENTS DIFFER"]).await?;
-        let metrics = get(cluster.server(corrupt), "/metrics").await?;
+        cluster[corrupt].wait_for_health(&["\"true\"", "CONTENTS DIFFER"]).await?;
+        let metrics = cluster[corrupt].page("/metrics").await?;
         assert!(metrics.contains("\nkeelson_contents_differ 1\n"), "the metric is not set: {metrics}");
-        cluster.stop(corrupt).await?;
-        cluster.launch(corrupt).await?;
+        cluster[corrupt].stop().await?;
+        cluster[corrupt].launch().await?;
     }
-    let report = doctor_on_thread(tools, cluster.server(0)).await?;
+    let report = doctor_on_thread(tools, &cluster[0]).await?;
     assert!(report.contains("contents-differ"), "{report}");
     let ours = tools.with_our_tools();
-    let read = async |cluster: &Cluster| etcdctl(&ours, cluster.address(corrupt), &["get", KEY]).await;
+    let read = async |cluster: &Cluster| cluster[corrupt].etcdctl(&ours, &["get", KEY]).await;
     let found = read(&cluster).await?;
     assert!(found.contains(CORRUPT_VALUE), "the member was overruled: {found}");
     eventually("the order is accepted", async || {
-        etcdctl(&ours, cluster.address(corrupt), &["endpoint", "refetch", "--from=m2"]).await
+        cluster[corrupt].etcdctl(&ours, &["endpoint", "refetch", "--from=m2"]).await
     })
     .await?;
     let is_aside = |it: &fs::DirEntry| it.file_name().to_string_lossy().starts_with("kv.set-aside.");
@@ -180,29 +178,29 @@ async fn check_comparison(tools: &Tools) -> TrialResult {
         "`endpoint refetch` has not waited for the result"
     );
     eventually("the member has fetched the state", async || {
-        put(&cluster, "meanwhile", "").await?;
-        if cluster.server(corrupt).has_logged("replaced the store by the state of another member") {
+        cluster[0].put("meanwhile", "").await.map_err(text)?;
+        if cluster[corrupt].has_logged("replaced the store by the state of another member") {
             Ok(())
         } else {
-            Err(cluster.server(corrupt).log_end())
+            Err(cluster[corrupt].log_end())
         }
     })
     .await?;
     assert!(
-        (0..3).any(|it| cluster.server(it).has_logged("sent data of the store to a member")),
+        (0..3).any(|it| cluster[it].has_logged("sent data of the store to a member")),
         "no member has logged that it gave out its state"
     );
-    cluster.ready(corrupt).await?;
+    cluster[corrupt].ready().await?;
     cluster.wait_for_equal_hashes().await?;
     let found = read(&cluster).await?;
     assert!(found.contains(CORRECT_VALUE), "the value is still wrong: {found}");
-    let health = get(cluster.server(corrupt), "/health").await?;
+    let health = cluster[corrupt].page("/health").await?;
     assert!(!health.contains("CONTENTS DIFFER"), "{health}");
     let alarms = request_alarm(&cluster, AlarmAction::Get, 0).await?;
-    let accused: Vec<usize> = (0..3).filter(|it| cluster.server(*it).has_logged(DIFFERS)).collect();
+    let accused: Vec<usize> = (0..3).filter(|it| cluster[*it].has_logged(DIFFERS)).collect();
     let entries = fs::read_dir(data.join("member"))?;
     let aside = entries.flatten().filter(is_aside);
-    match (&alarms[..], &accused[..], aside.count(), cluster.id(corrupt) == id) {
+    match (&alarms[..], &accused[..], aside.count(), cluster[corrupt].id() == id) {
         ([], [2], 1, true) => Ok(()),
         found => panic!("alarms, differing members, stores moved aside, same ID: {found:?}"),
     }
@@ -232,12 +230,6 @@ fn replace_value(db: &Path) -> TrialResult {
     }
 }
 
-async fn put(cluster: &Cluster, key: &str, value: &str) -> Result<(), String> {
-    let request =
-        PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() };
-    without_response(KvClient::new(channel(cluster.address(0))).put(request).await)
-}
-
 /// Makes a transaction whose compare succeeds only with the correct value.
 async fn compare_and_put(cluster: &Cluster) -> TrialResult {
     let is_correct = Compare {
@@ -255,14 +247,14 @@ async fn compare_and_put(cluster: &Cluster) -> TrialResult {
         success: vec![write("right")],
         failure: vec![write("wrong")],
     };
-    without_response(KvClient::new(channel(cluster.address(0))).txn(request).await)?;
+    without_response(KvClient::new(channel(cluster[0].address())).txn(request).await)?;
     Ok(())
 }
 
 async fn compact(cluster: &Cluster) -> TrialResult {
-    put(cluster, "later", "").await?;
+    cluster[0].put("later", "").await?;
     let request = CompactionRequest { revision: 3, physical: true };
-    without_response(KvClient::new(channel(cluster.address(0))).compact(request).await)?;
+    without_response(KvClient::new(channel(cluster[0].address())).compact(request).await)?;
     Ok(())
 }
 
@@ -271,7 +263,7 @@ fn without_response<T>(response: Result<Response<T>, tonic::Status>) -> Result<(
 }
 
 async fn wait_for_alarm(cluster: &Cluster, corrupt: usize, is_etcd: bool) -> TrialResult {
-    let alarm = AlarmMember { member_id: cluster.id(corrupt), alarm: AlarmType::Corrupt.into() };
+    let alarm = AlarmMember { member_id: cluster[corrupt].id(), alarm: AlarmType::Corrupt.into() };
     let unnamed = AlarmMember { member_id: 0, ..alarm };
     eventually("the member that has it wrong is named", async || {
         let alarms = request_alarm(cluster, AlarmAction::Get, 0).await?;
@@ -296,7 +288,7 @@ async fn request_alarm(
     member_id: u64,
 ) -> Result<Vec<AlarmMember>, String> {
     let request = AlarmRequest { action: action.into(), member_id, alarm: AlarmType::Corrupt.into() };
-    let mut client = MaintenanceClient::new(channel(cluster.address(0)));
+    let mut client = MaintenanceClient::new(channel(cluster[0].address()));
     let response = client.alarm(request).await.map_err(|status| status.to_string())?;
     Ok(response.into_inner().alarms)
 }

@@ -1,12 +1,13 @@
 //! `kill -9` under load, for our server. The real etcd runs the same test, which tests the test itself.
 //!
-//! `KEELSON_CRASH_ROUNDS` sets the number of rounds (50), `KEELSON_CRASH_SEED` their random events (1).
+//! `KEELSON_ROUNDS` sets the number of rounds (50), `KEELSON_SEED` their random events (1).
 
 use conformance::crash;
-use conformance::trial::{Trial, TrialResult, number};
+use conformance::trial::{Trial, TrialResult};
+use testkit::seeds;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let rounds = number("KEELSON_CRASH_ROUNDS", 50);
+    let rounds = seeds::rounds(50);
     vec![
         Trial::new("acknowledged_writes_survive_sigkill", async move |tools| run(&tools.ours, rounds).await),
         Trial::new("etcd_passes_the_same_test", async move |tools| {
@@ -17,7 +18,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 }
 
 async fn run(binary: &std::path::Path, rounds: usize) -> TrialResult {
-    let seed = number("KEELSON_CRASH_SEED", 1) as u64;
+    let seed = seeds::seed();
     let writes = crash::rounds(binary, rounds, seed).await?;
     println!("{rounds} rounds, {writes} writes acknowledged, all there");
     Ok(())

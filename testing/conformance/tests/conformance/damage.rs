@@ -4,25 +4,20 @@ use std::fs;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::command::{doctor, etcdctl, run};
-use conformance::files::{check_unchanged, content, copy, files_ending, flip_bit};
-use conformance::grpc_client::channel;
 use conformance::load::Load;
-use conformance::members::{Members, binaries};
-use conformance::observe::{get, wait_for_health};
+use conformance::members::binaries;
 use conformance::trial::{Trial, TrialResult};
 use futures_util::{StreamExt, stream};
-use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use testkit::server::Server;
+use testkit::command::{doctor, run};
+use testkit::files::{check_unchanged, content, copy, files_ending, flip_bit};
+use testkit::grpc::channel;
 use testkit::tools::Tools;
-use testkit::{ensure, eventually, http};
+use testkit::{Cluster, Server, ensure, eventually, http};
 use tonic::{Code, Status};
 
 const VICTIMS: [&str; 2] = ["victim/0", "victim/1"];
@@ -44,9 +39,8 @@ pub(crate) fn trials() -> Vec<Trial> {
 
 /// The flags of a grown cluster's first member would bootstrap an empty cluster.
 async fn damage_the_log(tools: &Tools) -> TrialResult {
-    let flags = ["--strict-reconfig-check=false".to_owned()];
-    let mut members = Members::grow(tools, &tools.ours, &flags).await?;
-    let first = &mut members.0[0];
+    let mut members = Cluster::grow(&tools.ours, &["--strict-reconfig-check=false"]).await?;
+    let first = &mut members[0];
     first.stop().await?;
     flip_bit(&files_ending(&first.data_dir().join("member/wal"), ".wal")?[0], 40)?;
     let before = content(&first.data_dir())?;
@@ -58,27 +52,26 @@ async fn damage_the_log(tools: &Tools) -> TrialResult {
 }
 
 async fn cut_the_log(tools: &Tools) -> TrialResult {
-    let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 3], &[]).await?;
-    let (wal, older) =
-        (cluster.server(0).data_dir().join("member/wal"), cluster.server(0).directory().join("older"));
-    cluster.stop(0).await?;
+    let mut cluster = Cluster::start(&[tools.ours.as_path(); 3], &[]).await?;
+    let (wal, older) = (cluster[0].data_dir().join("member/wal"), cluster[0].directory().join("older"));
+    cluster[0].stop().await?;
     copy(&wal, &older)?;
-    cluster.launch(0).await?;
-    put_until_acknowledged(cluster.server(0), "key", Bytes::new()).await?;
-    cluster.stop(0).await?;
+    cluster[0].launch().await?;
+    cluster[0].put_eventually("key", "").await?;
+    cluster[0].stop().await?;
     fs::remove_dir_all(&wal)?;
     fs::rename(older, wal)?;
-    cluster.spawn(0).await?;
-    cluster.server_mut(0).wait_for_exit().await?;
+    cluster[0].spawn()?;
+    cluster[0].wait_for_exit().await?;
     let advice = types::advice::REPLACE_MEMBER;
-    assert!(cluster.server(0).has_logged(advice), "{}", cluster.server(0).log_end());
+    assert!(cluster[0].has_logged(advice), "{}", cluster[0].log_end());
     Ok(())
 }
 
 /// The deletion waits for a repair for longer than its client, and then fails. The put is queued behind it.
 async fn write_behind_a_failing_entry(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
-    let run = async |words: &[&str]| etcdctl(tools, server.address(), words).await;
+    let run = async |words: &[&str]| server.etcdctl(tools, words).await;
     put_victims(&server).await?;
     damage_victim(&server, VICTIMS[0]).await?;
     // Once the damage is known, the log thread leaves the waiting to the apply thread, and logs the put.
@@ -101,7 +94,7 @@ async fn write_behind_a_failing_entry(tools: &Tools) -> TrialResult {
 
 /// A failed sync can leave a hole that shows only after the next reboot.
 async fn rebuild_a_store(tools: &Tools) -> TrialResult {
-    let mut server = Server::start(&tools.ours, &["--snapshot-count=2".to_owned()]).await?;
+    let mut server = Server::start(&tools.ours, &["--snapshot-count=2"]).await?;
     put_victims(&server).await?;
     let (path, at) = locate_victim(&server, VICTIMS[0]).await?;
     server.stop().await?;
@@ -118,49 +111,50 @@ async fn rebuild_a_store(tools: &Tools) -> TrialResult {
 
 /// A donor without a quorum may lack acknowledged writes, and the member's log may have lost them too.
 async fn replace_a_store_without_a_quorum(tools: &Tools) -> TrialResult {
-    let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 3], &[]).await?;
-    put_until_acknowledged(cluster.server(0), "key", Bytes::new()).await?;
-    cluster.stop(1).await?;
-    cluster.stop(2).await?;
-    flip_bit(&cluster.server(1).data_dir().join("member/kv/MANIFEST"), 10)?;
-    cluster.spawn(1).await?;
-    cluster.server_mut(1).wait_for_exit().await?;
-    let is_refused = cluster.server(1).has_logged("no member with a quorum has provided its state");
-    assert!(is_refused, "{}", cluster.server(1).log_end());
-    cluster.kill(1);
-    cluster.launch(2).await?;
-    cluster.launch(1).await?;
+    let mut cluster = Cluster::start(&[tools.ours.as_path(); 3], &[]).await?;
+    cluster[0].put_eventually("key", "").await?;
+    cluster[1].stop().await?;
+    cluster[2].stop().await?;
+    flip_bit(&cluster[1].data_dir().join("member/kv/MANIFEST"), 10)?;
+    cluster[1].spawn()?;
+    cluster[1].wait_for_exit().await?;
+    let is_refused = cluster[1].has_logged("no member with a quorum has provided its state");
+    assert!(is_refused, "{}", cluster[1].log_end());
+    cluster[1].kill();
+    cluster[2].launch().await?;
+    cluster[1].launch().await?;
     cluster.wait_for_equal_hashes().await?;
     Ok(())
 }
 
 async fn damage_each_kind_of_file(tools: &Tools) -> TrialResult {
     // The put that finds the damage cannot be repeated, so no election must interrupt it.
-    let flags = ["--snapshot-count=20", "--election-timeout=5000"].map(str::to_owned);
-    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
-    put_victims(cluster.server(0)).await?;
+    let mut cluster =
+        Cluster::start(&tools.member_binaries(3), &["--snapshot-count=20", "--election-timeout=5000"])
+            .await?;
+    put_victims(&cluster[0]).await?;
     let load = Load::start(&cluster.addresses(), 1);
     for (number, victim) in VICTIMS.into_iter().enumerate() {
         // A write finds the first flipped bit, and the request for a hash the second.
-        damage_victim(cluster.server(number), victim).await?;
+        damage_victim(&cluster[number], victim).await?;
         if number == 0 {
-            let before = put(cluster.server(0), VICTIMS[0], Bytes::new()).await?.1;
+            let before = put(&cluster[0], VICTIMS[0], Bytes::new()).await?.1;
             assert_value(VICTIMS[0], &before);
         }
         cluster.wait_for_equal_hashes_under_load().await?;
-        wait_until_intact(cluster.server(number)).await?;
+        wait_until_intact(&cluster[number]).await?;
 
-        let data = cluster.server(number).data_dir().join("member");
+        let data = cluster[number].data_dir().join("member");
         for (dir, ending) in [("kv", ".seg"), ("kv", ".ckpt"), ("kv", "MANIFEST"), ("snap", ".snap")] {
-            let id = cluster.id(number);
-            cluster.stop(number).await?;
+            let id = cluster[number].id();
+            cluster[number].stop().await?;
             let files = files_ending(&data.join(dir), ending)?;
             let file = if dir == "snap" { files.last() } else { files.first() };
             flip_bit(file.ok_or(format!("there is no {ending}"))?, 40)?;
             load.wait_for_writes(10).await?;
-            cluster.launch(number).await?;
+            cluster[number].launch().await?;
             cluster.wait_for_equal_hashes_under_load().await?;
-            assert_eq!(cluster.id(number), id, "the ID has changed after damage in {ending}");
+            assert_eq!(cluster[number].id(), id, "the ID has changed after damage in {ending}");
         }
         let aside = files_ending(&data, "")?.into_iter();
         let stores = aside.filter(|path| path.to_string_lossy().contains("kv.set-aside."));
@@ -174,21 +168,18 @@ async fn damage_each_kind_of_file(tools: &Tools) -> TrialResult {
 
 /// Members in Go have no records to offer. The repair waits until the other member of ours is back.
 async fn damage_beside_etcd(tools: &Tools) -> TrialResult {
-    let mut cluster = Cluster::start(Network::relayed()?, &binaries(tools, 2), &[]).await?;
+    let mut cluster = Cluster::start(&binaries(tools, 2), &[]).await?;
     let (donor, damaged) = (1, 2);
-    put_victims(cluster.server(damaged)).await?;
+    put_victims(&cluster[damaged]).await?;
     cluster.wait_for_equal_hashes().await?;
-    cluster.stop(donor).await?;
-    put_until_acknowledged(cluster.server(damaged), "key", Bytes::new()).await?;
-    damage_victim(cluster.server(damaged), VICTIMS[0]).await?;
-    let read = etcdctl(tools, cluster.address(damaged), &["get", VICTIMS[0]]).await;
+    cluster[donor].stop().await?;
+    cluster[damaged].put_eventually("key", "").await?;
+    damage_victim(&cluster[damaged], VICTIMS[0]).await?;
+    let read = cluster[damaged].etcdctl(tools, &["get", VICTIMS[0]]).await;
     assert_not_served(read);
-    eventually("the log names the key and the cure", async || {
-        ensure(cluster.server(damaged).has_logged("these keys cannot be read"), "not yet")
-    })
-    .await?;
-    cluster.launch(donor).await?;
-    wait_until_intact(cluster.server(damaged)).await?;
+    cluster[damaged].wait_for_log(&["these keys cannot be read"]).await?;
+    cluster[donor].launch().await?;
+    wait_until_intact(&cluster[damaged]).await?;
     cluster.wait_for_equal_hashes().await?;
     Ok(())
 }
@@ -196,51 +187,51 @@ async fn damage_beside_etcd(tools: &Tools) -> TrialResult {
 /// Nothing but the transfer to the lagging member reads the damaged record.
 async fn damage_what_a_member_lacks(tools: &Tools) -> TrialResult {
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"].map(str::to_owned);
-    let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 3], &flags).await?;
+    let mut cluster = Cluster::start(&[tools.ours.as_path(); 3], &flags).await?;
     let (damaged, lagging) = (0, 2);
     cluster.move_leader(damaged).await?;
-    cluster.stop(lagging).await?;
-    put_victims(cluster.server(damaged)).await?;
+    cluster[lagging].stop().await?;
+    put_victims(&cluster[damaged]).await?;
     for _ in 0..40 {
-        put_until_acknowledged(cluster.server(damaged), "key", Bytes::new()).await?;
+        cluster[damaged].put_eventually("key", "").await?;
     }
-    damage_victim(cluster.server(damaged), VICTIMS[0]).await?;
-    cluster.launch(lagging).await?;
+    damage_victim(&cluster[damaged], VICTIMS[0]).await?;
+    cluster[lagging].launch().await?;
     let value = eventually("the lagging member has the value", async || {
-        let event = first_event(cluster.server(lagging), VICTIMS[0], 1).await;
+        let event = first_event(&cluster[lagging], VICTIMS[0], 1).await;
         event.map_err(|status| status.to_string())
     })
     .await?;
     assert_value(VICTIMS[0], &value);
-    let transfers = cluster.snapshots_received(lagging).await?;
+    let transfers = cluster[lagging].snapshots_received().await?;
     assert!(transfers > 0, "the member has caught up from the log");
     cluster.wait_for_equal_hashes().await?;
-    wait_until_intact(cluster.server(damaged)).await
+    wait_until_intact(&cluster[damaged]).await
 }
 
 async fn damage_all_copies(tools: &Tools) -> TrialResult {
-    let cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 2], &[]).await?;
-    put_victims(cluster.server(0)).await?;
+    let cluster = Cluster::start(&[tools.ours.as_path(); 2], &[]).await?;
+    put_victims(&cluster[0]).await?;
     // A write can fail during the handover, so both copies are located before either is damaged.
-    let first = locate_victim(cluster.server(0), VICTIMS[0]).await?;
-    let second = locate_victim(cluster.server(1), VICTIMS[0]).await?;
-    let term = async || Ok::<_, String>(cluster.status(0).await.map_err(|it| it.to_string())?.raft_term);
+    let first = locate_victim(&cluster[0], VICTIMS[0]).await?;
+    let second = locate_victim(&cluster[1], VICTIMS[0]).await?;
+    let term = async || Ok::<_, String>(cluster[0].status().await.map_err(|it| it.to_string())?.raft_term);
     let term_before = term().await?;
     for (path, at) in [first, second] {
         flip_bit(&path, at)?;
     }
-    let read = etcdctl(tools, cluster.address(0), &["get", VICTIMS[0]]).await;
+    let read = cluster[0].etcdctl(tools, &["get", VICTIMS[0]]).await;
     assert_not_served(read);
     // The other member finds its damage when it is asked for the record.
-    wait_for_health(cluster.server(1), &["DAMAGED STORE"]).await?;
+    cluster[1].wait_for_health(&["DAMAGED STORE"]).await?;
     eventually("the leader hands over", async || {
         let has_logged =
-            |number| cluster.server(number).has_logged("is damaged; transferring the leadership");
+            |number: usize| cluster[number].has_logged("is damaged; transferring the leadership");
         ensure((0..2).any(has_logged) && term().await? > term_before, "not yet")
     })
     .await?;
     for path in ["/keelson/records", "/keelson/state"] {
-        let ports = cluster.server(0).ports;
+        let ports = cluster[0].ports;
         let response = http::request(ports.at(ports.peer), "GET", path, "").await;
         let body = response?.body;
         assert!(
@@ -254,7 +245,7 @@ async fn damage_all_copies(tools: &Tools) -> TrialResult {
 
 async fn damage_a_single_member(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
-    let run = async |words: &[&str]| etcdctl(tools, server.address(), words).await;
+    let run = async |words: &[&str]| server.etcdctl(tools, words).await;
     put_victims(&server).await?;
     damage_victim(&server, VICTIMS[0]).await?;
     assert_not_served(run(&["get", VICTIMS[0]]).await);
@@ -266,7 +257,7 @@ async fn damage_a_single_member(tools: &Tools) -> TrialResult {
     );
     let endpoints = format!("--endpoints={}", server.endpoint());
     let words = [&endpoints, "watch", VICTIMS[0], "--rev=2"];
-    let watched = conformance::command::run(&tools.with_our_tools().etcdctl, &words);
+    let watched = testkit::command::run(&tools.with_our_tools().etcdctl, &words);
     assert!(
         watched.is_err_and(|error| error.contains("damaged")),
         "our client does not give up with the reason"
@@ -274,11 +265,11 @@ async fn damage_a_single_member(tools: &Tools) -> TrialResult {
     let later = first_event(&server, VICTIMS[1], 3).await;
     assert_value(VICTIMS[1], &later?);
     run(&["get", VICTIMS[1], "-w", "json"]).await?;
-    wait_for_health(&server, &["\"true\"", "DAMAGED STORE"]).await?;
+    server.wait_for_health(&["\"true\"", "DAMAGED STORE"]).await?;
     let report = doctor(tools, &[&server])?;
     assert!(report.contains("damaged-store"), "{report}");
     eventually("the metric and the log show the damage", async || {
-        let metrics = get(&server, "/metrics").await?;
+        let metrics = server.page("/metrics").await?;
         ensure(metrics.contains("\nkeelson_store_damaged 1\n"), "there is no such series")?;
         let names_key = |line: &String| line.contains(VICTIMS[0]) && line.contains("(current, revision 2)");
         ensure(server.log_lines().iter().any(names_key), "the key is not logged")
@@ -297,7 +288,7 @@ async fn wait_until_intact(server: &Server) -> TrialResult {
     eventually("the segment is replaced", async || {
         let aside = files_ending(&server.data_dir().join("member/kv"), ".set-aside.damaged")?;
         ensure(aside.len() == 1, &format!("{aside:?} are moved aside"))?;
-        let reports = get(server, "/health").await? + &get(server, "/metrics").await?;
+        let reports = server.page("/health").await? + &server.page("/metrics").await?;
         let is_reported = reports.contains("DAMAGED STORE") || reports.contains("keelson_store_damaged");
         ensure(!is_reported, "the damage is still reported")
     })
@@ -315,23 +306,15 @@ fn value_of(key: &str) -> Bytes {
 
 async fn put_victims(server: &Server) -> TrialResult {
     for key in VICTIMS.into_iter().chain(["filler/0", "filler/1"]) {
-        put_until_acknowledged(server, key, value_of(key)).await?;
+        server.put_eventually(key, value_of(key)).await?;
     }
-    Ok(())
-}
-
-/// On a busy machine, the leader can change at any time, and a write can fail then.
-async fn put_until_acknowledged(server: &Server, key: &'static str, value: Bytes) -> TrialResult {
-    let attempt = async || put(server, key, value.clone()).await.map(drop);
-    eventually("a put is acknowledged", attempt).await?;
     Ok(())
 }
 
 /// Returns the revision and the previous value.
 async fn put(server: &Server, key: &'static str, value: Bytes) -> Result<(i64, Bytes), String> {
     let request = PutRequest { key: key.into(), value, prev_kv: true, ..PutRequest::default() };
-    let response = KvClient::new(channel(server.address())).put(request).await;
-    let response = response.map_err(|status| status.to_string())?.into_inner();
+    let response = server.put_with(request).await.map_err(|status| status.to_string())?;
     Ok((response.header.unwrap_or_default().revision, response.prev_kv.unwrap_or_default().value))
 }
 
@@ -370,7 +353,7 @@ async fn locate_victim(server: &Server, key: &str) -> TrialResult<(PathBuf, u64)
     };
     // The sync of a later change is the sign that those of the fillers are complete.
     eventually("the fillers are in a segment", async || find("filler/1")).await?;
-    put_until_acknowledged(server, "filler/last", value_of("filler/last").slice(..32)).await?;
+    server.put_eventually("filler/last", value_of("filler/last").slice(..32)).await?;
     eventually("the fillers are synced", async || find("filler/last")).await?;
     Ok(eventually("the value is in a segment", async || find(key)).await?)
 }

@@ -7,15 +7,14 @@ use std::path::Path;
 use std::process::Command;
 
 use conformance::advice::check_served;
-use conformance::command::{convert_to_etcd, etcdctl, run};
-use conformance::files::{check_unchanged, content, copy};
-use conformance::members::{LAST, Members};
+use conformance::members::LAST;
 use conformance::small_disk::SmallDisks;
 use conformance::trial::{Trial, TrialResult};
 use serde_json::Value;
-use testkit::server::Server;
+use testkit::command::{convert_to_etcd, run};
+use testkit::files::{check_unchanged, content, copy};
 use testkit::tools::Tools;
-use testkit::{ensure, eventually, http};
+use testkit::{Cluster, Server, eventually, http};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
@@ -41,10 +40,10 @@ pub(crate) fn trials() -> Vec<Trial> {
 
 async fn data_that_arrives_while_a_bootstrap_member_waits_is_kept(tools: &Tools) -> TrialResult {
     for is_stopped in [false, true] {
-        let mut members = Members::start(tools.member_binaries(3)).await?;
-        put(tools, &members.0[LAST], "real", 1).await?;
-        members.0.iter_mut().for_each(Server::kill);
-        let last = &mut members.0[LAST];
+        let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+        put(tools, &members[LAST], "real", 1).await?;
+        members.kill();
+        let last = &mut members[LAST];
         let (member, volume) = (last.data_dir().join("member"), last.directory().join("volume"));
         let real = content(&member)?;
         rename(&member, &volume)?;
@@ -55,27 +54,27 @@ async fn data_that_arrives_while_a_bootstrap_member_waits_is_kept(tools: &Tools)
         if is_stopped {
             last.stop().await?;
         }
-        members.0[0].spawn()?;
-        members.0[1].spawn()?;
+        members[0].spawn()?;
+        members[1].spawn()?;
         if !is_stopped {
-            expect_refusal(&mut members.0[LAST], "has data now").await?;
+            expect_refusal(&mut members[LAST], "has data now").await?;
         }
         check_unchanged(&member, &real)?;
-        members.0[LAST].launch().await?;
-        expect_keys(tools, &members.0[LAST], &[("real", 1)]).await?;
+        members[LAST].launch().await?;
+        expect_keys(tools, &members[LAST], &[("real", 1)]).await?;
     }
     Ok(())
 }
 
 /// etcd could not start from the directory again if the member converted it before it was refused.
 async fn directory_stays_unconverted_beside_etcd_3_4(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    put(tools, &members.0[LAST], "real", 1).await?;
-    members.0[LAST].stop().await?;
-    members.0.iter_mut().for_each(Server::kill);
-    let peer = members.0[0].ports.at(members.0[0].ports.peer);
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    put(tools, &members[LAST], "real", 1).await?;
+    members[LAST].stop().await?;
+    members.kill();
+    let peer = members[0].ports.at(members[0].ports.peer);
     let listener = TcpListener::bind(peer).await?;
-    let last = &mut members.0[LAST];
+    let last = &mut members[LAST];
     convert_to_etcd(tools, &last.data_dir(), None).await?;
     let before = content(&last.data_dir())?;
     last.spawn()?;
@@ -105,18 +104,15 @@ async fn serve_as_etcd_3_4(listener: TcpListener) -> std::io::Error {
 }
 
 async fn data_that_arrives_before_a_replacement_prevents_it(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    let last = &mut members.0[LAST];
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    let last = &mut members[LAST];
     put(tools, last, "real", 1).await?;
     last.kill();
     let (member, volume) = (last.data_dir().join("member"), last.directory().join("volume"));
     rename(&member, &volume)?;
-    last.add_flag("--auto-replace-delay=1h".to_owned());
+    last.add_flag("--auto-replace-delay=1h");
     last.spawn()?;
-    eventually("the member waits for its replacement", async || {
-        ensure(last.has_logged("this member has lost its data"), &last.log_end())
-    })
-    .await?;
+    last.wait_for_log(&["this member has lost its data"]).await?;
     rename(&member, &last.directory().join("unused"))?;
     rename(&volume, &member)?;
     expect_refusal(last, "has data now").await?;
@@ -128,18 +124,18 @@ async fn wal_dir_that_is_a_mount_point_survives_a_replacement(tools: &Tools) -> 
     let mut disks = SmallDisks::new()?;
     let flags = format!("--wal-dir={} --auto-replace-delay=1ms", disks.mount_point().display());
     let with_own_disk = disks.command(&tools.ours, &flags)?;
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    put(tools, &members.0[0], "kept", 1).await?;
-    members.0.iter_mut().for_each(Server::kill);
-    members.0[LAST].remove_data()?;
-    members.0[LAST].set_binary(&with_own_disk);
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    put(tools, &members[0], "kept", 1).await?;
+    members.kill();
+    members[LAST].remove_data()?;
+    members[LAST].set_binary(&with_own_disk);
     // Without others, it creates the log of a bootstrap member.
-    members.0[LAST].spawn()?;
-    wait_for_peer_port(&members.0[LAST]).await?;
-    members.0[0].spawn()?;
-    members.0[1].spawn()?;
-    members.0[LAST].ready().await?;
-    expect_keys(tools, &members.0[LAST], &[("kept", 1)]).await
+    members[LAST].spawn()?;
+    wait_for_peer_port(&members[LAST]).await?;
+    members[0].spawn()?;
+    members[1].spawn()?;
+    members[LAST].ready().await?;
+    expect_keys(tools, &members[LAST], &[("kept", 1)]).await
 }
 
 async fn directory_copied_over_a_used_one_is_not_mixed_with_it(tools: &Tools) -> TrialResult {
@@ -195,11 +191,11 @@ async fn directory_copied_over_a_used_one_is_not_mixed_with_it(tools: &Tools) ->
     rename(&data_dir.join("member/kv"), &server.directory().join("kv"))?;
     server.launch().await?;
     let keys: String = (0..10).map(|number| key("copied", number) + "\nvalue\n").collect();
-    check_served(tools, [&server], &keys).await
+    check_served(tools, &[server], &keys).await
 }
 
 async fn etcd_started_in_between_destroys_no_copy(tools: &Tools) -> TrialResult {
-    let mut server = Server::start(&tools.reference, &["--snapshot-count=5".to_owned()]).await?;
+    let mut server = Server::start(&tools.reference, &["--snapshot-count=5"]).await?;
     put(tools, &server, "etcd", 10).await?;
     server.stop().await?;
     server.set_binary(&tools.ours);
@@ -229,12 +225,11 @@ async fn recover_leaves_the_choice_between_histories_to_the_operator(tools: &Too
     server.stop().await?;
     server.launch().await?;
     put(tools, &server, "former", 2).await?;
-    etcdctl(tools, server.address(), &["snapshot", "save", &former]).await?;
-    server.kill();
-    server.remove_data()?;
+    server.etcdctl(tools, &["snapshot", "save", &former]).await?;
+    server.wipe()?;
     server.launch().await?;
     put(tools, &server, "current", 5).await?;
-    etcdctl(tools, server.address(), &["snapshot", "save", &recent]).await?;
+    server.etcdctl(tools, &["snapshot", "save", &recent]).await?;
     put(tools, &server, "last", 5).await?;
     server.kill();
 
@@ -251,7 +246,7 @@ async fn recover_leaves_the_choice_between_histories_to_the_operator(tools: &Too
 async fn etcdutl_takes_a_data_directory_for_a_database(tools: &Tools) -> TrialResult {
     let mut server = Server::start(&tools.ours, &[]).await?;
     put(tools, &server, "key", 3).await?;
-    let hash = etcdctl(tools, server.address(), &["endpoint", "hashkv", "-w", "json"]).await?;
+    let hash = server.etcdctl(tools, &["endpoint", "hashkv", "-w", "json"]).await?;
     let hash = json(&hash)?[0]["HashKV"]["hash"].clone();
     let data_dir = server.data_dir();
     let running = status(tools, &data_dir.display().to_string());
@@ -287,7 +282,7 @@ async fn directory_of_etcd_3_8_opens(tools: &Tools) -> TrialResult {
     server.stop().await?;
     server.launch().await?;
     expect_keys(tools, &server, &[("first", 2), ("second", 2), ("third", 1)]).await?;
-    let status = etcdctl(tools, server.address(), &["endpoint", "status", "-w", "json"]).await?;
+    let status = server.etcdctl(tools, &["endpoint", "status", "-w", "json"]).await?;
     assert_eq!(json(&status)?[0]["Status"]["storageVersion"], "3.8.0", "{status}");
     Ok(())
 }
@@ -314,7 +309,7 @@ async fn stopped_as_etcd_3_8(tools: &Tools) -> TrialResult<Server> {
     let mut server = Server::start(&tools.ours, &[]).await?;
     put(tools, &server, "first", 2).await?;
     let backup = server.directory().join("backup.db").display().to_string();
-    etcdctl(tools, server.address(), &["snapshot", "save", &backup]).await?;
+    server.etcdctl(tools, &["snapshot", "save", &backup]).await?;
     server.stop().await?;
     server.remove_data()?;
     let (name, url) = (server.name(), server.peer_url());
@@ -355,14 +350,14 @@ fn replace_in_database(server: &Server, old: &str, new: &str) -> TrialResult {
 
 async fn put(tools: &Tools, server: &Server, prefix: &str, count: usize) -> TrialResult {
     for number in 0..count {
-        etcdctl(tools, server.address(), &["put", &key(prefix, number), "value"]).await?;
+        server.etcdctl(tools, &["put", &key(prefix, number), "value"]).await?;
     }
     Ok(())
 }
 
 /// Checks that the server has exactly the keys that [`put`] writes for these arguments.
 async fn expect_keys(tools: &Tools, server: &Server, puts: &[(&str, usize)]) -> TrialResult {
-    let found = etcdctl(tools, server.address(), &["get", "", "--prefix", "--keys-only"]).await?;
+    let found = server.etcdctl(tools, &["get", "", "--prefix", "--keys-only"]).await?;
     let expected = puts.iter().flat_map(|(prefix, count)| (0..*count).map(|number| key(prefix, number)));
     assert!(expected.eq(found.split_whitespace()), "it has {found:?}");
     Ok(())

@@ -13,19 +13,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use conformance::grpc_client::channel;
 use conformance::trial::{Trial, TrialError, TrialResult};
 use grpc::etcdserverpb::cluster_client::ClusterClient;
-use grpc::etcdserverpb::kv_client::KvClient;
-use proto::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest};
+use proto::etcdserverpb::MemberListRequest;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tempfile::TempDir;
 use testkit::binaries::write_script;
 use testkit::dns::{DnsServer, host, service};
-use testkit::eventually;
+use testkit::grpc::channel;
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
+use testkit::{Server, eventually};
 
 mod clients;
 
@@ -77,8 +76,8 @@ pub(crate) async fn check_discovery_service(tools: &Tools) -> TrialResult {
 
     let etcd_ports = Ports::free();
     let own = format!("m3={}", etcd_ports.peer_url());
-    put(ports.client, &format!("/_etcd/registry/{TOKEN}/_config/size"), "3").await?;
-    put(ports.client, &format!("/_etcd/registry/{TOKEN}/members/abc"), &own).await?;
+    service_member.put(&format!("/_etcd/registry/{TOKEN}/_config/size"), "3").await?;
+    service_member.put(&format!("/_etcd/registry/{TOKEN}/members/abc"), &own).await?;
     for words in
         [&["user", "add", "root:secret"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]]
     {
@@ -196,21 +195,20 @@ pub(crate) fn dns_address() -> SocketAddr {
     ([127, NEXT.fetch_add(1, Ordering::Relaxed), high, low], 53).into()
 }
 
-async fn check_cluster(members: [&mut Server; 3]) -> TrialResult {
-    let mut clients = Vec::new();
-    for member in members {
+async fn check_cluster(mut members: [&mut Server; 3]) -> TrialResult {
+    for member in &mut members {
         member.ready().await?;
-        clients.push(member.ports.client);
     }
-    put(clients[0], "key", "value").await?;
-    for client in clients {
-        let found = values(client, "key").await?;
+    members[0].put("key", "value").await?;
+    for member in members {
+        let client = member.ports.client;
+        let found = member.get("key").await?;
         let names = eventually("all have told their names", async || match names(client).await? {
             names if names.iter().all(|name| name.starts_with('m')) => Ok(names),
             names => Err(format!("{names:?}")),
         });
         match (found, names.await?) {
-            (found, names) if found == ["value"] && names == ["m1", "m2", "m3"] => {}
+            (found, names) if found.as_deref() == Some("value") && names == ["m1", "m2", "m3"] => {}
             other => panic!("not one cluster: {other:?}"),
         }
     }
@@ -218,27 +216,9 @@ async fn check_cluster(members: [&mut Server; 3]) -> TrialResult {
 }
 
 async fn check_refusal(member: &mut Server, reason: &str) -> TrialResult {
-    let status = member.wait_for_exit().await?;
-    assert_eq!(status.code(), Some(1), "it ended with {status}:\n{}", member.log_end());
-    assert!(member.has_logged(reason), "it ended with {status}:\n{}", member.log_end());
+    member.wait_for_failure().await?;
+    assert!(member.has_logged(reason), "{}", member.log_end());
     Ok(())
-}
-
-pub(crate) async fn put(client: u16, key: &str, value: &str) -> TrialResult {
-    let request =
-        PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() };
-    KvClient::new(channel((Ipv4Addr::LOCALHOST, client).into())).put(request).await?;
-    Ok(())
-}
-
-/// The values of all keys from `from` on.
-pub(crate) async fn values(client: u16, from: &str) -> TrialResult<Vec<String>> {
-    let request =
-        RangeRequest { key: from.to_owned().into(), range_end: "\0".into(), ..RangeRequest::default() };
-    let found = KvClient::new(channel((Ipv4Addr::LOCALHOST, client).into())).range(request).await;
-    let found = found?.into_inner().kvs;
-    let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
-    Ok(found.iter().map(|kv| text(&kv.value)).collect())
 }
 
 /// The names of all members, sorted.

@@ -1,11 +1,11 @@
 //! The real `etcdctl` and `etcdutl`, with the real etcd and with our server.
 
-use conformance::command::run;
 use conformance::script;
 use conformance::trial::{Trial, TrialResult};
 use serde_json::Value;
+use testkit::Server;
+use testkit::command::run;
 use testkit::ports::{MEMBER_NAME, Ports};
-use testkit::server::Server;
 use testkit::tools::Tools;
 
 /// With the default cost, logins time out on a busy machine.
@@ -24,7 +24,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 /// The real `etcdutl` checks and restores a backup of our server. The real etcd, started with the result, has
 /// the same keys, history, leases, users and hash.
 async fn etcd_restores_our_backup(tools: &Tools) -> TrialResult {
-    let ours = Server::start(&tools.ours, &[CHEAP_HASHES.to_owned()]).await?;
+    let ours = Server::start(&tools.ours, &[CHEAP_HASHES]).await?;
     let etcdctl = |server: &Server, words: &[&str]| {
         let endpoint = format!("--endpoints={}", server.endpoint());
         run(&tools.etcdctl, &[&[endpoint.as_str(), "--write-out=json"], words].concat())
@@ -103,7 +103,7 @@ const USERS: [&str; 7] = [
 /// converted, the real etcd uses it, and our server takes it over again. Each time, passwords and permissions
 /// have to work.
 async fn users_survive_migration_to_ours_and_back(tools: &Tools) -> TrialResult {
-    let mut server = Server::start(&tools.reference, &[CHEAP_HASHES.to_owned()]).await?;
+    let mut server = Server::start(&tools.reference, &[CHEAP_HASHES]).await?;
     let etcdctl = |server: &Server, words: &str| {
         let endpoint = format!("--endpoints={}", server.endpoint());
         let words: Vec<_> = words.split(' ').collect();

@@ -6,14 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use conformance::advice::check_served;
-use conformance::command::{convert_to_etcd, etcdctl, run};
-use conformance::files::{check_unchanged, content, copy};
 use conformance::trial::{Trial, TrialError, TrialResult};
 use serde_json::Value;
-use testkit::http;
+use testkit::command::{convert_to_etcd, run};
+use testkit::files::{check_unchanged, content, copy};
 use testkit::ports::{MEMBER_NAME, Ports};
-use testkit::server::Server;
 use testkit::tools::Tools;
+use testkit::{Server, http};
 use tokio::net::TcpStream;
 
 pub(crate) fn trials() -> Vec<Trial> {
@@ -91,7 +90,7 @@ async fn restored_member_refuses_the_old_log_in_its_wal_dir(tools: &Tools) -> Tr
     server.add_flag(format!("--wal-dir={}", text(&wal)));
     server.launch().await?;
     put(tools, &server, &["before"]).await?;
-    etcdctl(tools, server.address(), &["snapshot", "save", &text(&backup)]).await?;
+    server.etcdctl(tools, &["snapshot", "save", &text(&backup)]).await?;
     put(tools, &server, &["after"]).await?;
     server.stop().await?;
 
@@ -115,7 +114,7 @@ async fn restored_member_refuses_the_old_log_in_its_wal_dir(tools: &Tools) -> Tr
 
     replace(&member.join("wal"), &wal)?;
     server.launch().await?;
-    check_served(tools, [&server], "before\n1\n").await
+    check_served(tools, &[server], "before\n1\n").await
 }
 
 /// Changes a bit where the file has these bytes.
@@ -212,7 +211,7 @@ async fn bump_revision_counts_in_hashes_for_etcd_and_not_for_keelson(tools: &Too
 async fn bump_revision_leaves_equal_hashes_in_a_migration_and_back(tools: &Tools) -> TrialResult {
     let mut server = bumped(tools, &tools.reference).await?;
     put(tools, &server, &["c", "a"]).await?;
-    etcdctl(tools, server.address(), &["compaction", "1004", "--physical"]).await?;
+    server.etcdctl(tools, &["compaction", "1004", "--physical"]).await?;
     let expected = hash(tools, &server).await?;
     server.stop().await?;
     // Without a start in between, the cluster keeps its version.
@@ -233,7 +232,7 @@ async fn bumped(tools: &Tools, binary: &Path) -> TrialResult<Server> {
     let former = Server::start(binary, &[]).await?;
     put(tools, &former, &["a", "b"]).await?;
     let (backup, new) = (text(&former.directory().join("backup")), former.directory().join("new"));
-    etcdctl(tools, former.address(), &["snapshot", "save", &backup]).await?;
+    former.etcdctl(tools, &["snapshot", "save", &backup]).await?;
     let ports = Ports::free();
     let words = [
         "snapshot",
@@ -251,14 +250,14 @@ async fn bumped(tools: &Tools, binary: &Path) -> TrialResult<Server> {
 }
 
 async fn hash(tools: &Tools, server: &Server) -> TrialResult<Value> {
-    let output = etcdctl(tools, server.address(), &["endpoint", "hashkv", "-w", "json"]).await?;
+    let output = server.etcdctl(tools, &["endpoint", "hashkv", "-w", "json"]).await?;
     let hash = json(&output)?[0]["HashKV"]["hash"].clone();
     Ok(hash.is_u64().then_some(hash).ok_or(output)?)
 }
 
 async fn put(tools: &Tools, server: &Server, keys: &[&str]) -> TrialResult {
     for key in keys {
-        etcdctl(tools, server.address(), &["put", key, "1"]).await?;
+        server.etcdctl(tools, &["put", key, "1"]).await?;
     }
     Ok(())
 }

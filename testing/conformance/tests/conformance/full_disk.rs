@@ -3,19 +3,16 @@
 
 use std::path::Path;
 
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::grpc_client::{channel, with_timeout};
 use conformance::small_disk::{SmallDisk, SmallDisks};
-use conformance::trial::{Trial, TrialResult, text};
+use conformance::trial::{Trial, TrialResult};
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::*;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
-use testkit::server::Server;
+use testkit::grpc::{channel, with_timeout};
 use testkit::tools::Tools;
-use testkit::{ensure, eventually, http};
+use testkit::{Cluster, Server, ensure, eventually, http, text};
 use tonic::{Code, Status, Streaming};
 
 const MIB: u64 = 1 << 20;
@@ -76,8 +73,8 @@ async fn next_log_file(tools: &Tools) -> TrialResult {
     let files = (member.disk.log_files(".wal")?, member.disk.log_files(".tmp")?);
     assert_eq!(files, (2, 0), "used and prepared log files: {files:?}");
 
-    wait_for_line(&member.server, "the disk is nearly full").await?;
-    wait_for_line(&member.server, "the disk has no room for the next log file").await?;
+    member.server.wait_for_log(&["the disk is nearly full"]).await?;
+    member.server.wait_for_log(&["the disk has no room for the next log file"]).await?;
     member.compact(revision).await?;
     Ok(wait_for_prepared_log_file(&member.disk).await?)
 }
@@ -99,7 +96,8 @@ async fn old_log_file(tools: &Tools) -> TrialResult {
         ensure(files == 1, &format!("{files} files"))
     })
     .await?;
-    wait_until_writable(&member.server).await
+    member.server.put_eventually("key0", "small").await?;
+    Ok(())
 }
 
 async fn store_fills_disk(tools: &Tools) -> TrialResult {
@@ -113,7 +111,8 @@ async fn store_fills_disk(tools: &Tools) -> TrialResult {
     let deleted = with_timeout(client.delete_range(all_keys)).await?;
     assert_eq!(deleted.deleted as u64, acknowledged, "{} of {acknowledged} keys exist", deleted.deleted);
     member.compact(deleted.header.unwrap_or_default().revision).await?;
-    wait_until_writable(&member.server).await
+    member.server.put_eventually("key0", "small").await?;
+    Ok(())
 }
 
 /// A small store may take half of the free space, and live keys take 80 % of that. The raft log is elsewhere.
@@ -127,7 +126,7 @@ async fn update_some_keys(tools: &Tools) -> TrialResult {
     let value = incompressible_mib();
     // More than half of each file stays live, so only the lack of room causes it to be rewritten.
     for number in (0..3 * KEYS).filter(|number| number % 8 < 3) {
-        let revision = put(&member.server, number % KEYS, &value).await?;
+        let revision = member.server.put(&format!("key{}", number % KEYS), &value).await?;
         member.compact(revision).await?;
     }
     assert!(!member.server.has_logged("raising alarm NOSPACE"));
@@ -144,7 +143,8 @@ async fn stop_on_full_disk(tools: &Tools) -> TrialResult {
     let is_stalled = put_mib(&member.server, 10, 4).await.is_err();
     assert!(is_stalled, "the store keeps more in memory than expected");
     member.server.stop().await?;
-    wait_for_line(&member.server, "cannot write the store to disk").await
+    member.server.wait_for_log(&["cannot write the store to disk"]).await?;
+    Ok(())
 }
 
 /// The first two members are ours, and another program fills their disks, one after the other.
@@ -154,10 +154,10 @@ async fn disks_fill_in_turn(tools: &Tools, third: &Path) -> TrialResult {
     let third = disks.command(third, "")?;
     // On a busy machine, large puts can delay the heartbeats, and an election would fail a put.
     let flags = [disks.data_dir_flag(), "--election-timeout=5000".to_owned()];
-    let cluster = Cluster::start(Network::relayed()?, &[&ours, &ours, &third], &flags).await?;
+    let cluster = Cluster::start(&[&ours, &ours, &third], &flags).await?;
     cluster.move_leader(0).await?;
     let fill = async |number| {
-        let disk = disks.of(cluster.server(number))?;
+        let disk = disks.of(&cluster[number])?;
         wait_for_prepared_log_file(&disk).await?;
         // This can take a second, and the relays between the members run on this thread.
         let filled = tokio::task::spawn_blocking(move || disk.leave_free(24 * MIB).map(|()| disk));
@@ -165,22 +165,22 @@ async fn disks_fill_in_turn(tools: &Tools, third: &Path) -> TrialResult {
     };
 
     fill(1).await?;
-    put_mib(cluster.server(2), 32, 4).await?;
+    put_mib(&cluster[2], 32, 4).await?;
     eventually("the follower knows that its disk is full", async || {
-        let ports = cluster.server(1).ports;
+        let ports = cluster[1].ports;
         let size = http::request(ports.at(ports.peer), "GET", "/keelson/storesize", "").await;
         let size = String::from_utf8_lossy(&size.map_err(text)?.body).into_owned();
         ensure(size.contains(r#""is_disk_full":true"#), &size)
     })
     .await?;
-    put_mib(cluster.server(2), 4, 4).await?;
+    put_mib(&cluster[2], 4, 4).await?;
 
     let leaders_disk = fill(0).await?;
-    put_until_alarm(cluster.server(2)).await?;
-    wait_for_line(cluster.server(0), "alarm NOSPACE stays until a quorum has free disk space").await?;
+    put_until_alarm(&cluster[2]).await?;
+    cluster[0].wait_for_log(&["alarm NOSPACE stays until a quorum has free disk space"]).await?;
 
     leaders_disk.remove_filler()?;
-    wait_until_writable(cluster.server(2)).await?;
+    cluster[2].put_eventually("key0", "small").await?;
     Ok(cluster.wait_for_equal_hashes().await.map(drop)?)
 }
 
@@ -188,7 +188,7 @@ async fn disks_fill_in_turn(tools: &Tools, third: &Path) -> TrialResult {
 async fn put_until_alarm(server: &Server) -> TrialResult<u64> {
     let value = incompressible_mib();
     for number in 0.. {
-        match put(server, number, &value).await {
+        match server.put(&format!("key{number}"), &value).await {
             Ok(_) => {}
             Err(status) if status.message() == "etcdserver: mvcc: database space exceeded" => {
                 return Ok(number);
@@ -199,30 +199,14 @@ async fn put_until_alarm(server: &Server) -> TrialResult<u64> {
     unreachable!("the disk is finite")
 }
 
-async fn wait_until_writable(server: &Server) -> TrialResult {
-    let write = async || put(server, 0, b"small").await.map(drop).map_err(text);
-    eventually("writes succeed again", write).await?;
-    Ok(())
-}
-
 /// Puts values of 1 MiB to some keys in turn. Returns the last revision.
 async fn put_mib(server: &Server, count: u64, keys: u64) -> Result<i64, String> {
     let (value, mut revision) = (incompressible_mib(), 0);
     for number in 0..count {
-        let result = put(server, number % keys, &value).await;
+        let result = server.put(&format!("key{}", number % keys), &value).await;
         revision = result.map_err(|status| format!("put {number}: {status}\n{}", server.log_end()))?;
     }
     Ok(revision)
-}
-
-async fn put(server: &Server, key_number: u64, value: &[u8]) -> Result<i64, Status> {
-    let request = PutRequest {
-        key: format!("key{key_number}").into(),
-        value: value.to_vec().into(),
-        ..PutRequest::default()
-    };
-    let response = with_timeout(KvClient::new(channel(server.address())).put(request)).await?;
-    Ok(response.header.unwrap_or_default().revision)
 }
 
 fn incompressible_mib() -> Vec<u8> {
@@ -234,11 +218,6 @@ fn incompressible_mib() -> Vec<u8> {
 async fn wait_for_prepared_log_file(disk: &SmallDisk) -> Result<(), String> {
     let is_prepared = async || ensure(disk.log_files(".tmp")? == 1, "there is none");
     eventually("the next log file is prepared", is_prepared).await
-}
-
-async fn wait_for_line(server: &Server, line: &str) -> TrialResult {
-    eventually(line, async || ensure(server.has_logged(line), &server.log_end())).await?;
-    Ok(())
 }
 
 struct Member {

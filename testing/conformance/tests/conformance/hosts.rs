@@ -3,16 +3,13 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use conformance::grpc_client::channel;
-use conformance::observe::count;
-use conformance::trial::{Trial, TrialResult, text};
+use conformance::trial::{Trial, TrialResult};
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::PutRequest;
 use testkit::binaries::write_script;
-use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::grpc::channel;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{Server, eventually, http, text};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -31,8 +28,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 }
 
 fn spawn_with_variable(binary: &Path, name: &str, value: &str) -> TrialResult<Server> {
-    let ports = Ports::free();
-    let mut server = Server::new(binary, &[], ports, MemberConfig::alone(ports))?;
+    let mut server = Server::alone(binary, &[])?;
     server.set_variable(name, value);
     server.spawn()?;
     Ok(server)
@@ -55,7 +51,7 @@ async fn use_all_connections(tools: &Tools) -> TrialResult {
     }
 
     wait_for_responses(&streams).await?;
-    let open_files = count(&server, "fd")?;
+    let open_files = server.count("fd")?;
     assert!(open_files > streams.len(), "only {open_files} open files for {} connections", streams.len());
     assert!(!server.has_logged(RECALL), "{}", server.log_end());
     Ok(())
@@ -71,7 +67,7 @@ async fn wait_for_responses(streams: &[TcpStream]) -> TrialResult {
 
 async fn leak_connections(tools: &Tools) -> TrialResult {
     let server = start_with_few_files(tools, "256").await?;
-    let threads = count(&server, "task")?;
+    let threads = server.count("task")?;
     assert!((48..96).contains(&threads), "{threads} threads do not fit 32 + 16 runtimes");
 
     let mut kv = KvClient::new(channel(server.address()));
@@ -82,12 +78,9 @@ async fn leak_connections(tools: &Tools) -> TrialResult {
     for source in [2, 3].into_iter().cycle().take(FILES / 2) {
         leaked.push(connect_from([127, 0, 0, source], server.address()).await?);
     }
-    eventually("new connections wait", async || {
-        server.has_logged(r#""limit":"connections""#).then_some(()).ok_or_else(|| server.log_end())
-    })
-    .await?;
+    server.wait_for_log(&[r#""limit":"connections""#]).await?;
 
-    let files = count(&server, "fd")?;
+    let files = server.count("fd")?;
     assert!(files < FILES - 16, "{files} files are open");
     kv.put(put.clone()).await?;
 
@@ -98,10 +91,7 @@ async fn leak_connections(tools: &Tools) -> TrialResult {
         peers.push(connect_from([127, 0, 0, 1], peer_address).await?);
     }
     wait_for_responses(&peers).await?;
-    eventually("the recall is logged", async || {
-        server.has_logged(RECALL).then_some(()).ok_or_else(|| server.log_end())
-    })
-    .await?;
+    server.wait_for_log(&[RECALL]).await?;
     assert!(!server.has_logged("Too many open files"), "{}", server.log_end());
     kv.put(put).await?;
 

@@ -6,7 +6,7 @@ use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use conformance::callers::{AuthServer, Outcome};
-use conformance::trial::{Trial, TrialResult, text};
+use conformance::trial::{Trial, TrialResult};
 use prost::Message;
 use proto::etcdserverpb::{AuthRoleAddRequest, RangeRequest};
 use rcgen::{
@@ -14,8 +14,9 @@ use rcgen::{
     SignatureAlgorithm,
 };
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
+use testkit::{Server, text};
 use tonic::Code;
 
 /// Signature algorithms that the real etcd supports, without some that differ only in the hash length. EdDSA

@@ -4,14 +4,13 @@ use std::path::Path;
 use std::process::Command;
 
 use conformance::advice::check_served;
-use conformance::command::{doctor, run};
-use conformance::members::{LAST, Members, has_keys};
-use conformance::observe::{wait_for_exit_without_quorum, wait_for_health, wait_until_refusing};
+use conformance::members::{LAST, has_keys, wait_for_exit_without_quorum, wait_until_refusing};
 use conformance::trial::{Trial, TrialResult, assert_contains};
+use testkit::command::{doctor, run};
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{Cluster, Server, eventually, http};
 
 use crate::raft_log::append_uncommitted;
 
@@ -88,16 +87,15 @@ pub(crate) fn trials() -> Vec<Trial> {
 }
 
 async fn wipe_in_grown_cluster(tools: &Tools, others: &Path, wiped: usize) -> TrialResult {
-    let mut members = Members::grow(tools, others, &[]).await?;
-    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+    let mut members = Cluster::grow(others, &[]).await?;
+    members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
     let lost_id = members.id_of(tools, wiped).await?;
-    members.0[wiped].kill();
-    members.0[wiped].remove_data()?;
-    members.0[wiped].set_binary(&tools.ours);
-    members.0[wiped].add_flag(REPLACE_AT_ONCE.to_owned());
-    members.0[wiped].launch().await?;
+    members[wiped].wipe()?;
+    members[wiped].set_binary(&tools.ours);
+    members[wiped].add_flag(REPLACE_AT_ONCE);
+    members[wiped].launch().await?;
     // On a busy machine, the others may connect only after the member has begun to serve its empty store.
-    eventually("the member has the data", async || has_keys(tools, &members, wiped, "before\nkept\n").await)
+    eventually("the member has the data", async || has_keys(tools, &members[wiped], "before\nkept\n").await)
         .await?;
     assert_ne!(members.id_of(tools, wiped).await?, lost_id, "it has its old ID {lost_id}");
     Ok(())
@@ -106,112 +104,109 @@ async fn wipe_in_grown_cluster(tools: &Tools, others: &Path, wiped: usize) -> Tr
 /// The flags of the first member advertise a URL that `member update` has replaced. Unless
 /// `can_call_back`, the second member advertises a wrong URL too.
 async fn wipe_after_member_update(tools: &Tools, can_call_back: bool) -> TrialResult {
-    let mut members = Members::new(tools.member_binaries(3), &[])?;
-    members.0.truncate(2);
+    let mut members = Cluster::new(&tools.member_binaries(3), &[])?;
+    members.truncate(2);
     let outdated = Ports::free().peer_url();
-    members.0[0].add_flag(format!("--initial-advertise-peer-urls={outdated}"));
-    members.0[0].add_flag(format!("--initial-cluster=m1={outdated}"));
-    members.0[0].launch().await?;
-    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+    members[0].add_flag(format!("--initial-advertise-peer-urls={outdated}"));
+    members[0].add_flag(format!("--initial-cluster=m1={outdated}"));
+    members[0].launch().await?;
+    members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
 
-    let list = members.etcdctl(tools, 0, &["member", "list"]).await?;
+    let list = members[0].etcdctl(tools, &["member", "list"]).await?;
     let (id, _) = list.split_once(',').ok_or("no member is listed")?;
-    let [first, second] = [0, 1].map(|number| format!("--peer-urls={}", members.0[number].peer_url()));
-    members.etcdctl(tools, 0, &["member", "update", id, &first]).await?;
-    let add = async || members.etcdctl(tools, 0, &["member", "add", "m2", &second]).await;
+    let [first, second] = [0, 1].map(|number| format!("--peer-urls={}", members[number].peer_url()));
+    members[0].etcdctl(tools, &["member", "update", id, &first]).await?;
+    let add = async || members[0].etcdctl(tools, &["member", "add", "m2", &second]).await;
     eventually("a member is added", add).await?;
     members.join_existing_as(1);
-    members.0[1].launch().await?;
+    members[1].launch().await?;
     if !can_call_back {
-        members.0[1].kill();
-        members.0[1].add_flag(format!("--initial-advertise-peer-urls={}", Ports::free().peer_url()));
-        members.0[1].launch().await?;
+        members[1].kill();
+        members[1].add_flag(format!("--initial-advertise-peer-urls={}", Ports::free().peer_url()));
+        members[1].launch().await?;
     }
 
-    let wiped = &mut members.0[0];
-    wiped.kill();
-    wiped.remove_data()?;
+    let wiped = &mut members[0];
+    wiped.wipe()?;
     wiped.spawn()?;
     let advice = if can_call_back { "--initial-advertise-peer-urls" } else { "does not respond at the" };
-    wait_for_health(wiped, &["\"false\"", "TWO HISTORIES", advice, "given up, stop it"]).await?;
+    wiped.wait_for_health(&["\"false\"", "TWO HISTORIES", advice, "given up, stop it"]).await?;
     wait_until_refusing(wiped).await?;
 
     eventually("the log has the caller's address", async || {
-        let lines = members.0[0].log_lines();
+        let lines = members[0].log_lines();
         let line = lines.into_iter().rfind(|line| line.contains("different histories")).unwrap_or_default();
         let is_told =
             line.contains(r#""remote-addr":"127."#) && line.contains("call-back-error") != can_call_back;
         is_told.then_some(()).ok_or(line)
     })
     .await?;
-    members.0[1].kill();
-    check_served(tools, &members.0[..1], "").await?;
+    members[1].kill();
+    check_served(tools, &members[..1], "").await?;
 
     // The advice says that stopping the leftover member loses nothing.
-    members.0[0].kill();
-    members.0[1].add_flag("--force-new-cluster".to_owned());
-    members.0[1].launch().await?;
-    check_served(tools, &members.0[1..], "before\nkept\n").await
+    members[0].kill();
+    members[1].add_flag("--force-new-cluster");
+    members[1].launch().await?;
+    check_served(tools, &members[1..], "before\nkept\n").await
 }
 
 /// The first member is down while the others lose their data and bootstrap the cluster again.
 async fn bootstrap_again(tools: &Tools, is_written: bool) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    members.etcdctl(tools, 0, &["put", "old", "1"]).await?;
-    members.0[0].stop().await?;
-    for server in &mut members.0[1..] {
-        server.kill();
-        server.remove_data()?;
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    members[0].etcdctl(tools, &["put", "old", "1"]).await?;
+    members[0].stop().await?;
+    for server in &mut members[1..] {
+        server.wipe()?;
     }
-    members.0[1].spawn()?;
-    members.0[LAST].launch().await?;
+    members[1].spawn()?;
+    members[LAST].launch().await?;
     if is_written {
         for _ in 0..20 {
-            members.etcdctl(tools, LAST, &["put", "new", "1"]).await?;
+            members[LAST].etcdctl(tools, &["put", "new", "1"]).await?;
         }
     }
-    members.0[0].spawn()?;
+    members[0].spawn()?;
     if is_written {
         let both = ["TWO HISTORIES", "revision 2,", "revision 21,"];
-        for (server, health) in members.0.iter().zip(["\"false\"", "\"true\"", "\"true\""]) {
-            wait_for_health(server, &[&both[..], &[health]].concat()).await?;
+        for (server, health) in members.iter().zip(["\"false\"", "\"true\"", "\"true\""]) {
+            server.wait_for_health(&[&both[..], &[health]].concat()).await?;
         }
-        let report = doctor(tools, &[&members.0[LAST]])?;
+        let report = doctor(tools, &[&members[LAST]])?;
         assert!(["two-histories", "revision 21,"].iter().all(|part| report.contains(part)), "{report}");
-        has_keys(tools, &members, LAST, "new\n1\n").await?;
+        has_keys(tools, &members[LAST], "new\n1\n").await?;
     } else {
-        for server in &mut members.0[1..] {
+        for server in &mut members[1..] {
             wait_for_exit_without_quorum(server).await?;
         }
     }
-    members.0[0].stop().await?;
-    members.0[1..].iter_mut().for_each(Server::kill);
-    members.0[0].add_flag("--force-new-cluster".to_owned());
-    members.0[0].launch().await?;
-    has_keys(tools, &members, 0, "old\n1\n").await?;
+    members[0].stop().await?;
+    members[1..].iter_mut().for_each(Server::kill);
+    members[0].add_flag("--force-new-cluster");
+    members[0].launch().await?;
+    has_keys(tools, &members[0], "old\n1\n").await?;
     Ok(())
 }
 
 /// The same, but the first member was killed before it knew that the first write of its cluster was
 /// committed.
 async fn bootstrap_again_after_the_first_write(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    members.0[0].stop().await?;
-    append_uncommitted(&members.0[0], Some("old"))?;
-    for server in &mut members.0[1..] {
-        server.kill();
-        server.remove_data()?;
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    members[0].stop().await?;
+    append_uncommitted(&members[0], Some("old"))?;
+    for server in &mut members[1..] {
+        server.wipe()?;
     }
-    members.0[1].spawn()?;
-    members.0[LAST].launch().await?;
-    members.etcdctl(tools, LAST, &["put", "new", "1"]).await?;
-    members.0[0].spawn()?;
-    wait_for_health(&members.0[0], &["TWO HISTORIES"]).await?;
-    members.0[0].stop().await?;
-    members.0[1..].iter_mut().for_each(Server::kill);
-    members.0[0].add_flag("--force-new-cluster".to_owned());
-    members.0[0].launch().await?;
-    has_keys(tools, &members, 0, "old\n1\n").await?;
+    members[1].spawn()?;
+    members[LAST].launch().await?;
+    members[LAST].etcdctl(tools, &["put", "new", "1"]).await?;
+    members[0].spawn()?;
+    members[0].wait_for_health(&["TWO HISTORIES"]).await?;
+    members[0].stop().await?;
+    members[1..].iter_mut().for_each(Server::kill);
+    members[0].add_flag("--force-new-cluster");
+    members[0].launch().await?;
+    has_keys(tools, &members[0], "old\n1\n").await?;
     Ok(())
 }
 
@@ -220,12 +215,12 @@ async fn bootstrap_again_after_the_first_write(tools: &Tools) -> TrialResult {
 async fn bootstrap_after_a_restore(tools: &Tools) -> TrialResult {
     let (mut members, backup) = back_up_and_wipe(tools).await?;
     members.restore(&tools.with_our_tools(), 0, &backup.path().display().to_string(), &[])?;
-    members.0[1].spawn()?;
-    members.0[LAST].launch().await?;
-    members.etcdctl(tools, LAST, &["put", "new", "1"]).await?;
-    members.0[0].spawn()?;
-    wait_for_health(&members.0[LAST], &["\"true\"", "TWO HISTORIES", "a restored backup"]).await?;
-    has_keys(tools, &members, LAST, "new\n1\n").await?;
+    members[1].spawn()?;
+    members[LAST].launch().await?;
+    members[LAST].etcdctl(tools, &["put", "new", "1"]).await?;
+    members[0].spawn()?;
+    members[LAST].wait_for_health(&["\"true\"", "TWO HISTORIES", "a restored backup"]).await?;
+    has_keys(tools, &members[LAST], "new\n1\n").await?;
     Ok(())
 }
 
@@ -233,28 +228,26 @@ async fn bootstrap_after_a_restore(tools: &Tools) -> TrialResult {
 async fn restore_one_member_alone(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
     // Each command logs in, which must be quick on a busy machine too.
-    let flags = ["--bcrypt-cost=4".to_owned()];
-    let mut members = Members::start_with_flags(tools.member_binaries(3), &flags).await?;
-    let backup = members.0[0].directory().join("backup.db").display().to_string();
+    let mut members = Cluster::start(&tools.member_binaries(3), &["--bcrypt-cost=4"]).await?;
+    let backup = members[0].directory().join("backup.db").display().to_string();
     const ROOT: &str = "--user=root:secret";
-    members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
-    members.etcdctl(tools, 0, &["user", "add", "root:secret"]).await?;
-    members.etcdctl(tools, 0, &["auth", "enable"]).await?;
-    let lease = lease_id(&members.etcdctl(tools, 0, &[ROOT, "lease", "grant", "10"]).await?)?;
-    members.etcdctl(tools, 0, &[ROOT, "snapshot", "save", &backup]).await?;
-    let last = &mut members.0[LAST];
-    last.kill();
-    last.remove_data()?;
+    members[0].etcdctl(tools, &["put", "saved", "kept"]).await?;
+    members[0].etcdctl(tools, &["user", "add", "root:secret"]).await?;
+    members[0].etcdctl(tools, &["auth", "enable"]).await?;
+    let lease = lease_id(&members[0].etcdctl(tools, &[ROOT, "lease", "grant", "10"]).await?)?;
+    members[0].etcdctl(tools, &[ROOT, "snapshot", "save", &backup]).await?;
+    let last = &mut members[LAST];
+    last.wipe()?;
     let data_dir = format!("--data-dir={}", last.data_dir().display());
     run(&tools.etcdutl, &["snapshot", "restore", &backup, &data_dir])?;
     last.spawn()?;
-    wait_for_health(last, &["\"false\"", "TWO HISTORIES"]).await?;
-    let write = async |members: &Members| members.etcdctl(tools, LAST, &[ROOT, "put", "alone", "1"]).await;
-    wait_until_refusing(&members.0[LAST]).await?;
-    eventually("the others write", async || members.etcdctl(tools, 0, &[ROOT, "put", "shared", "1"]).await)
+    last.wait_for_health(&["\"false\"", "TWO HISTORIES"]).await?;
+    let write = async |members: &Cluster| members[LAST].etcdctl(tools, &[ROOT, "put", "alone", "1"]).await;
+    wait_until_refusing(&members[LAST]).await?;
+    eventually("the others write", async || members[0].etcdctl(tools, &[ROOT, "put", "shared", "1"]).await)
         .await?;
     eventually("doctor at a healthy member finds a critical problem", async || {
-        let endpoint = format!("--endpoints={}", members.0[0].endpoint());
+        let endpoint = format!("--endpoints={}", members[0].endpoint());
         let mut doctor = Command::new(&tools.etcdctl);
         let output = doctor.args([endpoint.as_str(), ROOT, "doctor", "-w", "json"]).output();
         let report = String::from_utf8_lossy(&output.map_err(|error| error.to_string())?.stdout).into_owned();
@@ -262,30 +255,30 @@ async fn restore_one_member_alone(tools: &Tools) -> TrialResult {
         is_critical.then_some(()).ok_or(report)
     })
     .await?;
-    let both = format!("--endpoints={},{}", members.0[0].endpoint(), members.0[LAST].endpoint());
+    let both = format!("--endpoints={},{}", members[0].endpoint(), members[LAST].endpoint());
     let doctor = Command::new(&tools.etcdctl).args([&both, "--user=root:wrong", "doctor"]).output()?;
     assert_contains(&String::from_utf8_lossy(&doctor.stderr), "the other endpoints were not examined");
 
     // When a later and longer lease has expired at the others, the restored lease is due as well.
-    let later = lease_id(&members.etcdctl(tools, 0, &[ROOT, "lease", "grant", "11"]).await?)?;
+    let later = lease_id(&members[0].etcdctl(tools, &[ROOT, "lease", "grant", "11"]).await?)?;
     eventually("the later lease expires", async || {
-        let left = members.etcdctl(tools, 0, &[ROOT, "lease", "timetolive", &later]).await?;
+        let left = members[0].etcdctl(tools, &[ROOT, "lease", "timetolive", &later]).await?;
         left.contains("already expired").then_some(()).ok_or(left)
     })
     .await?;
 
-    match members.etcdctl(tools, LAST, &["endpoint", "keep"]).await {
+    match members[LAST].etcdctl(tools, &["endpoint", "keep"]).await {
         Err(error) if error.contains("user name is empty") => {}
         other => panic!("without a login: {other:?}"),
     }
     const LONG_TIMEOUT: &str = "--command-timeout=60s";
-    members.etcdctl(tools, LAST, &[ROOT, LONG_TIMEOUT, "endpoint", "keep"]).await?;
+    members[LAST].etcdctl(tools, &[ROOT, LONG_TIMEOUT, "endpoint", "keep"]).await?;
     eventually("the member serves", async || write(&members).await).await?;
-    members.etcdctl(tools, LAST, &[ROOT, LONG_TIMEOUT, "lease", "keep-alive", "--once", &lease]).await?;
-    members.0[LAST].stop().await?;
-    members.0[LAST].launch().await?;
-    members.etcdctl(tools, LAST, &[ROOT, "auth", "disable"]).await?;
-    has_keys(tools, &members, LAST, "alone\n1\nsaved\nkept\n").await?;
+    members[LAST].etcdctl(tools, &[ROOT, LONG_TIMEOUT, "lease", "keep-alive", "--once", &lease]).await?;
+    members[LAST].stop().await?;
+    members[LAST].launch().await?;
+    members[LAST].etcdctl(tools, &[ROOT, "auth", "disable"]).await?;
+    has_keys(tools, &members[LAST], "alone\n1\nsaved\nkept\n").await?;
     Ok(())
 }
 
@@ -297,22 +290,22 @@ fn lease_id(granted: &str) -> TrialResult<String> {
 
 /// The first member lacks a write, and would get the votes of the two that have lost it.
 async fn wipe_half_while_the_others_are_down(tools: &Tools) -> TrialResult {
-    let mut members = Members::start([tools.ours.as_path(); 4]).await?;
+    let mut members = Cluster::start(&[tools.ours.as_path(); 4], &[]).await?;
     // It has applied the publications of all members when it returns from a read.
-    has_keys(tools, &members, 0, "").await?;
-    members.0[0].stop().await?;
-    eventually("a write is acknowledged", async || members.etcdctl(tools, 1, &["put", "kept", "1"]).await)
+    has_keys(tools, &members[0], "").await?;
+    members[0].stop().await?;
+    eventually("a write is acknowledged", async || members[1].etcdctl(tools, &["put", "kept", "1"]).await)
         .await?;
-    members.0.iter_mut().for_each(Server::kill);
-    for server in &mut members.0[2..] {
+    members.kill();
+    for server in &mut members[2..] {
         server.remove_data()?;
         server.spawn()?;
     }
-    for server in &members.0[2..] {
-        wait_for_health(server, &["RAFT NO LEADER"]).await?;
+    for server in &members[2..] {
+        server.wait_for_health(&["RAFT NO LEADER"]).await?;
     }
-    members.0[0].spawn()?;
-    for server in &mut members.0[2..] {
+    members[0].spawn()?;
+    for server in &mut members[2..] {
         wait_for_exit_without_quorum(server).await?;
     }
     Ok(())
@@ -320,53 +313,44 @@ async fn wipe_half_while_the_others_are_down(tools: &Tools) -> TrialResult {
 
 /// The restored member confirms the one without data, which would make a quorum with the first two.
 async fn join_restored_while_the_others_are_down(tools: &Tools) -> TrialResult {
-    let mut members = Members::start([tools.ours.as_path(); 5]).await?;
-    let backup = members.0[0].directory().join("backup.db").display().to_string();
-    members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
-    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
-    members.0[0].stop().await?;
-    members.0.iter_mut().for_each(Server::kill);
-    members.0[2..4].iter().try_for_each(Server::remove_data)?;
+    let mut members = Cluster::start(&[tools.ours.as_path(); 5], &[]).await?;
+    let backup = members[0].directory().join("backup.db").display().to_string();
+    members[0].etcdctl(tools, &["put", "saved", "kept"]).await?;
+    members[0].etcdctl(tools, &["snapshot", "save", &backup]).await?;
+    members[0].stop().await?;
+    members.kill();
+    members[2..4].iter().try_for_each(Server::remove_data)?;
     members.restore(&tools.with_our_tools(), 2, &backup, &[])?;
-    members.0[2].spawn()?;
-    wait_for_health(&members.0[2], &["no other member has confirmed"]).await?;
+    members[2].spawn()?;
+    members[2].wait_for_health(&["no other member has confirmed"]).await?;
     members.join_existing_as(3);
-    members.0[3].spawn()?;
-    wait_for_health(&members.0[3], &["RAFT NO LEADER"]).await?;
-    members.0[2].kill();
-    members.0[..2].iter_mut().try_for_each(Server::spawn)?;
-    wait_for_exit_without_quorum(&mut members.0[3]).await?;
+    members[3].spawn()?;
+    members[3].wait_for_health(&["RAFT NO LEADER"]).await?;
+    members[2].kill();
+    members[..2].iter_mut().try_for_each(Server::spawn)?;
+    wait_for_exit_without_quorum(&mut members[3]).await?;
     Ok(())
 }
 
 /// The flags of the third bootstrap member do not list the leader.
 async fn start_bootstrap_member_late(tools: &Tools) -> TrialResult {
-    let ports = [(); 4].map(|()| Ports::free());
-    let listed: Vec<_> = (1..).zip(ports).map(|(n, ports)| format!("m{n}={}", ports.peer_url())).collect();
-    let mut members = Members(Vec::new());
-    for (number, ports) in ports.into_iter().enumerate() {
-        let member = MemberConfig {
-            initial_cluster: listed[..number.max(LAST) + 1].join(","),
-            joins: number > LAST,
-            ..MemberConfig::discovered(&format!("m{}", number + 1), ports)
-        };
-        let flags = ["--strict-reconfig-check=false".to_owned()];
-        members.0.push(Server::new(&tools.ours, &flags, ports, member)?);
-    }
-    members.0[1].spawn()?;
-    members.0[0].launch().await?;
-    let urls = format!("--peer-urls={}", ports[3].peer_url());
-    members.etcdctl(tools, 0, &["member", "add", "m4", &urls]).await?;
-    members.0[3].launch().await?;
+    let mut members = Cluster::new(&tools.member_binaries(3), &["--strict-reconfig-check=false"])?;
+    members.push_new(&tools.ours)?;
+    members.join_existing_as(3);
+    members[1].spawn()?;
+    members[0].launch().await?;
+    let urls = format!("--peer-urls={}", members[3].peer_url());
+    members[0].etcdctl(tools, &["member", "add", "m4", &urls]).await?;
+    members[3].launch().await?;
     let added = members.id_of(tools, 3).await?;
     eventually("the added member leads", async || {
-        let first = members.etcdctl(tools, 0, &["move-leader", &added]).await;
+        let first = members[0].etcdctl(tools, &["move-leader", &added]).await;
         first
-            .or(members.etcdctl(tools, 1, &["move-leader", &added]).await)
-            .or(members.etcdctl(tools, 3, &["move-leader", &added]).await)
+            .or(members[1].etcdctl(tools, &["move-leader", &added]).await)
+            .or(members[3].etcdctl(tools, &["move-leader", &added]).await)
     })
     .await?;
-    members.0[LAST].launch().await?;
+    members[LAST].launch().await?;
     Ok(())
 }
 
@@ -376,68 +360,59 @@ async fn restore_grown_cluster_but_for(tools: &Tools, empty: usize, joins: bool)
     let backup = backup.path().display().to_string();
     for number in (0..=LAST).filter(|number| *number != empty) {
         members.restore(&tools.with_our_tools(), number, &backup, &[])?;
-        members.0[number].spawn()?;
+        members[number].spawn()?;
     }
-    members.0[LAST].ready().await?;
+    members[LAST].ready().await?;
     let all = members.initial_cluster();
-    let server = &mut members.0[empty];
-    server.set_member(MemberConfig {
-        initial_cluster: all.split(',').take(empty + 1).collect::<Vec<_>>().join(","),
-        joins,
-        ..MemberConfig::discovered(server.name(), server.ports)
-    });
+    let server = &mut members[empty];
+    server.member.initial_cluster = all.split(',').take(empty + 1).collect::<Vec<_>>().join(",");
+    server.member.joins = joins;
     server.spawn()?;
-    eventually("the member has the data", async || has_keys(tools, &members, empty, "saved\nkept\n").await)
+    eventually("the member has the data", async || has_keys(tools, &members[empty], "saved\nkept\n").await)
         .await?;
     Ok(())
 }
 
 async fn restore_with_another_token_but_for_the_first(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
-    let backup = members.0[0].directory().join("backup.db").display().to_string();
-    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    members[0].etcdctl(tools, &["put", "saved", "kept"]).await?;
+    let backup = members[0].directory().join("backup.db").display().to_string();
+    members[0].etcdctl(tools, &["snapshot", "save", &backup]).await?;
     for number in 1..=LAST {
-        members.0[number].kill();
-        members.0[number].remove_data()?;
+        members[number].wipe()?;
     }
     for number in 1..=LAST {
         let token = "--initial-cluster-token=restored";
         members.restore(&tools.with_our_tools(), number, &backup, &[token])?;
-        members.0[number].spawn()?;
+        members[number].spawn()?;
     }
-    wait_for_health(&members.0[0], &["TWO HISTORIES", "restored from a backup"]).await?;
-    has_keys(tools, &members, LAST, "saved\nkept\n").await?;
+    members[0].wait_for_health(&["TWO HISTORIES", "restored from a backup"]).await?;
+    has_keys(tools, &members[LAST], "saved\nkept\n").await?;
     Ok(())
 }
 
 /// The other members go on calling an address that now belongs to a cluster of one with another name.
 async fn reuse_address(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    members.etcdctl(tools, 0, &["put", "theirs", "1"]).await?;
-    let server = &mut members.0[LAST];
-    server.kill();
-    server.remove_data()?;
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    members[0].etcdctl(tools, &["put", "theirs", "1"]).await?;
+    let server = &mut members[LAST];
+    server.wipe()?;
     server.set_member(MemberConfig::alone(server.ports));
     server.launch().await?;
-    eventually("the other cluster calls", async || {
-        let is_called = members.0[LAST].has_logged("cluster ID mismatch");
-        is_called.then_some(()).ok_or("no request is refused".to_owned())
-    })
-    .await?;
-    members.etcdctl(tools, LAST, &["put", "own", "1"]).await?;
-    has_keys(tools, &members, LAST, "own\n1\n").await?;
+    members[LAST].wait_for_log(&["cluster ID mismatch"]).await?;
+    members[LAST].etcdctl(tools, &["put", "own", "1"]).await?;
+    has_keys(tools, &members[LAST], "own\n1\n").await?;
     Ok(())
 }
 
 /// The former members may still lead, and would raise alarm CORRUPT in their own data.
 async fn request_hashes_after_force(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
     let (own, former) = (members.id_of(tools, 0).await?, members.id_of(tools, LAST).await?);
-    members.0.iter_mut().for_each(Server::kill);
-    members.0[0].add_flag("--force-new-cluster".to_owned());
-    members.0[0].launch().await?;
-    let at = members.0[0].ports.at(members.0[0].ports.peer);
+    members.kill();
+    members[0].add_flag("--force-new-cluster");
+    members[0].launch().await?;
+    let at = members[0].ports.at(members[0].ports.peer);
     for (sender, status) in [(own, "200"), (former, "412")] {
         let stream = tokio::net::TcpStream::connect(at).await?;
         let header = format!("X-Server-From: {sender}\r\n");
@@ -456,18 +431,18 @@ async fn restore_on_some(tools: &Tools, restored: usize, others_join: bool) -> T
         } else if others_join {
             members.join_existing_as(number);
             // A member that joins ends if no other responds.
-            let first = members.0[0].ports;
+            let first = members[0].ports;
             eventually("the first member responds", async || {
                 let response = http::request(first.at(first.peer), "GET", "/members", "").await;
                 response.map_err(|error| error.to_string())
             })
             .await?;
         }
-        members.0[number].spawn()?;
+        members[number].spawn()?;
     }
     for number in 0..=LAST {
-        members.0[number].ready().await?;
-        has_keys(tools, &members, number, "saved\nkept\n").await?;
+        members[number].ready().await?;
+        has_keys(tools, &members[number], "saved\nkept\n").await?;
     }
     Ok(())
 }
@@ -477,22 +452,21 @@ async fn wipe_after_restore(tools: &Tools) -> TrialResult {
     for number in 0..=LAST {
         let (backup, token) = (backup.path().display().to_string(), "--initial-cluster-token=restored");
         members.restore(&tools.with_our_tools(), number, &backup, &[token])?;
-        members.0[number].spawn()?;
+        members[number].spawn()?;
     }
-    for server in &mut members.0 {
+    for server in members.iter_mut() {
         server.ready().await?;
     }
-    members.0[LAST].kill();
-    members.0[LAST].remove_data()?;
-    members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
-    members.0[LAST].spawn()?;
+    members[LAST].wipe()?;
+    members[LAST].add_flag(REPLACE_AT_ONCE);
+    members[LAST].spawn()?;
     // Its flags give another member ID, so it takes itself for a bootstrap member.
-    wait_for_health(&members.0[LAST], &["run `etcdctl member replace "]).await?;
+    members[LAST].wait_for_health(&["run `etcdctl member replace "]).await?;
     eventually("the member is replaced", async || {
-        members.etcdctl(&tools.with_our_tools(), 0, &["member", "replace", "m3"]).await
+        members[0].etcdctl(&tools.with_our_tools(), &["member", "replace", "m3"]).await
     })
     .await?;
-    check_served(tools, &members.0, "saved\nkept\n").await
+    check_served(tools, &members, "saved\nkept\n").await
 }
 
 /// Two restores of one backup have the same keys. Only their identities show that they are different
@@ -504,16 +478,15 @@ async fn compare_backups_of_two_restores(tools: &Tools) -> TrialResult {
     for _ in 0..2 {
         for number in 0..=LAST {
             members.restore(tools, number, &backup, &[])?;
-            members.0[number].spawn()?;
+            members[number].spawn()?;
         }
-        members.0[0].ready().await?;
+        members[0].ready().await?;
         let file = tempfile::NamedTempFile::new()?;
         let path = file.path().display().to_string();
-        members.etcdctl(tools, 0, &["snapshot", "save", &path]).await?;
+        members[0].etcdctl(tools, &["snapshot", "save", &path]).await?;
         saved.push((path, file));
-        for server in &mut members.0 {
-            server.kill();
-            server.remove_data()?;
+        for server in members.iter_mut() {
+            server.wipe()?;
         }
     }
     run(&tools.etcdutl, &["recover", &saved[0].0, &saved[0].0])?;
@@ -523,15 +496,14 @@ async fn compare_backups_of_two_restores(tools: &Tools) -> TrialResult {
     }
 }
 
-async fn back_up_and_wipe(tools: &Tools) -> TrialResult<(Members, tempfile::NamedTempFile)> {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
+async fn back_up_and_wipe(tools: &Tools) -> TrialResult<(Cluster, tempfile::NamedTempFile)> {
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    members[0].etcdctl(tools, &["put", "saved", "kept"]).await?;
     let backup = tempfile::NamedTempFile::new()?;
     let path = backup.path().display().to_string();
-    members.etcdctl(tools, 0, &["snapshot", "save", &path]).await?;
-    for server in &mut members.0 {
-        server.kill();
-        server.remove_data()?;
+    members[0].etcdctl(tools, &["snapshot", "save", &path]).await?;
+    for server in members.iter_mut() {
+        server.wipe()?;
     }
     Ok((members, backup))
 }
@@ -539,26 +511,25 @@ async fn back_up_and_wipe(tools: &Tools) -> TrialResult<(Members, tempfile::Name
 /// Removes the identity from all members, whose data then is that of an older release, twice. Then one member
 /// loses its data, and replays a log with all three identities.
 async fn draw_identity_later(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
     let bootstrapped = wait_for_one_identity(&members).await?;
     let mut identities = Vec::new();
     for _ in 0..2 {
-        for server in &mut members.0 {
+        for server in members.iter_mut() {
             server.stop().await?;
             for directory in ["member/kv", "member/wal"] {
                 let file = server.data_dir().join(directory).join("HISTORY");
                 std::fs::remove_file(file)?;
             }
         }
-        for server in &mut members.0 {
+        for server in members.iter_mut() {
             server.spawn()?;
         }
         identities.push(wait_for_one_identity(&members).await?);
     }
-    members.0[LAST].kill();
-    members.0[LAST].remove_data()?;
-    members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
-    members.0[LAST].launch().await?;
+    members[LAST].wipe()?;
+    members[LAST].add_flag(REPLACE_AT_ONCE);
+    members[LAST].launch().await?;
     identities.push(wait_for_one_identity(&members).await?);
     assert!(
         bootstrapped.contains("nothing") && identities[1].contains("earlier"),
@@ -568,10 +539,10 @@ async fn draw_identity_later(tools: &Tools) -> TrialResult {
     Ok(())
 }
 
-async fn wait_for_one_identity(members: &Members) -> TrialResult<String> {
+async fn wait_for_one_identity(members: &Cluster) -> TrialResult<String> {
     Ok(eventually("all members have the same identity", async || {
         let read = |server: &Server| std::fs::read_to_string(server.data_dir().join("member/kv/HISTORY"));
-        let files: Result<Vec<String>, _> = members.0.iter().map(read).collect();
+        let files: Result<Vec<String>, _> = members.iter().map(read).collect();
         let mut files = files.map_err(|error| error.to_string())?;
         files.dedup();
         match files.len() {

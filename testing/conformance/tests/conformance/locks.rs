@@ -2,17 +2,13 @@
 //! member with the same lease, and lose leases, while the history is compacted and the leader changes. There
 //! is never more than one holder, and every caller gets its turns.
 //!
-//! `KEELSON_LOCKS_SEED` determines the order of events (1), `KEELSON_LOCKS_ROUNDS` how often each caller
+//! `KEELSON_SEED` determines the order of events (1), `KEELSON_ROUNDS` how often each caller
 //! holds the lock (10).
 
 use std::cell::Cell;
 use std::time::Duration;
 
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::grpc_client::channel;
-use conformance::login::User;
-use conformance::trial::{Trial, TrialResult, number};
+use conformance::trial::{Trial, TrialResult};
 use conformance::users::with_users;
 use futures_util::future::{select, try_join_all};
 use grpc::etcdserverpb::kv_client::KvClient;
@@ -26,8 +22,10 @@ use proto::v3electionpb::{CampaignRequest, LeaderKey, ResignRequest};
 use proto::v3lockpb::{LockRequest, UnlockRequest};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use testkit::eventually;
+use testkit::grpc::channel;
+use testkit::login::User;
 use testkit::tools::Tools;
+use testkit::{Cluster, eventually, seeds};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::metadata::AsciiMetadataValue;
@@ -113,17 +111,17 @@ struct Test {
 }
 
 async fn run(tools: &Tools, service: Service, has_auth: bool) -> TrialResult {
-    let seed = number("KEELSON_LOCKS_SEED", 1) as u64;
-    let rounds = number("KEELSON_LOCKS_ROUNDS", 10);
+    let seed = seeds::seed();
+    let rounds = seeds::rounds(10);
     let binary = tools.ours.as_path();
     let root = User::root();
     let cluster = if has_auth {
         let cluster = with_users(&[binary; 3]).await?;
-        let log_in = async || root.log_in(channel(cluster.address(0))).await.map_err(|it| it.to_string());
+        let log_in = async || root.log_in(channel(cluster[0].address())).await.map_err(|it| it.to_string());
         eventually("root logs in", log_in).await?;
         cluster
     } else {
-        Cluster::start(Network::relayed()?, &[binary; 3], &[]).await?
+        Cluster::start(&[binary; 3], &[]).await?
     };
     let token = Token(root.request(()).metadata().get("token").cloned());
     let connect = |address| Channel::new(channel(address), token.clone());

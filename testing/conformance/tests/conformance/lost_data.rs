@@ -8,15 +8,13 @@ use std::fs;
 use std::path::Path;
 
 use conformance::advice::{check_served, command, replace_last};
-use conformance::command::{etcdctl, run};
-use conformance::files::{content, copy};
-use conformance::members::{LAST, Members, binaries};
-use conformance::observe::wait_until_refusing;
+use conformance::members::{LAST, binaries, wait_until_refusing};
 use conformance::trial::{Trial, TrialResult};
+use testkit::command::{etcdctl, run};
+use testkit::files::{content, copy};
 use testkit::ports::{MEMBER_NAME, Ports};
-use testkit::server::Server;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{Cluster, Server, eventually, http};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -125,47 +123,46 @@ pub(crate) async fn check_refusal_and_replacement(
     binaries: [&Path; 3],
     loss: DataLoss,
 ) -> TrialResult {
-    let mut members = Members::start(binaries).await?;
-    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+    let mut members = Cluster::start(&binaries, &[]).await?;
+    members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
     let directory = tempfile::tempdir()?;
     let backup = directory.path().join("backup.db").display().to_string();
-    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
-    members.0[LAST].kill();
-    members.0[LAST].remove_data()?;
+    members[0].etcdctl(tools, &["snapshot", "save", &backup]).await?;
+    members[LAST].wipe()?;
     // By default, it would have itself replaced.
-    members.0[LAST].add_flag("--auto-replace-delay=0s".to_owned());
+    members[LAST].add_flag("--auto-replace-delay=0s");
     match loss {
         DataLoss::Missing => {}
         DataLoss::MissingAndExisting => members.join_existing_as(LAST),
-        DataLoss::MissingAfterPowerFailure => members.0[..LAST].iter_mut().for_each(Server::kill),
+        DataLoss::MissingAfterPowerFailure => members[..LAST].iter_mut().for_each(Server::kill),
         DataLoss::RestoredOnOneMember => members.restore(tools, LAST, &backup, &[])?,
         DataLoss::CopyOfAnother => {
-            members.0[0].stop().await?;
-            copy(&members.0[0].data_dir(), &members.0[LAST].data_dir())?;
+            members[0].stop().await?;
+            copy(&members[0].data_dir(), &members[LAST].data_dir())?;
         }
     }
-    for server in members.0.iter_mut().filter(|server| server.pid().is_none()) {
+    for server in members.iter_mut().filter(|server| server.pid().is_none()) {
         server.spawn()?;
     }
-    let refused = members.0[LAST].wait_for_exit().await?;
-    let log = members.0[LAST].log_end();
+    let refused = members[LAST].wait_for_exit().await?;
+    let log = members[LAST].log_end();
     assert!(!refused.success(), "it ends with {refused}, and its log with\n{log}");
     assert!(log.contains(loss.reason()), "it ends with {refused}, and its log with\n{log}");
     assert!(log.contains("`etcdctl member remove "), "it ends with {refused}, and its log with\n{log}");
-    for server in &mut members.0[..LAST] {
+    for server in &mut members[..LAST] {
         server.ready().await?;
     }
-    members.etcdctl(tools, 1, &["put", "after", "kept"]).await?;
-    let alarms = members.etcdctl(tools, 0, &["alarm", "list"]).await?;
+    members[1].etcdctl(tools, &["put", "after", "kept"]).await?;
+    let alarms = members[0].etcdctl(tools, &["alarm", "list"]).await?;
     assert!(alarms.is_empty(), "there are alarms: {alarms}");
 
     // The error has one command for our `etcdctl`, and the separate steps for etcd's.
     if binaries[0] == tools.ours {
         replace_last(&tools.with_our_tools(), &mut members, command(&log, "member replace")?).await?;
     } else {
-        members.replace_last(tools).await?;
+        members.replace_member(LAST).await?;
     }
-    check_served(tools, &members.0, "after\nkept\nbefore\nkept\n").await
+    check_served(tools, &members, "after\nkept\nbefore\nkept\n").await
 }
 
 /// The last member bootstraps the cluster again, and is killed with a vote in its log. If the others have no
@@ -176,14 +173,14 @@ async fn check_bootstrap_member_killed_in_an_election(
     others_have_data: bool,
     key: Option<&'static str>,
 ) -> TrialResult {
-    let mut members = Members::start(binaries(tools, 3)).await?;
-    members.0.iter_mut().for_each(Server::kill);
-    for server in &members.0[if others_have_data { LAST } else { 0 }..] {
+    let mut members = Cluster::start(&binaries(tools, 3), &[]).await?;
+    members.kill();
+    for server in &members[if others_have_data { LAST } else { 0 }..] {
         server.remove_data()?;
     }
-    let bootstrap_member = &mut members.0[LAST];
+    let bootstrap_member = &mut members[LAST];
     if key.is_none() {
-        bootstrap_member.add_flag("--auto-replace-delay=0s".to_owned());
+        bootstrap_member.add_flag("--auto-replace-delay=0s");
     }
     bootstrap_member.spawn()?;
     let data = bootstrap_member.data_dir().join("member");
@@ -193,13 +190,13 @@ async fn check_bootstrap_member_killed_in_an_election(
     .await?;
     bootstrap_member.kill();
     append_uncommitted(bootstrap_member, key)?;
-    for server in &mut members.0[..LAST] {
+    for server in &mut members[..LAST] {
         server.spawn()?;
     }
-    for server in &mut members.0[..LAST] {
+    for server in &mut members[..LAST] {
         server.ready().await?;
     }
-    let bootstrap_member = &mut members.0[LAST];
+    let bootstrap_member = &mut members[LAST];
     if !others_have_data {
         return Ok(bootstrap_member.launch().await?);
     }
@@ -217,16 +214,16 @@ async fn check_bootstrap_member_killed_in_an_election(
 /// log.
 async fn check_report_during_replay(tools: &Tools) -> TrialResult {
     const REPORTS_DURING_REPLAY: usize = 5;
-    let mut members = Members::start(binaries(tools, 3)).await?;
-    members.etcdctl(tools, 0, &["put", "key", "value"]).await?;
-    let address = members.0[0].ports.at(members.0[0].ports.peer);
+    let mut members = Cluster::start(&binaries(tools, 3), &[]).await?;
+    members[0].etcdctl(tools, &["put", "key", "value"]).await?;
+    let address = members[0].ports.at(members[0].ports.peer);
     let replayed = http::request(address, "GET", "/members", "").await?;
     let cluster_id = replayed.header("x-etcd-cluster-id").unwrap_or_default().to_owned();
-    let replayed = String::from_utf8_lossy(&replayed.body).into_owned();
+    let replayed = replayed.text();
     let replaying = replayed.replace("clientURLs", "unknown");
-    members.0.iter_mut().for_each(Server::kill);
-    members.0[LAST].remove_data()?;
-    members.0[LAST].add_flag("--auto-replace-delay=0s".to_owned());
+    members.kill();
+    members[LAST].remove_data()?;
+    members[LAST].add_flag("--auto-replace-delay=0s");
 
     let listener = TcpListener::bind(address).await?;
     let mut lists = std::iter::repeat_n(replaying, REPORTS_DURING_REPLAY);
@@ -247,13 +244,13 @@ async fn check_report_during_replay(tools: &Tools) -> TrialResult {
             let _ = stream.write_all(response.as_bytes()).await;
         }
     });
-    members.0[LAST].spawn()?;
-    let ended = members.0[LAST].wait_for_exit().await;
+    members[LAST].spawn()?;
+    let ended = members[LAST].wait_for_exit().await;
     stand_in.abort();
     assert!(
-        !ended?.success() && members.0[LAST].has_logged("has already been bootstrapped"),
+        !ended?.success() && members[LAST].has_logged("has already been bootstrapped"),
         "{}",
-        members.0[LAST].log_end()
+        members[LAST].log_end()
     );
     Ok(())
 }
@@ -262,34 +259,26 @@ async fn check_report_during_replay(tools: &Tools) -> TrialResult {
 /// data, and the first is down too: the two that remain must not go on without the write. When the first
 /// member returns, the last one is replaced.
 pub(crate) async fn check_waiting_for_quorum(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
-    let mut members = Members::start(binaries).await?;
-    members.0[1].stop().await?;
+    let mut members = Cluster::start(&binaries, &[]).await?;
+    members[1].stop().await?;
     eventually("two of three members write", async || {
-        members.etcdctl(tools, 0, &["put", "important", "yes"]).await
+        members[0].etcdctl(tools, &["put", "important", "yes"]).await
     })
     .await?;
-    members.0[LAST].kill();
-    members.0[LAST].remove_data()?;
-    members.0[0].kill();
-    members.0[1].spawn()?;
-    members.0[LAST].add_flag("--auto-replace-delay=1ms".to_owned());
-    members.0[LAST].add_flag("--join-timeout=1h".to_owned());
+    members[LAST].wipe()?;
+    members[0].kill();
+    members[1].spawn()?;
+    members[LAST].add_flag("--auto-replace-delay=1ms");
+    members[LAST].add_flag("--join-timeout=1h");
     // It is refused only if another member responds. Without one, it would bootstrap the cluster again.
     eventually("the second member responds to others", async || {
-        let address = members.0[1].ports.at(members.0[1].ports.peer);
+        let address = members[1].ports.at(members[1].ports.peer);
         http::request(address, "GET", "/members", "").await.map_err(|error| error.to_string())
     })
     .await?;
-    members.0[LAST].spawn()?;
-    eventually("the member without data waits", async || {
-        if members.0[LAST].has_logged("the other voters have no quorum") {
-            Ok(())
-        } else {
-            Err(members.0[LAST].log_end())
-        }
-    })
-    .await?;
-    let metrics = members.0[LAST].ports.at(members.0[LAST].ports.metrics);
+    members[LAST].spawn()?;
+    members[LAST].wait_for_log(&["the other voters have no quorum"]).await?;
+    let metrics = members[LAST].metrics_address();
     for (path, status, text) in [
         ("/livez", "200", "ok"),
         ("/health", "503", types::advice::NO_QUORUM),
@@ -302,12 +291,12 @@ pub(crate) async fn check_waiting_for_quorum(tools: &Tools, binaries: [&Path; 3]
         assert!(response.status.starts_with(status), "{path}: {} {body}", response.status);
         assert!(body.contains(text), "{path}: {} {body}", response.status);
     }
-    members.0[0].spawn()?;
-    for server in &mut members.0 {
+    members[0].spawn()?;
+    for server in members.iter_mut() {
         server.ready().await?;
     }
     let words = ["get", "important", "--print-value-only"];
-    eventually("the write is there", async || match members.etcdctl(tools, LAST, &words).await?.as_str() {
+    eventually("the write is there", async || match members[LAST].etcdctl(tools, &words).await?.as_str() {
         "yes\n" => Ok(()),
         other => Err(format!("it has {other:?}")),
     })
@@ -318,18 +307,18 @@ pub(crate) async fn check_waiting_for_quorum(tools: &Tools, binaries: [&Path; 3]
 /// All members are stopped, and the first two are left. The second one lacks a write, and a backup lacks all.
 /// `etcdutl recover` has to choose the first one, and must not change anything.
 pub(crate) async fn check_recovery(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
-    let mut members = Members::start(binaries).await?;
+    let mut members = Cluster::start(&binaries, &[]).await?;
     let directory = tempfile::tempdir()?;
     let backup = directory.path().join("backup.db").display().to_string();
-    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
-    members.etcdctl(tools, 0, &["put", "first", "1"]).await?;
-    members.0[1].stop().await?;
+    members[0].etcdctl(tools, &["snapshot", "save", &backup]).await?;
+    members[0].etcdctl(tools, &["put", "first", "1"]).await?;
+    members[1].stop().await?;
     eventually("two of three members write", async || {
-        members.etcdctl(tools, 0, &["put", "second", "2"]).await
+        members[0].etcdctl(tools, &["put", "second", "2"]).await
     })
     .await?;
-    members.0.iter_mut().for_each(Server::kill);
-    let left = [members.0[0].data_dir(), members.0[1].data_dir()];
+    members.kill();
+    let left = [members[0].data_dir(), members[1].data_dir()];
     let before = left.iter().map(|dir| content(dir)).collect::<Result<Vec<_>, _>>()?;
 
     let recovered = directory.path().join("recovered");
@@ -353,8 +342,8 @@ pub(crate) async fn check_recovery(tools: &Tools, binaries: [&Path; 3]) -> Trial
         "it has changed the data that it has read"
     );
     let server = Server::start_with_data(&tools.ours, &recovered, ports).await?;
-    let kept = etcdctl(tools, server.address(), &["get", "", "--prefix"]).await?;
-    let watched = etcdctl(tools, server.address(), &["watch", "first", "--rev=3"]).await;
+    let kept = server.etcdctl(tools, &["get", "", "--prefix"]).await?;
+    let watched = server.etcdctl(tools, &["watch", "first", "--rev=3"]).await;
     match (kept.as_str(), watched) {
         ("first\n1\nsecond\n2\n", Err(error)) if error.contains("compacted") => Ok(()),
         other => panic!("it has {other:?}"),
@@ -363,23 +352,22 @@ pub(crate) async fn check_recovery(tools: &Tools, binaries: [&Path; 3]) -> Trial
 
 /// Restores a backup on all members, which is the right way to return to it. The last member starts later.
 pub(crate) async fn check_restore_on_all_members(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
-    let mut members = Members::start(binaries).await?;
-    members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
+    let mut members = Cluster::start(&binaries, &[]).await?;
+    members[0].etcdctl(tools, &["put", "saved", "kept"]).await?;
     let directory = tempfile::tempdir()?;
     let backup = directory.path().join("backup.db").display().to_string();
-    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
-    members.etcdctl(tools, 0, &["put", "unsaved", "gone"]).await?;
+    members[0].etcdctl(tools, &["snapshot", "save", &backup]).await?;
+    members[0].etcdctl(tools, &["put", "unsaved", "gone"]).await?;
     for number in 0..=LAST {
-        members.0[number].kill();
-        members.0[number].remove_data()?;
+        members[number].wipe()?;
         members.restore(tools, number, &backup, &[])?;
     }
-    members.0[0].spawn()?;
-    members.0[1].spawn()?;
-    members.0[0].ready().await?;
-    members.etcdctl(tools, 0, &["put", "written", "kept"]).await?;
-    members.0[LAST].launch().await?;
-    let kept = members.etcdctl(tools, LAST, &["get", "", "--prefix"]).await?;
+    members[0].spawn()?;
+    members[1].spawn()?;
+    members[0].ready().await?;
+    members[0].etcdctl(tools, &["put", "written", "kept"]).await?;
+    members[LAST].launch().await?;
+    let kept = members[LAST].etcdctl(tools, &["get", "", "--prefix"]).await?;
     assert_eq!(kept, "saved\nkept\nwritten\nkept\n");
     Ok(())
 }
@@ -387,49 +375,47 @@ pub(crate) async fn check_restore_on_all_members(tools: &Tools, binaries: [&Path
 /// All members are stopped, and the last one has lost its data. It starts before the others, and is restarted
 /// before they are back. The log that it has created meanwhile must not keep it from being replaced.
 pub(crate) async fn check_restart_without_data(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
-    let mut members = Members::start(binaries).await?;
-    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
-    members.0.iter_mut().for_each(Server::kill);
-    members.0[LAST].remove_data()?;
-    members.0[LAST].add_flag("--auto-replace-delay=1ms".to_owned());
-    members.0[LAST].spawn()?;
-    let ports = members.0[LAST].ports;
+    let mut members = Cluster::start(&binaries, &[]).await?;
+    members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
+    members.kill();
+    members[LAST].remove_data()?;
+    members[LAST].add_flag("--auto-replace-delay=1ms");
+    members[LAST].spawn()?;
+    let ports = members[LAST].ports;
     eventually("the last member has created a log", async || {
         http::request(ports.at(ports.peer), "GET", "/members", "").await.map_err(|error| error.to_string())
     })
     .await?;
-    members.0[LAST].kill();
-    members.0[0].spawn()?;
-    members.0[1].spawn()?;
-    members.0[0].ready().await?;
-    members.0[LAST].launch().await?;
+    members[LAST].kill();
+    members[0].spawn()?;
+    members[1].spawn()?;
+    members[0].ready().await?;
+    members[LAST].launch().await?;
     assert!(
-        members.0[LAST].has_logged("the member that lost its data is replaced"),
+        members[LAST].has_logged("the member that lost its data is replaced"),
         "{}",
-        members.0[LAST].log_end()
+        members[LAST].log_end()
     );
-    assert_eq!(members.etcdctl(tools, LAST, &["get", "before"]).await?, "before\nkept\n");
+    assert_eq!(members[LAST].etcdctl(tools, &["get", "before"]).await?, "before\nkept\n");
     Ok(())
 }
 
 /// The last member loses its data again after it was added with a new ID, while it may still be a learner.
 pub(crate) async fn check_second_loss(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
-    let mut members = Members::start(binaries).await?;
+    let mut members = Cluster::start(&binaries, &[]).await?;
     let first_id = members.id_of(tools, LAST).await?;
-    members.0[LAST].kill();
-    members.0[LAST].remove_data()?;
-    members.0[LAST].add_flag("--auto-replace-delay=1ms".to_owned());
-    members.0[LAST].spawn()?;
+    members[LAST].wipe()?;
+    members[LAST].add_flag("--auto-replace-delay=1ms");
+    members[LAST].spawn()?;
     eventually("the last member has a new ID", async || match members.id_of(tools, LAST).await? {
         id if id == first_id => Err(id),
         _ => Ok(()),
     })
     .await?;
-    members.0[LAST].kill();
-    members.0[LAST].remove_data()?;
-    members.0[LAST].launch().await?;
+    members[LAST].wipe()?;
+    members[LAST].launch().await?;
     eventually("all members are voters", async || {
-        let list = members.etcdctl(tools, 0, &["member", "list"]).await?;
+        let list = members[0].etcdctl(tools, &["member", "list"]).await?;
         let voters = list.lines().filter(|line| line.ends_with(", false"));
         if voters.count() == binaries.len() { Ok(()) } else { Err(list) }
     })
@@ -440,41 +426,33 @@ pub(crate) async fn check_second_loss(tools: &Tools, binaries: [&Path; 3]) -> Tr
 /// The last member starts from an older copy of its data directory, as after the rollback of a virtual
 /// machine.
 pub(crate) async fn check_older_copy(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
-    let mut members = Members::start(binaries).await?;
+    let mut members = Cluster::start(&binaries, &[]).await?;
     let saved = tempfile::tempdir()?;
-    members.0[LAST].stop().await?;
-    copy(&members.0[LAST].data_dir(), saved.path())?;
-    members.0[LAST].launch().await?;
+    members[LAST].stop().await?;
+    copy(&members[LAST].data_dir(), saved.path())?;
+    members[LAST].launch().await?;
     // A leader needs several messages for these entries.
     let large = "x".repeat(100_000);
     for _ in 0..20 {
-        members.etcdctl(tools, LAST, &["put", "new", &large]).await?;
+        members[LAST].etcdctl(tools, &["put", "new", &large]).await?;
     }
-    members.etcdctl(tools, LAST, &["put", "new", "kept"]).await?;
-    members.0[LAST].kill();
-    members.0[LAST].remove_data()?;
-    copy(saved.path(), &members.0[LAST].data_dir())?;
-    members.0[LAST].spawn()?;
-    eventually("the last member reports that it lacks entries", async || {
-        if members.0[LAST].has_logged("the raft logs of two members contradict each other") {
-            Ok(())
-        } else {
-            Err(members.0[LAST].log_end())
-        }
-    })
-    .await?;
+    members[LAST].etcdctl(tools, &["put", "new", "kept"]).await?;
+    members[LAST].wipe()?;
+    copy(saved.path(), &members[LAST].data_dir())?;
+    members[LAST].spawn()?;
+    members[LAST].wait_for_log(&["the raft logs of two members contradict each other"]).await?;
     // From 3.6 on, a leader of etcd never lowers the index that a member has acknowledged. A new leader does
     // not know it.
     if binaries.contains(&&*tools.reference) && tools.reference_minor()? != "3.5" {
-        assert!(members.0[LAST].has_logged("a healthy member with `etcdctl move-leader`"));
-        let healthy = format!("--endpoints={},{}", members.0[0].endpoint(), members.0[1].endpoint());
+        assert!(members[LAST].has_logged("a healthy member with `etcdctl move-leader`"));
+        let healthy = format!("--endpoints={},{}", members[0].endpoint(), members[1].endpoint());
         // One of the two leads already.
         for number in 0..LAST {
             run(&tools.etcdctl, &[&healthy, "move-leader", &members.id_of(tools, number).await?])?;
         }
     }
-    members.0[LAST].ready().await?;
-    let kept = members.etcdctl(tools, LAST, &["get", "", "--prefix"]).await?;
+    members[LAST].ready().await?;
+    let kept = members[LAST].etcdctl(tools, &["get", "", "--prefix"]).await?;
     assert_eq!(kept, "new\nkept\n");
     Ok(())
 }
@@ -502,24 +480,24 @@ async fn write_in_a_new_term(
 
 /// Stopped members, of which the first two have had one leader in their last term, and the third another. The
 /// third has the longer log.
-async fn members_with_a_repeated_term(tools: &Tools) -> TrialResult<Members> {
+async fn members_with_a_repeated_term(tools: &Tools) -> TrialResult<Cluster> {
     // An election can take several terms, so the two do not always end in the same.
     const ATTEMPTS_MAX: usize = 20;
     for _ in 0..ATTEMPTS_MAX {
-        let mut members = Members::start([tools.ours.as_path(); 3]).await?;
-        members.0.iter_mut().for_each(Server::kill);
+        let mut members = Cluster::start(&[tools.ours.as_path(); 3], &[]).await?;
+        members.kill();
         let mut copies = Vec::new();
-        for member in &members.0[..LAST] {
+        for member in &members[..LAST] {
             let saved = tempfile::tempdir()?;
             copy(&member.data_dir(), saved.path())?;
             copies.push(saved);
         }
-        let first = write_in_a_new_term(tools, &mut members.0, "first", 20).await?;
-        for (member, saved) in members.0.iter_mut().zip(&copies) {
+        let first = write_in_a_new_term(tools, &mut members, "first", 20).await?;
+        for (member, saved) in members.iter_mut().zip(&copies) {
             member.remove_data()?;
             copy(saved.path(), &member.data_dir())?;
         }
-        let second = write_in_a_new_term(tools, &mut members.0[..LAST], "second", 3).await?;
+        let second = write_in_a_new_term(tools, &mut members[..LAST], "second", 3).await?;
         if first == second {
             return Ok(members);
         }
@@ -530,14 +508,14 @@ async fn members_with_a_repeated_term(tools: &Tools) -> TrialResult<Members> {
 /// The last member has the longer log when it meets the first, and must not continue that one's log.
 pub(crate) async fn check_repeated_term(tools: &Tools) -> TrialResult {
     let mut members = members_with_a_repeated_term(tools).await?;
-    members.0[0].spawn()?;
-    members.0[LAST].spawn()?;
+    members[0].spawn()?;
+    members[LAST].spawn()?;
     let report = "the raft logs of two members contradict each other";
     eventually("a member reports the other log", async || {
-        if members.0.iter().any(|member| member.has_logged(report)) {
+        if members.iter().any(|member| member.has_logged(report)) {
             Ok(())
         } else {
-            Err(members.0[0].log_end())
+            Err(members[0].log_end())
         }
     })
     .await?;
@@ -546,45 +524,42 @@ pub(crate) async fn check_repeated_term(tools: &Tools) -> TrialResult {
 }
 
 /// Stops all members, and reads the keys of the first one.
-async fn keys_of_stopped(tools: &Tools, members: &mut Members) -> TrialResult<String> {
-    members.0.iter_mut().for_each(Server::kill);
-    members.0[0].add_flag("--force-new-cluster".to_owned());
-    members.0[0].launch().await?;
-    Ok(members.etcdctl(tools, 0, &["get", "", "--prefix"]).await?)
+async fn keys_of_stopped(tools: &Tools, members: &mut Cluster) -> TrialResult<String> {
+    members.kill();
+    members[0].add_flag("--force-new-cluster");
+    members[0].launch().await?;
+    Ok(members[0].etcdctl(tools, &["get", "", "--prefix"]).await?)
 }
 
 /// A backup is restored on the first two members, with the same token as before. The last member starts with
 /// its old data. It has more log entries than the new cluster, but must not replace the new ones.
 pub(crate) async fn check_member_left_out_of_restore(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
-    let mut members = Members::start(binaries).await?;
-    members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
+    let mut members = Cluster::start(&binaries, &[]).await?;
+    members[0].etcdctl(tools, &["put", "saved", "kept"]).await?;
     let directory = tempfile::tempdir()?;
     let backup = directory.path().join("backup.db").display().to_string();
-    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
+    members[0].etcdctl(tools, &["snapshot", "save", &backup]).await?;
     for _ in 0..20 {
-        members.etcdctl(tools, LAST, &["put", "unsaved", "gone"]).await?;
+        members[LAST].etcdctl(tools, &["put", "unsaved", "gone"]).await?;
     }
-    members.0.iter_mut().for_each(Server::kill);
+    members.kill();
     for number in 0..LAST {
-        members.0[number].remove_data()?;
+        members[number].remove_data()?;
         members.restore(&tools.with_our_tools(), number, &backup, &[])?;
-        members.0[number].spawn()?;
+        members[number].spawn()?;
     }
-    members.0[0].ready().await?;
-    members.etcdctl(tools, 0, &["put", "written", "kept"]).await?;
-    members.0[LAST].spawn()?;
+    members[0].ready().await?;
+    members[0].etcdctl(tools, &["put", "written", "kept"]).await?;
+    members[LAST].spawn()?;
     let report = if binaries[0] == tools.ours {
         "two members have different histories"
     } else {
         "the raft logs of two members contradict each other"
     };
-    eventually("the last member reports that its log is another one", async || {
-        if members.0[LAST].has_logged(report) { Ok(()) } else { Err(members.0[LAST].log_end()) }
-    })
-    .await?;
-    members.etcdctl(tools, 1, &["put", "after", "kept"]).await?;
-    let alarms = members.etcdctl(tools, 0, &["alarm", "list"]).await?;
-    let kept = members.etcdctl(tools, 0, &["get", "", "--prefix"]).await?;
+    members[LAST].wait_for_log(&[report]).await?;
+    members[1].etcdctl(tools, &["put", "after", "kept"]).await?;
+    let alarms = members[0].etcdctl(tools, &["alarm", "list"]).await?;
+    let kept = members[0].etcdctl(tools, &["get", "", "--prefix"]).await?;
     match (alarms.as_str(), kept.as_str()) {
         ("", "after\nkept\nsaved\nkept\nwritten\nkept\n") => Ok(()),
         other => panic!("the cluster has {other:?}"),
@@ -594,35 +569,34 @@ pub(crate) async fn check_member_left_out_of_restore(tools: &Tools, binaries: [&
 /// The second of two etcd members restarts without its data, which the real etcd allows. Thereby the cluster
 /// loses a write that our member has acknowledged. Our member has to report this when it starts again.
 pub(crate) async fn check_contradicting_logs(tools: &Tools) -> TrialResult {
-    let mut members = Members::start([&tools.ours, &tools.reference, &tools.reference]).await?;
-    members.0[1].stop().await?;
+    let mut members = Cluster::start(&[&tools.ours, &tools.reference, &tools.reference], &[]).await?;
+    members[1].stop().await?;
     eventually("two of three members write", async || {
-        members.etcdctl(tools, 0, &["put", "important", "yes"]).await
+        members[0].etcdctl(tools, &["put", "important", "yes"]).await
     })
     .await?;
     // After a crash, it might not know that the write was committed.
-    members.0[0].stop().await?;
-    members.0[LAST].kill();
-    members.0[LAST].remove_data()?;
-    members.0[1].spawn()?;
+    members[0].stop().await?;
+    members[LAST].wipe()?;
+    members[1].spawn()?;
     members.join_existing_as(LAST);
     // The last member ends if the other one does not respond yet.
-    let (second, last) = members.0[1..].split_at_mut(1);
+    let (second, last) = members[1..].split_at_mut(1);
     while last[0].launch().await.is_err() {}
     second[0].ready().await?;
-    members.etcdctl(tools, 1, &["put", "other", "1"]).await?;
-    members.0[0].spawn()?;
+    members[1].etcdctl(tools, &["put", "other", "1"]).await?;
+    members[0].spawn()?;
     eventually("it names the trouble when asked for its health", async || {
-        let health = http::request(members.0[0].address(), "GET", "/health", "").await;
+        let health = http::request(members[0].address(), "GET", "/health", "").await;
         let health = String::from_utf8_lossy(&health.map_err(|error| error.to_string())?.body).into_owned();
         if health.contains("contradicts that of its leader") { Ok(()) } else { Err(health) }
     })
     .await?;
     assert!(
-        members.0[0].has_logged("the raft logs of two members contradict each other"),
+        members[0].has_logged("the raft logs of two members contradict each other"),
         "it does not say so in its log"
     );
-    wait_until_refusing(&members.0[0]).await?;
+    wait_until_refusing(&members[0]).await?;
     let kept = keys_of_stopped(tools, &mut members).await?;
     assert_eq!(kept, "important\nyes\n", "it has {kept:?}");
     Ok(())

@@ -3,16 +3,16 @@
 use std::fs::{self, File};
 use std::process::Command;
 
-use conformance::command::{etcdctl, run};
-use conformance::members::Members;
-use conformance::observe::wait_for_health;
-use conformance::trial::{Trial, TrialResult, text};
+use conformance::trial::{Trial, TrialResult};
 use rustix::fs::{FlockOperation, flock};
-use testkit::server::Server;
+use testkit::command::run;
 use testkit::tools::Tools;
-use testkit::{ensure, eventually, http};
+use testkit::{Cluster, Server, ensure, eventually, http, text};
 
 const ROOT: &str = "--user=root:pw";
+
+/// A member logs this when it has noticed the loss of its files.
+const NOTICED: &str = "are gone; it refuses writes";
 
 pub(crate) fn trials() -> Vec<Trial> {
     macro_rules! trial {
@@ -36,9 +36,9 @@ pub(crate) fn trials() -> Vec<Trial> {
 
 async fn sole_member_without_its_manifest_refuses_writes_and_can_be_backed_up(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
-    etcdctl(tools, server.address(), &["put", "kept", "1"]).await?;
+    server.etcdctl(tools, &["put", "kept", "1"]).await?;
     fs::remove_file(server.data_dir().join("member/kv/MANIFEST"))?;
-    wait_for_health(&server, &["\"false\"", "FILES LOST", "snapshot save"]).await?;
+    server.wait_for_health(&["\"false\"", "FILES LOST", "snapshot save"]).await?;
 
     // A failing liveness probe would get the process killed.
     for (path, status) in [("/readyz", "503"), ("/livez", "200")] {
@@ -47,7 +47,7 @@ async fn sole_member_without_its_manifest_refuses_writes_and_can_be_backed_up(to
     }
     let findings = doctor(tools, &server)?;
     assert!(findings.contains("files-lost"), "{findings}");
-    let health = etcdctl(tools, server.address(), &["endpoint", "health"]).await;
+    let health = server.etcdctl(tools, &["endpoint", "health"]).await;
     assert!(health.as_ref().is_err_and(|error| error.contains("etcdctl doctor")), "{health:?}");
     check_refusal_and_backup(tools, &server, &[]).await?;
     Ok(())
@@ -57,9 +57,9 @@ async fn sole_member_that_cannot_create_a_file_can_be_backed_up(tools: &Tools) -
     /// A sync of this size leaves its segment open and overfull, so the next small one needs a new file.
     const VALUE_BYTES: u64 = 1_200_000;
 
-    let mut server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+    let mut server = Server::start(&tools.ours, &["--bcrypt-cost=4"]).await?;
     for line in ["user add root:pw", "user grant-role root root", "auth enable"] {
-        etcdctl(tools, server.address(), &Vec::from_iter(line.split(' '))).await?;
+        server.etcdctl(tools, &Vec::from_iter(line.split(' '))).await?;
     }
 
     put_large(tools, &server, VALUE_BYTES as usize, &[ROOT])?;
@@ -74,50 +74,48 @@ async fn sole_member_that_cannot_create_a_file_can_be_backed_up(tools: &Tools) -
     // The put may be refused already, but its login is logged in any case.
     let moved = server.directory().join("moved");
     fs::rename(&member, &moved)?;
-    let _ = etcdctl(tools, server.address(), &[ROOT, "put", "kept", "small"]).await;
-    let has_failed = async || ensure(server.has_logged("postpones its stop"), &server.log_end());
-    eventually("the store fails", has_failed).await?;
+    let _ = server.etcdctl(tools, &[ROOT, "put", "kept", "small"]).await;
+    server.wait_for_log(&["postpones its stop"]).await?;
     check_refusal_and_backup(tools, &server, &[ROOT]).await?;
-    let before = etcdctl(tools, server.address(), &[ROOT, "get", "kept"]).await?;
+    let before = server.etcdctl(tools, &[ROOT, "get", "kept"]).await?;
 
     fs::rename(&moved, &member)?;
     assert_eq!(server.wait_for_exit().await?.code(), Some(1), "{}", server.log_end());
     server.launch().await?;
-    let after = etcdctl(tools, server.address(), &[ROOT, "get", "kept"]).await?;
+    let after = server.etcdctl(tools, &[ROOT, "get", "kept"]).await?;
     assert_eq!(after, before, "the restart has changed the value");
     Ok(())
 }
 
 async fn cluster_without_any_files_can_be_backed_up_by_root(tools: &Tools) -> TrialResult {
-    let members =
-        Members::start_with_flags(tools.member_binaries(3), &["--bcrypt-cost=4".to_owned()]).await?;
+    let members = Cluster::start(&tools.member_binaries(3), &["--bcrypt-cost=4"]).await?;
     for line in ["put kept 1", "user add root:pw", "user grant-role root root", "auth enable"] {
-        members.etcdctl(tools, 0, &Vec::from_iter(line.split(' '))).await?;
+        members[0].etcdctl(tools, &Vec::from_iter(line.split(' '))).await?;
     }
 
-    members.0.iter().try_for_each(take_files)?;
-    for server in &members.0 {
-        wait_until_noticed(server).await?;
+    members.iter().try_for_each(take_files)?;
+    for server in members.iter() {
+        server.wait_for_log(&[NOTICED]).await?;
     }
-    eventually("root saves a backup", async || check_refusal_and_backup(tools, &members.0[0], &[ROOT]).await)
+    eventually("root saves a backup", async || check_refusal_and_backup(tools, &members[0], &[ROOT]).await)
         .await?;
     Ok(())
 }
 
 async fn member_without_files_acknowledges_nothing_and_stops_beside_a_quorum(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    members.0[2].stop().await?;
-    take_files(&members.0[0])?;
-    wait_until_noticed(&members.0[0]).await?;
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    members[2].stop().await?;
+    take_files(&members[0])?;
+    members[0].wait_for_log(&[NOTICED]).await?;
 
-    let put = members.etcdctl(tools, 1, &["put", "k", "v", "--command-timeout=2s"]).await;
+    let put = members[1].etcdctl(tools, &["put", "k", "v", "--command-timeout=2s"]).await;
     assert!(put.is_err(), "a write that is on one disk was acknowledged: {put:?}");
-    let exit = members.0[0].try_exit_status()?;
+    let exit = members[0].try_exit_status()?;
     assert!(exit.is_none(), "it has stopped without a quorum of others: {exit:?}");
 
-    members.0[2].launch().await?;
-    eventually("the others serve", async || members.etcdctl(tools, 1, &["put", "k", "v"]).await).await?;
-    let first = &mut members.0[0];
+    members[2].launch().await?;
+    eventually("the others serve", async || members[1].etcdctl(tools, &["put", "k", "v"]).await).await?;
+    let first = &mut members[0];
     assert_eq!(first.wait_for_exit().await?.code(), Some(1), "{}", first.log_end());
     let is_explained = first.has_logged("etcdctl member replace") && !first.has_logged("failed to start");
     assert!(is_explained, "{}", first.log_end());
@@ -126,8 +124,8 @@ async fn member_without_files_acknowledges_nothing_and_stops_beside_a_quorum(too
 
 async fn members_continue_when_their_renamed_directories_are_back(tools: &Tools) -> TrialResult {
     // Of two members, neither can stop because the other has a quorum.
-    let members = Members::start([tools.ours.as_path(); 2]).await?;
-    for server in &members.0 {
+    let members = Cluster::start(&[tools.ours.as_path(); 2], &[]).await?;
+    for server in members.iter() {
         wait_until_locked(server).await?;
     }
 
@@ -136,46 +134,46 @@ async fn members_continue_when_their_renamed_directories_are_back(tools: &Tools)
         fs::rename(dir.join(from), dir.join(to)).map_err(text)
     };
 
-    members.0.iter().try_for_each(|server| rename(server, "member", "moved"))?;
-    for server in &members.0 {
-        wait_until_noticed(server).await?;
+    members.iter().try_for_each(|server| rename(server, "member", "moved"))?;
+    for server in members.iter() {
+        server.wait_for_log(&[NOTICED]).await?;
     }
 
-    members.0.iter().try_for_each(|server| rename(server, "moved", "member"))?;
-    eventually("writes succeed", async || members.etcdctl(tools, 0, &["put", "k", "v"]).await).await?;
+    members.iter().try_for_each(|server| rename(server, "moved", "member"))?;
+    eventually("writes succeed", async || members[0].etcdctl(tools, &["put", "k", "v"]).await).await?;
 
     // The checks go on.
-    take_files(&members.0[0])?;
-    wait_for_health(&members.0[0], &["FILES LOST"]).await?;
+    take_files(&members[0])?;
+    members[0].wait_for_health(&["FILES LOST"]).await?;
     Ok(())
 }
 
 async fn sole_member_exits_once_a_complete_copy_of_its_files_is_in_place(tools: &Tools) -> TrialResult {
     let mut server = Server::start(&tools.ours, &[]).await?;
     wait_until_locked(&server).await?;
-    etcdctl(tools, server.address(), &["put", "kept", "1"]).await?;
+    server.etcdctl(tools, &["put", "kept", "1"]).await?;
 
     let member = server.data_dir().join("member");
     let moved = server.directory().join("moved");
     fs::rename(&member, &moved)?;
-    wait_until_noticed(&server).await?;
+    server.wait_for_log(&[NOTICED]).await?;
     let copied = Command::new("cp").arg("-a").args([&moved, &member]).status()?;
     assert!(copied.success(), "cp has failed: {copied}");
 
     assert_eq!(server.wait_for_exit().await?.code(), Some(1), "{}", server.log_end());
     server.launch().await?;
-    let kept = etcdctl(tools, server.address(), &["get", "kept"]).await?;
+    let kept = server.etcdctl(tools, &["get", "kept"]).await?;
     assert_eq!(kept, "kept\n1\n");
     Ok(())
 }
 
 async fn member_creates_its_directory_of_snapshots_again(tools: &Tools) -> TrialResult {
-    let server = Server::start(&tools.ours, &["--snapshot-count=10".to_owned()]).await?;
+    let server = Server::start(&tools.ours, &["--snapshot-count=10"]).await?;
     let snapshots = server.data_dir().join("member/snap");
     fs::remove_dir_all(&snapshots)?;
 
     eventually("a snapshot is saved", async || {
-        etcdctl(tools, server.address(), &["put", "k", "v"]).await?;
+        server.etcdctl(tools, &["put", "k", "v"]).await?;
         ensure(snapshots.exists() && server.has_logged("saved snapshot to disk"), &server.log_end())
     })
     .await?;
@@ -194,17 +192,16 @@ async fn member_starts_after_its_old_log_segments_were_removed(tools: &Tools) ->
         put_large(tools, &server, 8_000_000, &["--max-request-bytes=10000000"])?;
     }
 
-    etcdctl(tools, server.address(), &["put", "late", "1"]).await?;
+    server.etcdctl(tools, &["put", "late", "1"]).await?;
 
     assert!(!server.has_logged("saved snapshot to disk"), "the first segment is not needed any more");
     fs::remove_file(log_dir.join("0000000000000000-0000000000000000.wal"))?;
-    let is_saved = async || ensure(server.has_logged("saved snapshot to disk"), &server.log_end());
-    eventually("a snapshot replaces the removed segment", is_saved).await?;
+    server.wait_for_log(&["saved snapshot to disk"]).await?;
 
     server.stop().await?;
     assert!(!server.has_logged("failed to remove old log files"), "{}", server.log_end());
     server.launch().await?;
-    let keys = etcdctl(tools, server.address(), &["get", "", "--prefix", "--keys-only"]).await?;
+    let keys = server.etcdctl(tools, &["get", "", "--prefix", "--keys-only"]).await?;
     assert_eq!(keys, "kept\n\nlate\n\n");
     Ok(())
 }
@@ -262,21 +259,15 @@ fn take_files(server: &Server) -> Result<(), String> {
     removed.map_err(text)
 }
 
-async fn wait_until_noticed(server: &Server) -> TrialResult {
-    let is_logged = async || ensure(server.has_logged("are gone; it refuses writes"), &server.log_end());
-    eventually("the member notices the loss", is_logged).await?;
-    Ok(())
-}
-
 /// Checks that a put is refused, and that a backup has the one key from before the loss.
 async fn check_refusal_and_backup(tools: &Tools, server: &Server, flags: &[&str]) -> Result<(), String> {
-    let put = etcdctl(tools, server.address(), &[&["put", "late", "1"], flags].concat()).await;
+    let put = server.etcdctl(tools, &[&["put", "late", "1"], flags].concat()).await;
     // Clients recognize the error by its exact text, so only etcdctl's advice names the cause.
     let refusal = "writing the raft log\n  Files of this member are gone";
     ensure(put.as_ref().is_err_and(|error| error.contains(refusal)), &format!("{put:?}"))?;
 
     let backup = server.directory().join("backup.db").display().to_string();
-    etcdctl(tools, server.address(), &[&["snapshot", "save", &backup], flags].concat()).await?;
+    server.etcdctl(tools, &[&["snapshot", "save", &backup], flags].concat()).await?;
     let status = run(&tools.etcdutl, &["snapshot", "status", &backup, "-w", "json"])?;
     ensure(status.contains(r#""totalKey":1,"#), &status)
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use conformance::grpc_client::{channel, compressed};
+use conformance::grpc_client::compressed;
 use conformance::trial::{Trial, TrialError, TrialResult};
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream;
@@ -24,10 +24,9 @@ use proto::etcdserverpb::{
 };
 use serde_json::json;
 use testkit::binaries::write_script;
-use testkit::metrics::Scrape;
-use testkit::server::Server;
+use testkit::grpc::channel;
 use testkit::tools::Tools;
-use testkit::{eventually, raw_grpc};
+use testkit::{Server, eventually, raw_grpc};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
@@ -83,7 +82,7 @@ async fn run_members(tools: &Tools, group: &Cgroup) -> TrialResult {
     let (path, binary) = (group.0.display(), tools.ours.display());
     write_script(&script, &format!("echo $$ >'{path}/cgroup.procs' && exec '{binary}' \"$@\""))?;
     let mut server = Server::start(&script, &[]).await?;
-    let limit = metric(&server, "keelson_memory_limit_bytes").await?;
+    let limit = server.metric("keelson_memory_limit_bytes").await?;
     assert_eq!(limit, LIMIT_BYTES as f64);
     let failed = |status: Status| status.to_string();
     write_and_list(&server).await.map_err(failed)?;
@@ -111,12 +110,6 @@ async fn run_members(tools: &Tools, group: &Cgroup) -> TrialResult {
 
     let server = Server::start(&script, &[]).await?;
     fill_with_keys(tools, &server).await
-}
-
-async fn metric(server: &Server, name: &str) -> Result<f64, String> {
-    let scrape = Scrape::of(server).await?;
-    let sample = scrape.samples.iter().find(|sample| sample.name == name);
-    sample.map(|sample| sample.value).ok_or(format!("no {name}"))
 }
 
 fn client(server: &Server) -> KvClient<Channel> {
@@ -309,7 +302,7 @@ async fn watch_a_large_deletion(server: &Server) -> Result<(), Status> {
 /// More of these keys than the former limit has ever admitted.
 async fn lease_more_under_a_raised_limit(server: &Server) -> TrialResult {
     testkit::eventually("the member reads its new limit", async || {
-        let limit = metric(server, "keelson_memory_limit_bytes").await?;
+        let limit = server.metric("keelson_memory_limit_bytes").await?;
         (limit > LIMIT_BYTES as f64).then_some(()).ok_or(limit.to_string())
     })
     .await?;
@@ -378,7 +371,7 @@ async fn fill_with_keys(tools: &Tools, server: &Server) -> TrialResult {
     let etcdctl = tools.with_our_tools().etcdctl;
     let keys = Cell::new(0u64);
     eventually("the warnings about memory", async || {
-        if metric(server, "process_resident_memory_bytes").await? < 0.84 * LIMIT_BYTES as f64 {
+        if server.metric("process_resident_memory_bytes").await? < 0.84 * LIMIT_BYTES as f64 {
             let request = PutRequest {
                 key: keys.replace(keys.get() + 1).to_be_bytes().repeat(32_000).into(),
                 ..PutRequest::default()

@@ -2,15 +2,11 @@
 //! labels that etcd's list gives.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
 use conformance::trial::{Trial, TrialResult};
-use proto::etcdserverpb::{PutRequest, RangeRequest};
-use testkit::eventually;
 use testkit::metrics::{Label, Scrape, Selector};
 use testkit::tools::Tools;
+use testkit::{Cluster, eventually};
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![Trial::new("metrics_satisfy_the_official_mixin_and_match_the_list_of_etcd", check_metrics)]
@@ -107,19 +103,15 @@ fn list() -> Vec<Listed> {
 }
 
 async fn check_metrics(tools: &Tools) -> TrialResult {
-    let flags = ["--metrics=extensive".to_owned()];
-    let binaries: [&Path; 3] = [&tools.ours; 3];
-    let mut cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;
+    let mut cluster = Cluster::start(&tools.member_binaries(3), &["--metrics=extensive"]).await?;
     let leader = cluster.leader().await?;
-    let put = PutRequest { key: "a".into(), value: "b".into(), ..Default::default() };
-    cluster.put(leader, put).await?;
-    let range = RangeRequest { key: "a".into(), ..Default::default() };
-    cluster.range(leader, range).await?;
+    cluster[leader].put("a", "b").await?;
+    cluster[leader].get("a").await?;
     // The metric for failed sends exists after the first failure.
-    cluster.kill((leader + 1) % 3);
+    cluster[(leader + 1) % 3].kill();
     let cluster = &cluster;
     let scrape = eventually("the mixin finds all it selects", async || {
-        let scrape = Scrape::of(cluster.server(leader)).await?;
+        let scrape = Scrape::of(&cluster[leader]).await?;
         let missing: Vec<_> =
             MIXIN.iter().filter(|selector| scrape.select(**selector).next().is_none()).collect();
         if missing.is_empty() { Ok(scrape) } else { Err(format!("nothing is selected by {missing:?}")) }

@@ -1,7 +1,6 @@
 //! Sequences of operators' mistakes.
 //!
-//! `KEELSON_MISTAKE_SEEDS` selects them, as in `7,100..200`. `KEELSON_MISTAKE_PARALLEL` of them run at a time
-//! (3).
+//! `KEELSON_SEED` and `KEELSON_ROUNDS` select them. `KEELSON_MISTAKE_PARALLEL` of them run at a time (3).
 
 use conformance::mistakes;
 use conformance::mistakes::{parallel_sequences, selected_seeds};

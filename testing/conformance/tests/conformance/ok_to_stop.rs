@@ -4,13 +4,13 @@ mod faults;
 mod learners;
 mod members;
 
-use conformance::command::etcdctl;
 use conformance::load::Load;
-use conformance::trial::{Trial, TrialResult, assert_contains, text};
+use conformance::trial::{Trial, TrialResult, assert_contains};
 use serde_json::json;
+use testkit::command::etcdctl;
 use testkit::ports::Ports;
-use testkit::server::Server;
 use testkit::tools::Tools;
+use testkit::{Server, text};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
@@ -46,7 +46,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 async fn healthy_cluster(tools: &Tools) -> TrialResult {
     // With the long timeout, a busy machine causes no election.
     let mut members = Members::new(tools, 3, "https", &["--election-timeout=5000"])?;
-    members.start().await?;
+    members.servers.launch().await?;
     let load = Load::start(&Vec::from_iter(members.servers.iter().map(Server::address)), 1);
 
     for number in [0, 1, 2, 0, 1, 2] {
@@ -65,8 +65,8 @@ async fn healthy_cluster(tools: &Tools) -> TrialResult {
 
 async fn restart(tools: &Tools) -> TrialResult {
     let mut members = Members::new(tools, 3, "http", &[])?;
-    members.start().await?;
-    members.stop(2).await?;
+    members.servers.launch().await?;
+    members.servers[2].stop().await?;
     assert_eq!(members.verdict(2, &[WAIT]).await?["remaining"], json!(["m0", "m1"]));
 
     let endpoint = members.servers[0].address();
@@ -78,7 +78,7 @@ async fn restart(tools: &Tools) -> TrialResult {
     // The endpoint itself is down when the wait begins.
     let endpoint = members.servers[2].address();
     let waiting = run(tools, endpoint, &["member", "ok-to-stop", "m1", WAIT]);
-    let (consent, started) = tokio::join!(waiting, members.spawn(2));
+    let (consent, started) = tokio::join!(waiting, async { members.servers[2].spawn() });
     started?;
     let consent = consent?;
     assert_eq!(consent.status, Some(0));
@@ -88,7 +88,7 @@ async fn restart(tools: &Tools) -> TrialResult {
 
 /// A command that waited would make this trial time out.
 async fn wrong_arguments(tools: &Tools) -> TrialResult {
-    let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4"]).await?;
     let endpoint = server.address();
     for command in ["user add root:pw", "user add ann:pw", "user grant-role root root", "auth enable"] {
         etcdctl(&tools.with_our_tools(), endpoint, &Vec::from_iter(command.split(' '))).await?;
@@ -117,12 +117,12 @@ async fn skipped_restart(tools: &Tools) -> TrialResult {
     let mut members = Members::new(tools, 3, "https", &[])?;
     members.set_secrets(0, &format!("{old},{new}"));
     members.set_secrets(1, &format!("{old},{new}"));
-    members.start().await?;
-    members.lead(1).await?;
+    members.servers.launch().await?;
+    members.servers.move_leader(1).await?;
 
-    members.stop(0).await?;
+    members.servers[0].stop().await?;
     members.set_secrets(0, &format!("{new},{old}"));
-    members.launch(0).await?;
+    members.servers[0].launch().await?;
 
     members.wait_for_refusal(1, &["m2 cannot open a new connection to m0", "secrets or CAs differ"]).await?;
     assert_eq!(members.verdict(2, &[WAIT]).await?["ok"], true, "the restart that cures it is allowed");
@@ -131,12 +131,12 @@ async fn skipped_restart(tools: &Tools) -> TrialResult {
 
 async fn skipped_member_update(tools: &Tools) -> TrialResult {
     let mut members = Members::new(tools, 3, "http", &[])?;
-    members.start().await?;
+    members.servers.launch().await?;
 
-    members.stop(0).await?;
+    members.servers[0].stop().await?;
     let server = &mut members.servers[0];
     server.add_flag(format!("--listen-peer-urls=https://{}", server.ports.at(server.ports.peer)));
-    members.launch(0).await?;
+    members.servers[0].launch().await?;
 
     members.wait_for_refusal(1, &["m2 cannot open a new connection to m0: http://"]).await
 }
@@ -144,7 +144,7 @@ async fn skipped_member_update(tools: &Tools) -> TrialResult {
 async fn hidden_secret(tools: &Tools) -> TrialResult {
     let mut members = Members::new(tools, 3, "http", &[])?;
     members.set_secrets(2, SECRETS[1]);
-    members.start().await?;
+    members.servers.launch().await?;
 
     // No handshake has been tried yet, but the names of the CAs differ.
     let warnings = members.verdict(0, &[WAIT]).await?["warnings"].to_string();
@@ -160,7 +160,7 @@ async fn hidden_secret(tools: &Tools) -> TrialResult {
 
 async fn hidden_url(tools: &Tools) -> TrialResult {
     let mut members = Members::new(tools, 3, "http", &[])?;
-    members.start().await?;
+    members.servers.launch().await?;
 
     let closed = format!("http://127.0.0.1:{}", Ports::next());
     let of_m0 = format!("http://{}", members.servers[0].ports.at(members.servers[0].ports.peer));
@@ -176,10 +176,8 @@ async fn hidden_url(tools: &Tools) -> TrialResult {
 async fn separate_http_port(tools: &Tools) -> TrialResult {
     let mut members = Members::new(tools, 3, "http", &[])?;
     members.servers[1].add_flag(format!("--listen-client-http-urls=http://127.0.0.1:{}", Ports::next()));
-    // `start` would wait for `/health` on the port for gRPC.
-    for number in 0..3 {
-        members.spawn(number).await?;
-    }
+    // `launch` would wait for `/health` on the port for gRPC.
+    members.servers.spawn()?;
     let verdict = members.verdict(0, &[WAIT]).await?;
     assert_eq!((&verdict["ok"], &verdict["unchecked"]), (&json!(true), &json!([])), "{verdict}");
 
@@ -195,17 +193,15 @@ async fn report_out_of_reach(tools: &Tools) -> TrialResult {
     let server = &mut members.servers[1];
     server.add_flag(format!("--listen-client-urls=http://{},{socket}", server.address()));
     server.add_flag(format!("--advertise-client-urls={socket}"));
-    members.start().await?;
+    members.servers.launch().await?;
     members.wait_for_refusal(0, &["m1 has not reported its links"]).await
 }
 
 /// The members serve TLS beside plain text, and advertise only the latter.
 async fn token_with_tls(tools: &Tools) -> TrialResult {
     let mut members = Members::new(tools, 3, "http", &["--bcrypt-cost=4"])?;
-    for server in &mut members.servers {
-        server.add_flag(format!("--listen-client-urls=http://{0},https://{0}", server.address()));
-    }
-    members.start().await?;
+    members.servers.iter_mut().for_each(Server::accept_tls_from_clients);
+    members.servers.launch().await?;
     for command in
         [&["user", "add", "root:secret"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]]
     {
@@ -218,7 +214,7 @@ async fn token_with_tls(tools: &Tools) -> TrialResult {
     assert_eq!(consent.status, Some(0), "{consent:?}");
 
     // A listener takes the place of a member, and records the first byte that it gets.
-    members.stop(2).await?;
+    members.servers[2].stop().await?;
     let listener = TcpListener::bind(members.servers[2].address()).await?;
     let record = async {
         let (mut stream, _) = listener.accept().await?;
@@ -237,7 +233,7 @@ async fn token_with_tls(tools: &Tools) -> TrialResult {
 
 async fn deleted_files(tools: &Tools) -> TrialResult {
     let mut members = Members::new(tools, 3, "http", &[])?;
-    members.start().await?;
+    members.servers.launch().await?;
     assert_eq!(members.verdict(0, &[WAIT]).await?["ok"], true);
 
     std::fs::remove_dir_all(members.servers[1].data_dir().join("member")).map_err(text)?;
@@ -249,7 +245,7 @@ async fn deleted_files(tools: &Tools) -> TrialResult {
 /// A directory in the place of the probe's file stands in for a read-only file system, which needs a mount.
 async fn failing_test_write(tools: &Tools) -> TrialResult {
     let mut members = Members::new(tools, 3, "http", &[])?;
-    members.start().await?;
+    members.servers.launch().await?;
 
     let probe_file = members.servers[1].data_dir().join("member/wal/probe.tmp");
     std::fs::create_dir(&probe_file)?;
@@ -264,7 +260,7 @@ async fn failing_test_write(tools: &Tools) -> TrialResult {
 
 async fn deleted_files_of_only_member(tools: &Tools) -> TrialResult {
     let mut members = Members::new(tools, 1, "http", &[])?;
-    members.start().await?;
+    members.servers.launch().await?;
 
     std::fs::remove_dir_all(members.servers[0].data_dir().join("member"))?;
     let refusal = members.run_on(0, &["member", "ok-to-stop", "m0", "--command-timeout=60s"]).await?;
@@ -281,7 +277,7 @@ async fn shared_client_url(tools: &Tools) -> TrialResult {
     let own = members.servers[1].address();
     members.servers[1].add_flag(format!("{shared},http://{own}"));
     members.servers[2].add_flag(shared);
-    members.start().await?;
+    members.servers.launch().await?;
     members.repeat(&[0], &["put", "all members have published", "their URLs"]).await?;
 
     for command in
@@ -304,8 +300,8 @@ async fn shared_client_url(tools: &Tools) -> TrialResult {
 
 async fn with_etcd(tools: &Tools) -> TrialResult {
     let mut members = Members::new(tools, 3, "http", &[])?;
-    members.use_etcd(2)?;
-    members.start().await?;
+    members.use_etcd(2);
+    members.servers.launch().await?;
 
     let verdict = members.verdict(0, &[WAIT]).await?;
     assert_eq!(verdict["remaining"], json!(["m1", "m2"]));
@@ -313,12 +309,12 @@ async fn with_etcd(tools: &Tools) -> TrialResult {
     assert_eq!(members.verdict(2, &[WAIT]).await?["unchecked"], json!([]));
 
     // etcd does not notice that a connection is silent, so only the probe of m1 shows this.
-    members.lead(0).await?;
-    members.cut(1, 2);
-    members.cut(2, 1);
+    members.servers.move_leader(0).await?;
+    members.servers.cut(1, 2)?;
+    members.servers.cut(2, 1)?;
     members.wait_for_refusal(0, &["m1 cannot open a new connection to m2"]).await?;
 
-    members.relays.heal();
+    members.servers.heal()?;
     assert_eq!(members.verdict(0, &[WAIT]).await?["ok"], true);
     Ok(())
 }

@@ -5,13 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use conformance::command::{etcdctl, run};
 use conformance::script::{self, Script, session};
 use conformance::trial::{Trial, TrialError, TrialResult};
+use testkit::command::run;
 use testkit::ports::{MEMBER_NAME, Ports};
-use testkit::server::Server;
 use testkit::tools::Tools;
-use testkit::{ensure, eventually};
+use testkit::{Server, ensure, eventually};
 
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
@@ -75,14 +74,9 @@ async fn make_mirror_copies_existing_keys_and_changes(tools: &Tools, from: &Path
     let from = Server::start(from, &[]).await?;
     let to = Server::start(&tools.ours, &[]).await?;
     for number in 0..300 {
-        etcdctl(
-            &tools,
-            from.address(),
-            &["put", &format!("a/{:03}", number % 150), &format!("value {number}")],
-        )
-        .await?;
+        from.etcdctl(&tools, &["put", &format!("a/{:03}", number % 150), &format!("value {number}")]).await?;
     }
-    etcdctl(&tools, from.address(), &["put", "b", "not this one"]).await?;
+    from.etcdctl(&tools, &["put", "b", "not this one"]).await?;
     let endpoint = format!("--endpoints={}", from.endpoint());
     let _mirror = tokio::process::Command::new(&tools.etcdctl)
         .args([&endpoint, "make-mirror", "--prefix=a/", "--dest-prefix=copy/", to.endpoint().as_str()])
@@ -92,20 +86,20 @@ async fn make_mirror_copies_existing_keys_and_changes(tools: &Tools, from: &Path
         .spawn()?;
     wait_for_mirror(&tools, &from, &to).await?;
 
-    etcdctl(&tools, from.address(), &["put", "a/new", "1"]).await?;
-    etcdctl(&tools, from.address(), &["del", "a/000", "a/100", "--range"]).await?;
+    from.etcdctl(&tools, &["put", "a/new", "1"]).await?;
+    from.etcdctl(&tools, &["del", "a/000", "a/100", "--range"]).await?;
     wait_for_mirror(&tools, &from, &to).await?;
 
-    let outside = etcdctl(&tools, to.address(), &["get", "b", "--prefix"]).await?;
+    let outside = to.etcdctl(&tools, &["get", "b", "--prefix"]).await?;
     assert_eq!(outside, "", "keys outside the prefix were copied");
     Ok(())
 }
 
 /// Waits until the keys under `copy/` at `to` equal those under `a/` at `from`.
 async fn wait_for_mirror(tools: &Tools, from: &Server, to: &Server) -> Result<(), String> {
-    let expected = etcdctl(tools, from.address(), &["get", "a/", "--prefix"]).await?.replace("a/", "copy/");
+    let expected = from.etcdctl(tools, &["get", "a/", "--prefix"]).await?.replace("a/", "copy/");
     eventually("the mirror has copied all changes", async || {
-        let copied = etcdctl(tools, to.address(), &["get", "copy/", "--prefix"]).await?;
+        let copied = to.etcdctl(tools, &["get", "copy/", "--prefix"]).await?;
         ensure(copied == expected, &format!("expected {expected:?}, found {copied:?}"))
     })
     .await
@@ -117,8 +111,7 @@ async fn streamed_get_prints_the_same_as_get(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
     let large = "x".repeat(120_000);
     for number in 0..30 {
-        etcdctl(&tools, server.address(), &["put", &format!("k{number:02}"), &format!("{number}-{large}")])
-            .await?;
+        server.etcdctl(&tools, &["put", &format!("k{number:02}"), &format!("{number}-{large}")]).await?;
     }
     for range in [
         "k --prefix",
@@ -135,14 +128,13 @@ async fn streamed_get_prints_the_same_as_get(tools: &Tools) -> TrialResult {
     ] {
         let mut words = vec!["get"];
         words.extend(range.split(' '));
-        let complete = etcdctl(&tools, server.address(), &words).await?;
+        let complete = server.etcdctl(&tools, &words).await?;
         words.push("--stream");
-        let streamed = etcdctl(&tools, server.address(), &words).await?;
+        let streamed = server.etcdctl(&tools, &words).await?;
         assert_eq!(streamed, complete, "{range}");
     }
     for refused in ["--rev=99", "--order=DESCEND", "--min-mod-rev=3"] {
-        let response =
-            etcdctl(&tools, server.address(), &["get", "--stream", "k", "--prefix", refused]).await;
+        let response = server.etcdctl(&tools, &["get", "--stream", "k", "--prefix", refused]).await;
         assert!(response.is_err(), "{refused}");
     }
     Ok(())
@@ -168,19 +160,16 @@ async fn backup_of_each_server_is_restored_for_each(tools: &Tools, servers: &[&P
     for binary in servers {
         let server = Server::start(binary, &[]).await?;
         for number in 0..40 {
-            etcdctl(
-                &tools,
-                server.address(),
-                &["put", &format!("k{:02}", number % 30), &format!("value {number}")],
-            )
-            .await?;
+            server
+                .etcdctl(&tools, &["put", &format!("k{:02}", number % 30), &format!("value {number}")])
+                .await?;
         }
-        etcdctl(&tools, server.address(), &["del", "k10", "k20", "--range"]).await?;
-        etcdctl(&tools, server.address(), &["compaction", "20"]).await?;
-        etcdctl(&tools, server.address(), &["lease", "grant", "5000"]).await?;
-        etcdctl(&tools, server.address(), &["user", "add", "someone:secret"]).await?;
+        server.etcdctl(&tools, &["del", "k10", "k20", "--range"]).await?;
+        server.etcdctl(&tools, &["compaction", "20"]).await?;
+        server.etcdctl(&tools, &["lease", "grant", "5000"]).await?;
+        server.etcdctl(&tools, &["user", "add", "someone:secret"]).await?;
         let backup = server.directory().join("backup.db").display().to_string();
-        etcdctl(&tools, server.address(), &["snapshot", "save", &backup]).await?;
+        server.etcdctl(&tools, &["snapshot", "save", &backup]).await?;
         let hash = run(&etcdutl, &["hashkv", &backup])?;
         let status = run(&etcdutl, &["snapshot", "status", &backup])?;
         let expected = [
@@ -209,19 +198,18 @@ async fn backup_of_each_server_is_restored_for_each(tools: &Tools, servers: &[&P
             run(&etcdutl, &words.iter().map(String::as_str).collect::<Vec<_>>())?;
             let restored = Server::start_with_data(restored_for, &directory, ports).await?;
             for words in [&["get", "", "--prefix"][..], &["lease", "list"], &["user", "list"]] {
-                let before = etcdctl(&tools, server.address(), words).await?;
-                let after = etcdctl(&tools, restored.address(), words).await?;
+                let before = server.etcdctl(&tools, words).await?;
+                let after = restored.etcdctl(&tools, words).await?;
                 assert_eq!(before, after, "{}", words.join(" "));
             }
-            let old = etcdctl(&tools, restored.address(), &["get", "k05", "--rev=30"]).await;
+            let old = restored.etcdctl(&tools, &["get", "k05", "--rev=30"]).await;
             assert_eq!(old.is_ok(), bump == 0, "reading revision 30 after a bump of {bump}: {old:?}");
             if bump == 0 {
-                let of_member = etcdctl(&tools, restored.address(), &["endpoint", "hashkv"]).await?;
+                let of_member = restored.etcdctl(&tools, &["endpoint", "hashkv"]).await?;
                 let of_member = of_member.split(", ").nth(1).unwrap_or_default();
                 assert_eq!(hash.split(", ").next(), Some(of_member), "hash");
             }
-            let written =
-                etcdctl(&tools, restored.address(), &["put", "new", "1", "--write-out=json"]).await?;
+            let written = restored.etcdctl(&tools, &["put", "new", "1", "--write-out=json"]).await?;
             let revision = format!("\"revision\":{}", 43 + bump);
             assert!(written.contains(&revision), "expected {revision} in {written}");
         }
@@ -294,18 +282,17 @@ async fn restore_errors_name_the_cause_and_leave_no_data(tools: &Tools) -> Trial
 async fn etcdutl_defragments_and_migrates_data_of_etcd(tools: &Tools) -> TrialResult {
     let etcdutl = tools.ours.with_file_name("etcdutl");
     // A lower version needs a snapshot after the entry that has set the present one.
-    let flags = ["--snapshot-count=5".to_owned()];
-    let mut server = Server::start(&tools.reference, &flags).await?;
+    let mut server = Server::start(&tools.reference, &["--snapshot-count=5"]).await?;
     let large = "x".repeat(100_000);
     for number in 0..10 {
-        etcdctl(tools, server.address(), &["put", &format!("k{number}"), &large]).await?;
+        server.etcdctl(tools, &["put", &format!("k{number}"), &large]).await?;
     }
-    etcdctl(tools, server.address(), &["del", "k1", "k9", "--range"]).await?;
-    etcdctl(tools, server.address(), &["compaction", "12", "--physical"]).await?;
+    server.etcdctl(tools, &["del", "k1", "k9", "--range"]).await?;
+    server.etcdctl(tools, &["compaction", "12", "--physical"]).await?;
     let directory = format!("--data-dir={}", server.data_dir().display());
     let in_use = run(&etcdutl, &["defrag", &directory, "--timeout=100ms"]);
     assert!(in_use.is_err(), "a directory in use was defragmented: {in_use:?}");
-    let hash = etcdctl(tools, server.address(), &["endpoint", "hashkv"]).await?;
+    let hash = server.etcdctl(tools, &["endpoint", "hashkv"]).await?;
     server.stop().await?;
 
     let db = server.data_dir().join("member/snap/db");
@@ -331,7 +318,7 @@ async fn etcdutl_defragments_and_migrates_data_of_etcd(tools: &Tools) -> TrialRe
         assert!(run(&etcdutl, &["migrate", &directory, &flag]).is_err(), "{flag}");
     }
     server.launch().await?;
-    let hash_after = etcdctl(tools, server.address(), &["endpoint", "hashkv"]).await?;
+    let hash_after = server.etcdctl(tools, &["endpoint", "hashkv"]).await?;
     assert_eq!(hash_after, hash, "hash");
     Ok(())
 }

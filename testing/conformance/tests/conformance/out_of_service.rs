@@ -3,19 +3,18 @@
 use std::cell::RefCell;
 
 use conformance::advice::check_served;
-use conformance::command::{run, run_on_thread};
-use conformance::files::copy;
-use conformance::grpc_client::channel;
-use conformance::members::{LAST, Members, has_keys, wipe};
-use conformance::observe::{wait_for_exit_without_quorum, wait_for_health, wait_until_refusing};
+use conformance::members::{LAST, has_keys, wait_for_exit_without_quorum, wait_until_refusing};
 use conformance::trial::{Trial, TrialResult};
 use futures_util::{StreamExt, stream};
 use grpc::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
-use testkit::server::{MemberConfig, Server};
+use testkit::command::{run, run_on_thread};
+use testkit::files::copy;
+use testkit::grpc::channel;
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
-use testkit::{ensure, eventually, http};
+use testkit::{Cluster, Server, ensure, eventually, http};
 use tokio::net::TcpStream;
 
 const CHANGE_AT_ONCE: &str = "--strict-reconfig-check=false";
@@ -46,12 +45,12 @@ pub(crate) fn trials() -> Vec<Trial> {
 }
 
 async fn return_after_force(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    members.0.iter_mut().for_each(Server::kill);
-    members.0[0].add_flag("--force-new-cluster".to_owned());
-    members.0[0].launch().await?;
-    members.0[1..].iter_mut().try_for_each(Server::spawn)?;
-    for server in &mut members.0[1..] {
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    members.kill();
+    members[0].add_flag("--force-new-cluster");
+    members[0].launch().await?;
+    members[1..].iter_mut().try_for_each(Server::spawn)?;
+    for server in &mut members[1..] {
         assert!(server.wait_for_exit().await?.success(), "{}", server.log_end());
         let log = server.log_lines().join("\n");
         let (_, after) = log.split_once("permanently removed").ok_or(log.as_str())?;
@@ -61,30 +60,30 @@ async fn return_after_force(tools: &Tools) -> TrialResult {
 }
 
 async fn halt_first_member(tools: &Tools) -> TrialResult {
-    let mut members = Members::grow(tools, &tools.ours, &[CHANGE_AT_ONCE.to_owned()]).await?;
+    let mut members = Cluster::grow(&tools.ours, &[CHANGE_AT_ONCE]).await?;
     let id = members.id_of(tools, 0).await?;
-    members.etcdctl(tools, 0, &["put", "theirs", "1"]).await?;
-    members.0.iter_mut().for_each(Server::kill);
-    members.0[0].remove_data()?;
-    members.0[0].launch().await?;
-    members.etcdctl(tools, 0, &["put", "own", "1"]).await?;
+    members[0].etcdctl(tools, &["put", "theirs", "1"]).await?;
+    members.kill();
+    members[0].remove_data()?;
+    members[0].launch().await?;
+    members[0].etcdctl(tools, &["put", "own", "1"]).await?;
     let create = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
             key: "event".into(),
             ..WatchCreateRequest::default()
         })),
     };
-    let mut watches = WatchClient::new(channel(members.0[0].address()));
+    let mut watches = WatchClient::new(channel(members[0].address()));
     let watch = watches.watch(stream::iter([create]).chain(stream::pending())).await;
     let mut watch = watch?.into_inner();
 
-    members.0[1..].iter_mut().try_for_each(Server::spawn)?;
+    members[1..].iter_mut().try_for_each(Server::spawn)?;
     let removal = format!("`etcdctl member remove {id}`");
-    wait_for_health(&members.0[0], &["\"false\"", "TWO HISTORIES", &removal]).await?;
-    wait_until_refusing(&members.0[0]).await?;
+    members[0].wait_for_health(&["\"false\"", "TWO HISTORIES", &removal]).await?;
+    wait_until_refusing(&members[0]).await?;
     while let Ok(Some(_)) = watch.message().await {}
 
-    let (address, path, body) = (members.0[0].address(), "/v3/kv/range", r#"{"key":"YQ=="}"#);
+    let (address, path, body) = (members[0].address(), "/v3/kv/range", r#"{"key":"YQ=="}"#);
     let refusal = http::request(address, "POST", path, body).await?;
     assert_eq!(refusal.status, "503 Service Unavailable");
     assert_eq!(refusal.body, b"this member is out of service; /health says why\n");
@@ -93,46 +92,46 @@ async fn halt_first_member(tools: &Tools) -> TrialResult {
     let response = http::exchange(stream, address, "POST", path, "User-Agent: Patroni/3.2.2\r\n", body).await;
     assert!(response.is_err(), "Patroni leaves a member only if the connection fails: {response:?}");
 
-    let remove = async || members.etcdctl(tools, 1, &["member", "remove", &id]).await;
+    let remove = async || members[1].etcdctl(tools, &["member", "remove", &id]).await;
     eventually("the other cluster removes it", remove).await?;
     check_both_clusters(tools, &members).await
 }
 
 async fn keep_at_a_unix_socket(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
-    let mut members = Members::grow(tools, &tools.ours, &[CHANGE_AT_ONCE.to_owned()]).await?;
-    members.etcdctl(tools, 0, &["put", "theirs", "1"]).await?;
-    members.0.iter_mut().for_each(Server::kill);
-    let first = &mut members.0[0];
+    let mut members = Cluster::grow(&tools.ours, &[CHANGE_AT_ONCE]).await?;
+    members[0].etcdctl(tools, &["put", "theirs", "1"]).await?;
+    members.kill();
+    let first = &mut members[0];
     let socket = format!("unix://{}", first.directory().join("socket").display());
     first.add_flag(format!("--listen-client-urls=http://{},{socket}", first.address()));
     first.remove_data()?;
     first.launch().await?;
-    members.etcdctl(tools, 0, &["put", "own", "1"]).await?;
-    members.0[1..].iter_mut().try_for_each(Server::spawn)?;
-    wait_until_refusing(&members.0[0]).await?;
-    wait_for_health(&members.0[0], &["run `etcdctl endpoint keep` against this member"]).await?;
+    members[0].etcdctl(tools, &["put", "own", "1"]).await?;
+    members[1..].iter_mut().try_for_each(Server::spawn)?;
+    wait_until_refusing(&members[0]).await?;
+    members[0].wait_for_health(&["run `etcdctl endpoint keep` against this member"]).await?;
     let endpoint = format!("--endpoints={socket}");
     eventually("it keeps its history, and serves", async || {
         run_on_thread(&tools.etcdctl, &[&endpoint, "endpoint", "keep"]).await?;
-        has_keys(tools, &members, 0, "own\n1\n").await
+        has_keys(tools, &members[0], "own\n1\n").await
     })
     .await?;
     check_both_clusters(tools, &members).await
 }
 
 /// Checks that the first member serves its own data, and that the others serve theirs.
-async fn check_both_clusters(tools: &Tools, members: &Members) -> TrialResult {
-    check_served(tools, &members.0[..1], "own\n1\n").await?;
-    check_served(tools, &members.0[1..], "theirs\n1\n").await
+async fn check_both_clusters(tools: &Tools, members: &Cluster) -> TrialResult {
+    check_served(tools, &members[..1], "own\n1\n").await?;
+    check_served(tools, &members[1..], "theirs\n1\n").await
 }
 
 async fn wipe_two_of_five(tools: &Tools) -> TrialResult {
-    let mut members = Members::start([tools.ours.as_path(); 5]).await?;
-    let wiped = &mut members.0[3..];
-    wiped.iter_mut().try_for_each(wipe)?;
+    let mut members = Cluster::start(&[tools.ours.as_path(); 5], &[]).await?;
+    let wiped = &mut members[3..];
+    wiped.iter_mut().try_for_each(Server::wipe)?;
     for server in wiped.iter_mut() {
-        server.add_flag("--auto-replace-delay=1h".to_owned());
+        server.add_flag("--auto-replace-delay=1h");
         server.spawn()?;
     }
     let wiped = RefCell::new(wiped);
@@ -147,63 +146,63 @@ async fn wipe_two_of_five(tools: &Tools) -> TrialResult {
 }
 
 async fn restore_beside_a_survivor(tools: &Tools) -> TrialResult {
-    let mut members = Members::grow(tools, &tools.ours, &[CHANGE_AT_ONCE.to_owned()]).await?;
-    let backup = members.0[0].directory().join("backup.db").display().to_string();
-    members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
-    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
-    members.0[LAST].kill();
-    let first = &mut members.0[0];
-    wipe(first)?;
+    let mut members = Cluster::grow(&tools.ours, &[CHANGE_AT_ONCE]).await?;
+    let backup = members[0].directory().join("backup.db").display().to_string();
+    members[0].etcdctl(tools, &["put", "saved", "kept"]).await?;
+    members[0].etcdctl(tools, &["snapshot", "save", &backup]).await?;
+    members[LAST].kill();
+    let first = &mut members[0];
+    first.wipe()?;
     let (data_dir, url) = (format!("--data-dir={}", first.data_dir().display()), first.peer_url());
     let urls = [format!("--initial-cluster=m1={url}"), format!("--initial-advertise-peer-urls={url}")];
     let words = ["snapshot", "restore", &backup, &data_dir, "--name=m1", &urls[0], &urls[1]];
     run(&tools.with_our_tools().etcdutl, &words)?;
     first.launch().await?;
-    wait_for_health(first, &["\"true\"", "TWO HISTORIES"]).await?;
-    members.etcdctl(tools, 0, &["put", "new", "1"]).await?;
-    has_keys(tools, &members, 0, "new\n1\nsaved\nkept\n").await?;
+    first.wait_for_health(&["\"true\"", "TWO HISTORIES"]).await?;
+    members[0].etcdctl(tools, &["put", "new", "1"]).await?;
+    has_keys(tools, &members[0], "new\n1\nsaved\nkept\n").await?;
     Ok(())
 }
 
 async fn grow_without_member_add(tools: &Tools) -> TrialResult {
-    let mut members = Members::new(tools.member_binaries(3), &[])?;
-    let first = &mut members.0[0];
+    let mut members = Cluster::new(&tools.member_binaries(3), &[])?;
+    let first = &mut members[0];
     first.add_flag(format!("--initial-cluster=m1={}", first.peer_url()));
     first.launch().await?;
-    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+    members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
 
     // The new members learn of the conflict only after the first one has seen their quorum.
-    members.0[1..].iter_mut().try_for_each(Server::spawn)?;
-    for server in members.0.iter().rev() {
-        wait_for_health(server, &["\"true\"", "TWO HISTORIES"]).await?;
+    members[1..].iter_mut().try_for_each(Server::spawn)?;
+    for server in members.iter().rev() {
+        server.wait_for_health(&["\"true\"", "TWO HISTORIES"]).await?;
     }
-    has_keys(tools, &members, 0, "before\nkept\n").await?;
+    has_keys(tools, &members[0], "before\nkept\n").await?;
     Ok(())
 }
 
 /// The last member has an ID that the flags do not give, so a second bootstrap does not list that ID.
 async fn bootstrap_without_the_replaced_member(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
-    let last = &mut members.0[LAST];
-    wipe(last)?;
-    last.add_flag("--auto-replace-delay=1ms".to_owned());
-    last.add_flag("--join-timeout=1h".to_owned());
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
+    let last = &mut members[LAST];
+    last.wipe()?;
+    last.add_flag("--auto-replace-delay=1ms");
+    last.add_flag("--join-timeout=1h");
     last.launch().await?;
     last.stop().await?;
 
-    members.0[..LAST].iter_mut().try_for_each(wipe)?;
-    members.0[1].spawn()?;
-    members.0[0].launch().await?;
-    eventually("the new cluster writes", async || members.etcdctl(tools, 0, &["put", "new", "1"]).await)
+    members[..LAST].iter_mut().try_for_each(Server::wipe)?;
+    members[1].spawn()?;
+    members[0].launch().await?;
+    eventually("the new cluster writes", async || members[0].etcdctl(tools, &["put", "new", "1"]).await)
         .await?;
-    members.0[LAST].spawn()?;
-    wait_for_health(&members.0[LAST], &["TWO HISTORIES"]).await?;
+    members[LAST].spawn()?;
+    members[LAST].wait_for_health(&["TWO HISTORIES"]).await?;
 
-    members.0.iter_mut().for_each(Server::kill);
-    members.0[LAST].add_flag("--force-new-cluster".to_owned());
-    members.0[LAST].launch().await?;
-    has_keys(tools, &members, LAST, "before\nkept\n").await?;
+    members.kill();
+    members[LAST].add_flag("--force-new-cluster");
+    members[LAST].launch().await?;
+    has_keys(tools, &members[LAST], "before\nkept\n").await?;
     Ok(())
 }
 
@@ -214,31 +213,31 @@ async fn return_with_other_data(tools: &Tools) -> TrialResult {
     const WRITES: usize = 30;
     let tools = &tools.with_our_tools();
     let flags = ["--snapshot-count=5", "--snapshot-catchup-entries=1"].map(String::from);
-    let put = async |members: &Members, number: usize, value: &str| {
-        eventually("a write", async || members.etcdctl(tools, number, &["put", "key", value]).await).await
+    let put = async |members: &Cluster, number: usize, value: &str| {
+        eventually("a write", async || members[number].etcdctl(tools, &["put", "key", value]).await).await
     };
 
-    let mut members = Members::start_with_flags(tools.member_binaries(3), &flags).await?;
-    let backup = members.0[0].directory().join("backup.db").display().to_string();
-    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
+    let mut members = Cluster::start(&tools.member_binaries(3), &flags).await?;
+    let backup = members[0].directory().join("backup.db").display().to_string();
+    members[0].etcdctl(tools, &["snapshot", "save", &backup]).await?;
     put(&members, LAST, "only on the last member").await?;
-    members.0[LAST].stop().await?;
+    members[LAST].stop().await?;
 
-    members.0[..LAST].iter_mut().try_for_each(wipe)?;
+    members[..LAST].iter_mut().try_for_each(Server::wipe)?;
     (0..LAST).try_for_each(|number| members.restore(tools, number, &backup, &[]))?;
-    members.0[1].spawn()?;
-    members.0[0].launch().await?;
+    members[1].spawn()?;
+    members[0].launch().await?;
     for _ in 0..WRITES {
         put(&members, 0, "new").await?;
     }
     for file in ["member/kv/HISTORY", "member/wal/HISTORY"] {
-        let [from, to] = [0, LAST].map(|number| members.0[number].data_dir().join(file));
+        let [from, to] = [0, LAST].map(|number| members[number].data_dir().join(file));
         std::fs::copy(from, to)?;
     }
 
-    members.0[LAST].spawn()?;
-    wait_for_health(&members.0[LAST], &["\"false\"", types::advice::TWO_HISTORIES]).await?;
-    wait_until_refusing(&members.0[LAST]).await?;
+    members[LAST].spawn()?;
+    members[LAST].wait_for_health(&["\"false\"", types::advice::TWO_HISTORIES]).await?;
+    wait_until_refusing(&members[LAST]).await?;
     put(&members, 0, "later").await?;
     Ok(())
 }
@@ -246,81 +245,79 @@ async fn return_with_other_data(tools: &Tools) -> TrialResult {
 /// `kubeadm upgrade` writes such flags on every node.
 async fn wipe_member_that_lists_only_itself(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
-    let mut members = Members::grow(tools, &tools.ours, &[CHANGE_AT_ONCE.to_owned()]).await?;
-    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+    let mut members = Cluster::grow(&tools.ours, &[CHANGE_AT_ONCE]).await?;
+    members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
     let removal = format!("`etcdctl member remove {}`", members.id_of(tools, 1).await?);
-    let second = &mut members.0[1];
-    wipe(second)?;
-    second.set_member(MemberConfig {
-        initial_cluster: format!("m2={}", second.peer_url()),
-        ..MemberConfig::discovered("m2", second.ports)
-    });
+    let second = &mut members[1];
+    second.wipe()?;
+    second.member.initial_cluster = second.initial_cluster_entry();
+    second.member.joins = false;
     second.spawn()?;
-    wait_for_health(second, &[&removal, "`etcdctl member replace NAME`"]).await?;
-    let replace = async || members.etcdctl(tools, 0, &["member", "replace", "m2"]).await;
+    second.wait_for_health(&[&removal, "`etcdctl member replace NAME`"]).await?;
+    let replace = async || members[0].etcdctl(tools, &["member", "replace", "m2"]).await;
     eventually("the member is replaced", replace).await?;
-    check_served(tools, &members.0, "before\nkept\n").await
+    check_served(tools, &members, "before\nkept\n").await
 }
 
 async fn exchange_addresses(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
-    members.0.iter_mut().for_each(Server::kill);
-    let ports = [members.0[1].ports, members.0[0].ports];
-    for (server, ports) in members.0.iter_mut().zip(ports) {
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
+    members.kill();
+    let ports = [members[1].ports, members[0].ports];
+    for (server, ports) in members.iter_mut().zip(ports) {
         server.ports = ports;
         server.set_member(MemberConfig::discovered(server.name(), ports));
     }
-    members.0.iter_mut().try_for_each(Server::spawn)?;
+    members.spawn()?;
     // The two can't reach each other until `member update`. So if one of them leads, the other has no leader.
-    let read = async || has_keys(tools, &members, LAST, "before\nkept\n").await;
+    let read = async || has_keys(tools, &members[LAST], "before\nkept\n").await;
     eventually("the cluster serves", read).await?;
-    for server in &mut members.0 {
+    for server in members.iter_mut() {
         assert!(server.try_exit_status()?.is_none(), "{}", server.log_end());
     }
     Ok(())
 }
 
 async fn start_copy_before_the_original(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    members.0[0].stop().await?;
-    wipe(&mut members.0[LAST])?;
-    copy(&members.0[0].data_dir(), &members.0[LAST].data_dir())?;
-    members.0[LAST].launch().await?;
-    members.0[0].spawn()?;
-    let copy = &mut members.0[LAST];
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    members[0].stop().await?;
+    members[LAST].wipe()?;
+    copy(&members[0].data_dir(), &members[LAST].data_dir())?;
+    members[LAST].launch().await?;
+    members[0].spawn()?;
+    let copy = &mut members[LAST];
     let is_refused = !copy.wait_for_exit().await?.success() && copy.has_logged("which is already running at");
     assert!(is_refused, "{}", copy.log_end());
     Ok(())
 }
 
 /// Empties the last member, which then waits to be replaced, and the one before it.
-async fn roll_out(members: &mut Members) -> TrialResult<&mut Server> {
-    let [.., second, first] = &mut members.0[..] else {
+async fn roll_out(members: &mut Cluster) -> TrialResult<&mut Server> {
+    let [.., second, first] = &mut members[..] else {
         panic!("too few members");
     };
-    wipe(first)?;
-    first.add_flag("--auto-replace-delay=1h".to_owned());
+    first.wipe()?;
+    first.add_flag("--auto-replace-delay=1h");
     first.spawn()?;
-    wait_for_health(first, &["is replaced after --auto-replace-delay"]).await?;
+    first.wait_for_health(&["is replaced after --auto-replace-delay"]).await?;
     eventually("the first one tells others that it waits", async || {
         let response = http::request(first.ports.at(first.ports.peer), "GET", "/members", "").await;
         ensure(response.is_ok_and(|it| it.status.starts_with("503")), "it does not")
     })
     .await?;
-    wipe(second)?;
+    second.wipe()?;
     second.spawn()?;
     Ok(second)
 }
 
 async fn roll_out_on_three(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
     wait_for_exit_without_quorum(roll_out(&mut members).await?).await?;
     Ok(())
 }
 
 async fn roll_out_on_five(tools: &Tools) -> TrialResult {
-    let mut members = Members::start([tools.ours.as_path(); 5]).await?;
+    let mut members = Cluster::start(&[tools.ours.as_path(); 5], &[]).await?;
     let second = roll_out(&mut members).await?;
     let has_ended =
         second.wait_for_exit().await?.code() == Some(1) && second.has_logged("Then start it again");
@@ -329,13 +326,13 @@ async fn roll_out_on_five(tools: &Tools) -> TrialResult {
 }
 
 async fn change_the_peer_scheme(tools: &Tools) -> TrialResult {
-    let mut members = Members::start(tools.member_binaries(3)).await?;
-    members.0[0].stop().await?;
-    members.0.iter_mut().for_each(Server::kill);
-    let first = &mut members.0[0];
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    members[0].stop().await?;
+    members.kill();
+    let first = &mut members[0];
     let url = first.peer_url().replace("http:", "https:");
     first.add_flag(format!("--initial-advertise-peer-urls={url}"));
     first.spawn()?;
-    wait_for_health(first, &["\"false\"", "the stored peer URLs of this member differ"]).await?;
+    first.wait_for_health(&["\"false\"", "the stored peer URLs of this member differ"]).await?;
     Ok(())
 }

@@ -7,11 +7,7 @@
 
 use std::time::Duration;
 
-use conformance::cluster::Cluster;
-use conformance::cluster::slow_disk::AdjustableDisk;
-use conformance::grpc_client::{channel, with_timeout};
-use conformance::login::User;
-use conformance::trial::{Trial, TrialResult, number, text};
+use conformance::trial::{Trial, TrialResult};
 use conformance::users::{ROLES, SHARED_KEY, USERS, grant, permission, with_users};
 use grpc::etcdserverpb::auth_client::AuthClient;
 use grpc::etcdserverpb::kv_client::KvClient;
@@ -22,15 +18,18 @@ use proto::etcdserverpb::*;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
+use testkit::grpc::{channel, with_timeout};
+use testkit::login::User;
+use testkit::slow_disk::AdjustableDisk;
 use testkit::tools::Tools;
-use testkit::{ensure, eventually};
+use testkit::{Cluster, ensure, eventually, seeds, text};
 use tonic::{Code, Status};
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("random_permissions_are_enforced_as_by_etcd", async |tools| {
-            let rounds = number("KEELSON_PERMISSION_ROUNDS", 2);
-            let seed = number("KEELSON_PERMISSION_SEED", 1) as u64;
+            let rounds = seeds::rounds(2);
+            let seed = seeds::seed();
             compare_random_requests(tools, rounds, seed).await
         })
         .with_etcd(),
@@ -102,12 +101,12 @@ pub(crate) async fn check_renewal_on_lagging_member(tools: &Tools) -> TrialResul
     let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
     let refused = |status: Status| status.to_string();
     let lease = LeaseGrantRequest { id: LEASE, ttl: 600 };
-    cluster.lease_grant(leader, lease).await.map_err(refused)?;
+    cluster[leader].lease_grant(lease).await.map_err(refused)?;
     let alice = User::new(USERS[0], "pw");
     renew(&cluster, follower, &alice, LEASE).await.map_err(refused)?;
     cluster.delay(leader, follower, DELAY)?;
     let put = PutRequest { key: "others".into(), lease: LEASE, ..PutRequest::default() };
-    cluster.put(leader, put).await.map_err(refused)?;
+    cluster[leader].put_with(put).await.map_err(refused)?;
     match renew(&cluster, follower, &alice, LEASE).await {
         Err(status) if status.code() == Code::PermissionDenied => Ok(()),
         other => panic!("not refused: {other:?}"),
@@ -124,15 +123,15 @@ async fn check_renewal_with_hanging_disk(tools: &Tools) -> TrialResult {
     // A login needs the disk.
     let users = [User::root(), User::new(USERS[0], "pw")];
     for user in &users {
-        let log_in = async || user.log_in(channel(cluster.address(FOLLOWER))).await.map_err(text);
+        let log_in = async || user.log_in(channel(cluster[FOLLOWER].address())).await.map_err(text);
         eventually("the user logs in", log_in).await?;
     }
 
     disk.set_delay(u32::MAX)?;
     eventually("the follower lags", async || {
         let put = PutRequest { key: SHARED_KEY.into(), lease: id, ..PutRequest::default() };
-        cluster.put(0, put).await.map_err(text)?;
-        ensure(cluster.server(FOLLOWER).has_logged("raft log does not finish"), "its disk works")
+        cluster[0].put_with(put).await.map_err(text)?;
+        ensure(cluster[FOLLOWER].has_logged("raft log does not finish"), "its disk works")
     })
     .await?;
 
@@ -142,7 +141,7 @@ async fn check_renewal_with_hanging_disk(tools: &Tools) -> TrialResult {
 
         let inspection = async || {
             let request = user.request(LeaseTimeToLiveRequest { id, keys: true });
-            let mut leases = LeaseClient::new(channel(cluster.address(FOLLOWER)));
+            let mut leases = LeaseClient::new(channel(cluster[FOLLOWER].address()));
             with_timeout(leases.lease_time_to_live(request)).await.map_err(text)
         };
         assert_eq!(eventually("the lease is inspected", inspection).await?.keys, [SHARED_KEY]);
@@ -152,20 +151,20 @@ async fn check_renewal_with_hanging_disk(tools: &Tools) -> TrialResult {
 
 async fn check_renewal_with_old_jwt(tools: &Tools) -> TrialResult {
     let mut cluster = with_users(&[&tools.ours]).await?;
-    let key = cluster.server(0).directory().join("jwt.key");
+    let key = cluster[0].directory().join("jwt.key");
     std::fs::write(&key, [b'k'; 32])?;
-    cluster.stop(0).await?;
-    cluster.server_mut(0).add_flag(format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display()));
-    cluster.launch(0).await?;
+    cluster[0].stop().await?;
+    cluster[0].add_flag(format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display()));
+    cluster[0].launch().await?;
 
     let id = grant_lease(&cluster).await?;
     let root = User::root();
-    root.log_in(channel(cluster.address(0))).await?;
+    root.log_in(channel(cluster[0].address())).await?;
     grant(&cluster, 0, ROLES[0], permission(Type::Read, "new", "")).await?;
 
     // `renew` would hide a refusal, because it logs in again.
     let request = root.request(tokio_stream::once(LeaseKeepAliveRequest { id }));
-    let responses = LeaseClient::new(channel(cluster.address(0))).lease_keep_alive(request).await;
+    let responses = LeaseClient::new(channel(cluster[0].address())).lease_keep_alive(request).await;
     let response = responses?.into_inner().message().await?;
     assert_eq!(response.map(|response| response.ttl), Some(LEASE_TTL_SECS));
     Ok(())
@@ -173,12 +172,12 @@ async fn check_renewal_with_old_jwt(tools: &Tools) -> TrialResult {
 
 async fn grant_lease(cluster: &Cluster) -> Result<i64, String> {
     let lease = LeaseGrantRequest { id: 0, ttl: LEASE_TTL_SECS };
-    cluster.lease_grant(0, lease).await.map(|lease| lease.id).map_err(|status| status.to_string())
+    cluster[0].lease_grant(lease).await.map(|lease| lease.id).map_err(|status| status.to_string())
 }
 
 async fn renew(cluster: &Cluster, number: usize, user: &User, id: i64) -> Result<i64, Status> {
     let renewal = LeaseKeepAliveRequest { id };
-    let renewed = user.call(channel(cluster.address(number)), renewal, async |at, request| {
+    let renewed = user.call(channel(cluster[number].address()), renewal, async |at, request| {
         let (metadata, extensions, renewal) = request.into_parts();
         let renewals = tonic::Request::from_parts(metadata, extensions, tokio_stream::once(renewal));
         let mut responses = LeaseClient::new(at).lease_keep_alive(renewals).await?.into_inner();
@@ -192,7 +191,7 @@ async fn renew(cluster: &Cluster, number: usize, user: &User, id: i64) -> Result
 async fn role(cluster: &Cluster, number: usize, name: &str) -> Result<Vec<Permission>, String> {
     let role = AuthRoleGetRequest { role: name.into() };
     let response =
-        cluster.call(number, role, async |at, request| AuthClient::new(at).role_get(request).await);
+        cluster[number].call(role, async |at, request| AuthClient::new(at).role_get(request).await);
     let response = response.await;
     response.map(|role| role.perm).map_err(|status| format!("m{}: {status}", number + 1))
 }
@@ -259,9 +258,8 @@ impl RandomRequests<'_> {
             key: permission.key.clone(),
             range_end: permission.range_end.clone(),
         };
-        let revoked = self.cluster.call(ETCD, revocation, async |at, request| {
-            AuthClient::new(at).role_revoke_permission(request).await
-        });
+        let revoked = self.cluster[ETCD]
+            .call(revocation, async |at, request| AuthClient::new(at).role_revoke_permission(request).await);
         revoked.await.map(drop)
     }
 
@@ -278,7 +276,7 @@ impl RandomRequests<'_> {
         let read = RangeRequest { key: key.into(), range_end: end.into(), ..RangeRequest::default() };
         let mut responses = Vec::new();
         for number in [ETCD, OURS] {
-            let member = channel(self.cluster.address(number));
+            let member = channel(self.cluster[number].address());
             let response = self.users[user]
                 .call(member, read.clone(), async |at, request| KvClient::new(at).range(request).await);
             let response = with_timeout(response).await;
@@ -318,7 +316,7 @@ impl RandomRequests<'_> {
         let ops = [other, put].map(|request| RequestOp { request: Some(request) });
         txn.success = ops.to_vec();
         txn.failure = ops.to_vec();
-        let member = channel(self.cluster.address(ETCD));
+        let member = channel(self.cluster[ETCD].address());
         let outcome = self.users[user]
             .call(member, txn.clone(), async |at, request| KvClient::new(at).txn(request).await);
         let outcome = with_timeout(outcome).await.map(drop).map_err(|status| status.code());
@@ -334,7 +332,7 @@ impl RandomRequests<'_> {
     /// A member's revision after a linearizable read.
     async fn revision(&self, number: usize) -> Result<i64, String> {
         let read = RangeRequest { key: SHARED_KEY.into(), ..RangeRequest::default() };
-        let response = self.cluster.range(number, read).await.map_err(|status| status.to_string())?;
+        let response = self.cluster[number].range(read).await.map_err(|status| status.to_string())?;
         Ok(response.header.unwrap_or_default().revision)
     }
 

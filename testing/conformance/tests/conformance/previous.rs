@@ -15,7 +15,7 @@ use conformance::script::{self, Script};
 use conformance::trial::{Trial, TrialResult};
 use testkit::tools::Tools;
 
-/// The sequences of mistakes, unless `KEELSON_MISTAKE_SEEDS` selects others.
+/// The sequences of mistakes, unless `KEELSON_SEED` and `KEELSON_ROUNDS` select others.
 const MISTAKE_SEEDS: &str = "0..24";
 
 pub(crate) fn trials(programs: &Path) -> Vec<Trial> {

@@ -5,13 +5,12 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use conformance::trial::{Trial, TrialError, TrialResult, text};
+use conformance::trial::{Trial, TrialError, TrialResult};
 use rustix::process::{Pid, Signal, kill_process};
 use testkit::binaries::write_script;
-use testkit::eventually;
 use testkit::ports::Ports;
-use testkit::server::Server;
 use testkit::tools::Tools;
+use testkit::{Server, eventually, text};
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use prost::Message;
 use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use proto::raftpb::{Entry, HardState};
-use testkit::server::Server;
+use testkit::Server;
 
 /// Appends to the log of a stopped member what a crash can leave: a vote, and perhaps a put that is not known
 /// to be committed.

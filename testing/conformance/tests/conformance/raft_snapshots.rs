@@ -3,9 +3,8 @@
 use std::fs;
 
 use conformance::trial::{Trial, TrialResult};
-use testkit::http;
-use testkit::server::Server;
 use testkit::tools::Tools;
+use testkit::{Server, http};
 
 pub(crate) fn trials() -> Vec<Trial> {
     let work = async |tools: &Tools| each_interval_gets_its_file(tools).await;
@@ -14,8 +13,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 
 /// The writes come while the maintenance loop still prepares a file for the log.
 async fn each_interval_gets_its_file(tools: &Tools) -> TrialResult {
-    let flags = ["--snapshot-count=10", "--max-snapshots=0"].map(str::to_owned);
-    let mut server = Server::start(&tools.ours, &flags).await?;
+    let mut server = Server::start(&tools.ours, &["--snapshot-count=10", "--max-snapshots=0"]).await?;
     for _ in 0..55 {
         http::request(server.address(), "POST", "/v3/kv/put", r#"{"key": "YQ=="}"#).await?;
     }

@@ -6,15 +6,14 @@
 //! same keys, users, roles and leases. This is repeated after our member has missed so many entries that it
 //! receives a snapshot.
 //!
-//! `KEELSON_RANDOM_ROUNDS` sets the number of rounds (1), and `KEELSON_RANDOM_SEED` the seed of the first one
+//! `KEELSON_ROUNDS` sets the number of rounds (1), and `KEELSON_SEED` the seed of the first one
 //! (1).
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use conformance::cluster::network::Network;
-use conformance::cluster::{Cluster, faults};
-use conformance::trial::{Trial, TrialResult, number};
+use conformance::cluster::faults;
+use conformance::trial::{Trial, TrialResult};
 use prost::Message;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 use proto::etcdserverpb::request_op::Request;
@@ -22,16 +21,16 @@ use proto::etcdserverpb::{CompactionRequest, LeaseLeasesResponse, RequestOp, Txn
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use testkit::eventually;
 use testkit::messages::message;
 use testkit::raw_grpc::{call, framed};
 use testkit::tools::Tools;
+use testkit::{Cluster, eventually, seeds};
 
 pub(crate) fn trials() -> Vec<Trial> {
     let name = "our_member_and_etcd_members_reach_the_same_state";
     let work = async |tools: &Tools| {
-        let rounds = number("KEELSON_RANDOM_ROUNDS", 1);
-        let seed = number("KEELSON_RANDOM_SEED", 1) as u64;
+        let rounds = seeds::rounds(1);
+        let seed = seeds::seed();
         run(tools, rounds, seed).await
     };
     vec![Trial::new(name, work).with_etcd()]
@@ -77,7 +76,7 @@ const NAMES: [&[u8]; 4] = [b"a", b"b", b"c", b"\0"];
 async fn run(tools: &Tools, rounds: usize, seed: u64) -> TrialResult {
     let flags = [faults::flags(), vec!["--bcrypt-cost=4".to_owned()]].concat();
     let binaries = [&*tools.reference, &tools.reference, &tools.ours];
-    let mut cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;
+    let mut cluster = Cluster::start(&binaries, &flags).await?;
     cluster.leader().await?;
     for seed in seed..seed + rounds as u64 {
         let mut requests = Requests::new(seed);
@@ -93,15 +92,15 @@ async fn round(cluster: &mut Cluster, requests: &mut Requests) -> Result<(), Str
         requests.send(cluster, to).await?;
     }
     wait_for_equal_state(cluster).await?;
-    let before = cluster.snapshots_received(OURS).await?;
-    cluster.stop(OURS).await?;
+    let before = cluster[OURS].snapshots_received().await?;
+    cluster[OURS].stop().await?;
     for _ in 0..REQUESTS_WHILE_STOPPED {
         requests.send(cluster, ETCD[0]).await?;
     }
-    cluster.launch(OURS).await?;
+    cluster[OURS].launch().await?;
     wait_for_equal_state(cluster).await?;
     // This counts only snapshots since the member was started.
-    match cluster.snapshots_received(OURS).await? {
+    match cluster[OURS].snapshots_received().await? {
         0 => Err(format!("it got no database; before {before}")),
         _ => Ok(()),
     }
@@ -132,7 +131,7 @@ impl Requests {
         let path = format!("/etcdserverpb.{path}");
         let message = [framed(0, &bytes)];
         // Any status is correct, but there must be a response.
-        let response = call(cluster.address(to), &path, &[], &message, false, usize::MAX).await;
+        let response = call(cluster[to].address(), &path, &[], &message, false, usize::MAX).await;
         response.map(drop).map_err(|error| format!("m{}: {error}", to + 1))
     }
 
@@ -269,7 +268,7 @@ async fn call_all(cluster: &Cluster, path: &str, request: &[u8]) -> Result<[(Str
     let path = format!("/etcdserverpb.{path}");
     let mut responses = [const { (String::new(), Bytes::new()) }; 3];
     for (number, entry) in responses.iter_mut().enumerate() {
-        let at = cluster.address(number);
+        let at = cluster[number].address();
         let response = call(at, &path, &[], &[framed(0, request)], false, usize::MAX).await?;
         let message = response.messages.first().map(|(_, message)| message.clone());
         let mut message = message.unwrap_or_default();

@@ -4,17 +4,16 @@
 use std::path::Path;
 
 use conformance::advice::check_served;
-use conformance::command::{doctor, etcdctl};
-use conformance::grpc_client::{channel, with_timeout};
-use conformance::members::{LAST, Members, binaries, wipe};
-use conformance::observe::wait_for_health;
+use conformance::members::{LAST, binaries};
 use conformance::trial::{Trial, TrialResult, assert_contains};
 use grpc::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::{MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest};
+use testkit::command::{doctor, etcdctl};
+use testkit::grpc::{channel, with_timeout};
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{Cluster, Server, eventually, http};
 
 const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
 const NEEDS_OPERATOR: &str = "`etcdctl member replace NAME`";
@@ -57,9 +56,9 @@ fn contains(text: &str, parts: &[&str]) -> Result<(), String> {
 
 /// A second process has the flags of the last member, and no data.
 async fn start_clone(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
-    let members = Members::start(binaries).await?;
+    let members = Cluster::start(&binaries, &[]).await?;
     let id = members.id_of(tools, LAST).await?;
-    let (real, ports) = (&members.0[LAST], Ports::free());
+    let (real, ports) = (&members[LAST], Ports::free());
     let member = MemberConfig {
         initial_cluster: members.initial_cluster(),
         ..MemberConfig::discovered(real.name(), ports)
@@ -77,72 +76,71 @@ async fn start_clone(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
 async fn lose_two_members(tools: &Tools, mut binaries: [&Path; 3]) -> TrialResult {
     let ours = tools.with_our_tools();
     binaries[1] = binaries[LAST];
-    let mut members = Members::start(binaries).await?;
-    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
-    wipe(&mut members.0[LAST])?;
-    members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
-    members.0[LAST].launch().await?;
-    let metrics = http::request(members.0[LAST].address(), "GET", "/metrics", "").await;
+    let mut members = Cluster::start(&binaries, &[]).await?;
+    members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
+    members[LAST].wipe()?;
+    members[LAST].add_flag(REPLACE_AT_ONCE);
+    members[LAST].launch().await?;
+    let metrics = http::request(members[LAST].address(), "GET", "/metrics", "").await;
     let metrics = metrics?.body;
     assert_contains(&String::from_utf8_lossy(&metrics), "\nkeelson_replaced_time_seconds ");
 
     let lost_id = members.id_of(tools, 1).await?;
-    wipe(&mut members.0[1])?;
+    members[1].wipe()?;
     // The second start finds the file of the first, and must not take it for a replacement that has begun.
     for _ in 0..2 {
-        members.0[1].kill();
-        members.0[1].spawn()?;
-        wait_for_health(&members.0[1], &[NEEDS_OPERATOR]).await?;
+        members[1].kill();
+        members[1].spawn()?;
+        members[1].wait_for_health(&[NEEDS_OPERATOR]).await?;
     }
     eventually("doctor finds the replacement and the member that waits", async || {
-        contains(&doctor(tools, &[&members.0[0]])?, &["member-replaced", "/health on its metrics port"])
+        contains(&doctor(tools, &[&members[0]])?, &["member-replaced", "/health on its metrics port"])
     })
     .await?;
-    members.etcdctl(&ours, 0, &["member", "replace", &lost_id]).await?;
-    members.0[1].ready().await?;
-    check_served(tools, &members.0, "before\nkept\n").await?;
+    members[0].etcdctl(&ours, &["member", "replace", &lost_id]).await?;
+    members[1].ready().await?;
+    check_served(tools, &members, "before\nkept\n").await?;
 
     // With the flag there is no limit.
-    wipe(&mut members.0[1])?;
-    members.0[1].add_flag(REPLACE_AT_ONCE.to_owned());
-    members.0[1].launch().await?;
+    members[1].wipe()?;
+    members[1].add_flag(REPLACE_AT_ONCE);
+    members[1].launch().await?;
 
     // An explicit interval keeps the limit, and the advice lifts it.
-    wipe(&mut members.0[1])?;
-    members.0[1].add_flag("--auto-replace-interval=1h".to_owned());
-    members.0[1].spawn()?;
-    wait_for_health(&members.0[1], &["or start this member with --auto-replace-interval=0s"]).await?;
-    members.0[1].kill();
-    members.0[1].add_flag("--auto-replace-interval=0s".to_owned());
-    members.0[1].launch().await?;
-    check_served(tools, &members.0, "before\nkept\n").await
+    members[1].wipe()?;
+    members[1].add_flag("--auto-replace-interval=1h");
+    members[1].spawn()?;
+    members[1].wait_for_health(&["or start this member with --auto-replace-interval=0s"]).await?;
+    members[1].kill();
+    members[1].add_flag("--auto-replace-interval=0s");
+    members[1].launch().await?;
+    check_served(tools, &members, "before\nkept\n").await
 }
 
 /// The last member loses its data while it is the learner of its own replacement. The first process gets no
 /// further, because it can't create its log.
 async fn wipe_learner(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
-    let mut members = Members::start(binaries).await?;
-    let last = &mut members.0[LAST];
-    wipe(last)?;
+    let mut members = Cluster::start(&binaries, &[]).await?;
+    let last = &mut members[LAST];
+    last.wipe()?;
     let (link, missing) = (last.directory().join("link"), last.directory().join("missing"));
     std::os::unix::fs::symlink(&missing, &link)?;
     last.add_flag(format!("--wal-dir={}", link.join("wal").display()));
-    last.add_flag(REPLACE_AT_ONCE.to_owned());
+    last.add_flag(REPLACE_AT_ONCE);
     last.spawn()?;
     last.wait_for_exit().await?;
     let log = last.log_end();
-    wipe(last)?;
+    last.wipe()?;
     std::fs::create_dir(missing)?;
-    let list = members.etcdctl(tools, 0, &["member", "list"]).await?;
+    let list = members[0].etcdctl(tools, &["member", "list"]).await?;
     contains(&list, &[", true"]).map_err(|error| format!("{error}\n{log}"))?;
-    members.0[LAST].launch().await?;
+    members[LAST].launch().await?;
     // It serves clients only as a voter, and a learner refuses this request.
-    let list = members.etcdctl(tools, LAST, &["member", "list"]).await?;
+    let list = members[LAST].etcdctl(tools, &["member", "list"]).await?;
     match list.matches(", false").count() {
-        3 => Ok(contains(
-            &members.0[LAST].log_lines().concat(),
-            &["the member that lost its data is replaced"],
-        )?),
+        3 => {
+            Ok(contains(&members[LAST].log_lines().concat(), &["the member that lost its data is replaced"])?)
+        }
         _ => panic!("{list}"),
     }
 }
@@ -151,22 +149,22 @@ async fn wipe_learner(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
 /// the cluster has no room for a learner.
 async fn replace_in_vain(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
     let ours = tools.with_our_tools();
-    let mut members = Members::start(binaries).await?;
+    let mut members = Cluster::start(&binaries, &[]).await?;
     let id = members.id_of(tools, LAST).await?;
     let unused = Ports::free();
-    members.0[LAST].stop().await?;
-    members.0[LAST].add_flag(format!("--advertise-client-urls=http://{}", unused.at(unused.client)));
-    members.0[LAST].launch().await?;
-    let (Ok(text) | Err(text)) = members.etcdctl(&ours, 0, &["member", "replace", &id]).await;
+    members[LAST].stop().await?;
+    members[LAST].add_flag(format!("--advertise-client-urls=http://{}", unused.at(unused.client)));
+    members[LAST].launch().await?;
+    let (Ok(text) | Err(text)) = members[0].etcdctl(&ours, &["member", "replace", &id]).await;
     assert_contains(&text, "other members are connected to it");
 
     let urls = format!("--peer-urls={}", unused.peer_url());
     eventually("a learner is added", async || {
-        members.etcdctl(tools, 0, &["member", "add", "left", "--learner", &urls]).await
+        members[0].etcdctl(tools, &["member", "add", "left", "--learner", &urls]).await
     })
     .await?;
-    members.0[LAST].stop().await?;
-    let (Ok(text) | Err(text)) = members.etcdctl(&ours, 0, &["member", "replace", &id]).await;
+    members[LAST].stop().await?;
+    let (Ok(text) | Err(text)) = members[0].etcdctl(&ours, &["member", "replace", &id]).await;
     assert_contains(&text, "has a learner already");
     assert_contains(&members.id_of(tools, LAST).await?, &id);
     Ok(())
@@ -175,9 +173,10 @@ async fn replace_in_vain(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
 /// Each request goes to another member than the one before, which may not have applied that one yet.
 async fn promote_at_once(tools: &Tools) -> TrialResult {
     const ROUNDS: usize = 100;
-    let flags = ["--strict-reconfig-check=false", "--election-timeout=5000"].map(str::to_owned);
-    let members = Members::start_with_flags(binaries(tools, 3), &flags).await?;
-    let channels: Vec<_> = members.0.iter().map(|it| channel(it.address())).collect();
+    let members =
+        Cluster::start(&binaries(tools, 3), &["--strict-reconfig-check=false", "--election-timeout=5000"])
+            .await?;
+    let channels: Vec<_> = members.iter().map(|it| channel(it.address())).collect();
     let client = |number: usize| ClusterClient::new(channels[number % channels.len()].clone());
     for round in 1..=ROUNDS {
         // The ID follows from the URL and the second, and that of a removed member is refused.
@@ -199,18 +198,18 @@ async fn promote_at_once(tools: &Tools) -> TrialResult {
 
 /// The first member logs the replacement of the last one, and a new URL of it. Its own restart is no change.
 async fn log_membership(tools: &Tools) -> TrialResult {
-    let mut members = Members::new(binaries(tools, 3), &[])?;
+    let mut members = Cluster::new(&binaries(tools, 3), &[])?;
     let mut audit_logs = Vec::new();
-    for server in &mut members.0 {
+    for server in members.iter_mut() {
         let path = server.directory().join("audit.log");
         server.add_flag(format!("--audit-log={}", path.display()));
         audit_logs.push(path);
     }
     members.launch().await?;
     let lost = members.id_of(tools, LAST).await?;
-    wipe(&mut members.0[LAST])?;
-    members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
-    members.0[LAST].launch().await?;
+    members[LAST].wipe()?;
+    members[LAST].add_flag(REPLACE_AT_ONCE);
+    members[LAST].launch().await?;
     eventually("the changes are in the audit log", async || {
         // The leader and the new member both try the promotion, and the one that succeeds records it.
         let text: Result<String, _> = audit_logs.iter().map(std::fs::read_to_string).collect();
@@ -221,15 +220,15 @@ async fn log_membership(tools: &Tools) -> TrialResult {
     })
     .await?;
     let new = members.id_of(tools, LAST).await?;
-    let urls = format!("--peer-urls={},http://127.0.0.1:1", members.0[LAST].peer_url());
+    let urls = format!("--peer-urls={},http://127.0.0.1:1", members[LAST].peer_url());
     eventually("the member is updated", async || {
-        members.etcdctl(tools, 0, &["member", "update", &new, &urls]).await
+        members[0].etcdctl(tools, &["member", "update", &new, &urls]).await
     })
     .await?;
-    members.0[0].stop().await?;
-    members.0[0].launch().await?;
+    members[0].stop().await?;
+    members[0].launch().await?;
 
-    let log = members.0[0].log_lines();
+    let log = members[0].log_lines();
     let expected = [
         ("removed member", "removed-remote-peer-id", &lost),
         ("added member", "added-peer-id", &new),
@@ -257,25 +256,25 @@ async fn examine_two_clusters(tools: &Tools) -> TrialResult {
 async fn replace_as_the_error_says(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
     let flags = ["--auto-replace-delay=0s".to_owned()];
-    let mut members = Members::start_with_flags(binaries(tools, 3), &flags).await?;
-    wipe(&mut members.0[LAST])?;
-    eventually("a write", async || members.etcdctl(tools, 0, &["put", "before", "kept"]).await).await?;
+    let mut members = Cluster::start(&binaries(tools, 3), &flags).await?;
+    members[LAST].wipe()?;
+    eventually("a write", async || members[0].etcdctl(tools, &["put", "before", "kept"]).await).await?;
 
-    members.0[LAST].spawn()?;
-    members.0[LAST].wait_for_exit().await?;
-    let error = members.0[LAST].log_lines().pop().unwrap_or_default();
+    members[LAST].spawn()?;
+    members[LAST].wait_for_exit().await?;
+    let error = members[LAST].log_lines().pop().unwrap_or_default();
     let command = error.split('`').nth(1).ok_or(error.as_str())?;
     assert_contains(command, "etcdctl member replace ");
 
     // The command waits for the start of the new member, whose flags stay as they are.
     let words: Vec<_> = command.split(' ').skip(1).collect();
-    let address = members.0[0].address();
+    let address = members[0].address();
     let start = async {
         let is_added =
-            async || contains(&members.etcdctl(tools, 0, &["member", "list"]).await?, &["unstarted"]);
+            async || contains(&members[0].etcdctl(tools, &["member", "list"]).await?, &["unstarted"]);
         eventually("the member is added again", is_added).await?;
-        members.0[LAST].launch().await
+        members[LAST].launch().await
     };
     tokio::try_join!(etcdctl(tools, address, &words), start)?;
-    check_served(tools, &members.0, "before\nkept\n").await
+    check_served(tools, &members, "before\nkept\n").await
 }

@@ -5,7 +5,7 @@ use std::iter::repeat_n;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use conformance::trial::{self, Trial, TrialResult, text};
+use conformance::trial::{self, Trial, TrialResult};
 use futures_util::future::join_all;
 use grpc::etcdserverpb::auth_client::AuthClient;
 use grpc::etcdserverpb::kv_client::KvClient;
@@ -13,10 +13,10 @@ use proto::authpb::UserAddOptions;
 use proto::etcdserverpb::{
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthenticateRequest, RangeRequest,
 };
-use testkit::http;
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
+use testkit::{Server, http, text};
 use tonic::Code;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
@@ -46,15 +46,12 @@ async fn enable_auth_beside_open_peer_port(tools: &Tools) -> TrialResult {
     let flags = [format!("--listen-peer-urls=http://0.0.0.0:{}", ports.peer)];
     let mut server = Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))?;
     server.launch().await?;
-    conformance::command::etcdctl(tools, server.address(), &["user", "add", "root:secret"]).await?;
+    testkit::command::etcdctl(tools, server.address(), &["user", "add", "root:secret"]).await?;
     assert!(!server.has_logged(WARNING), "the member warns although authentication is off");
-    conformance::command::etcdctl(tools, server.address(), &["auth", "enable"]).await?;
+    testkit::command::etcdctl(tools, server.address(), &["auth", "enable"]).await?;
     server.stop().await?;
     server.launch().await?;
-    testkit::eventually("the member warns", async || {
-        server.has_logged(WARNING).then_some(()).ok_or_else(|| server.log_end())
-    })
-    .await?;
+    server.wait_for_log(&[WARNING]).await?;
     Ok(())
 }
 
@@ -65,8 +62,8 @@ const PASSWORDS: [&str; 5] =
 /// Uses passwords and tokens with the log level `debug`. Then searches all files of the server for them.
 async fn secrets(tools: &Tools) -> TrialResult {
     let [root, old, new, wrong, nobody] = PASSWORDS;
-    let flags = ["--log-level=debug", "--bcrypt-cost=4", "--auth-token-ttl=1"].map(str::to_owned);
-    let mut server = Server::start(&tools.ours, &flags).await?;
+    let mut server =
+        Server::start(&tools.ours, &["--log-level=debug", "--bcrypt-cost=4", "--auth-token-ttl=1"]).await?;
     let etcdctl = |words: &[&str]| etcdctl(tools, &server, words);
     etcdctl(&["user", "add", &format!("root:{root}")])?;
     etcdctl(&["user", "add", &format!("ann:{old}")])?;
@@ -127,8 +124,7 @@ async fn secrets(tools: &Tools) -> TrialResult {
 }
 
 async fn short_passwords(tools: &Tools) -> TrialResult {
-    let flags = ["--auth-min-password-length=8", "--bcrypt-cost=4"].map(str::to_owned);
-    let server = Server::start(&tools.ours, &flags).await?;
+    let server = Server::start(&tools.ours, &["--auth-min-password-length=8", "--bcrypt-cost=4"]).await?;
     let mut auth = AuthClient::new(channel(&server).await?);
     let add = |name: &str, password: &str, no_password| AuthUserAddRequest {
         name: name.into(),
@@ -161,7 +157,7 @@ async fn short_passwords(tools: &Tools) -> TrialResult {
 
 /// GHSA-vjg6: etcd's log had a wrong reason if a user without a password tried to log in with one.
 async fn failed_logins(tools: &Tools) -> TrialResult {
-    let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4"]).await?;
     let etcdctl = |words: &[&str]| etcdctl(tools, &server, words);
     etcdctl(&["user", "add", "root:pw"])?;
     etcdctl(&["user", "add", "machine", "--no-password"])?;
@@ -190,7 +186,7 @@ async fn failed_logins(tools: &Tools) -> TrialResult {
 
 /// Starts a server whose root has the password `new`.
 async fn with_root(tools: &Tools) -> TrialResult<(Server, AuthClient<Channel>)> {
-    let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4"]).await?;
     etcdctl(tools, &server, &["user", "add", "root:new"])?;
     etcdctl(tools, &server, &["auth", "enable"])?;
     let auth = AuthClient::new(channel(&server).await?);

@@ -9,7 +9,7 @@ use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use grpc::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{PutRequest, RangeRequest, SnapshotRequest, WatchCreateRequest, WatchRequest};
-use testkit::server::Server;
+use testkit::Server;
 use testkit::tools::Tools;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};

@@ -6,11 +6,6 @@ mod prefix_quota;
 use std::net::SocketAddr;
 
 use compaction::*;
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::command::etcdctl;
-use conformance::grpc_client::channel;
-use conformance::login::User;
 use conformance::trial::{Trial, TrialResult};
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -18,10 +13,11 @@ use prefix_quota::*;
 use proto::etcdserverpb::{PutRequest, StatusRequest};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use serde_json::Value;
-use testkit::eventually;
-use testkit::server::Server;
+use testkit::command::etcdctl;
+use testkit::grpc::channel;
+use testkit::login::User;
 use testkit::tools::Tools;
+use testkit::{Cluster, Server, eventually};
 use tonic::{Code, Status};
 
 pub(crate) fn trials() -> Vec<Trial> {
@@ -47,18 +43,13 @@ pub(crate) fn trials() -> Vec<Trial> {
     ]
 }
 
-async fn start(tools: &Tools, flags: &[&str]) -> TrialResult<Server> {
-    Ok(Server::start(&tools.ours, &Vec::from_iter(flags.iter().map(ToString::to_string))).await?)
-}
-
 /// Starts three members, the first `ours` of which run Keelson. Some get a flag. Member 0 leads.
 async fn start_cluster(tools: &Tools, ours: usize, flags: &[(usize, &str)]) -> TrialResult<Cluster> {
-    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(ours), &[]).await?;
+    let mut cluster = Cluster::new(&tools.member_binaries(ours), &[])?;
     for &(number, flag) in flags {
-        cluster.stop(number).await?;
-        cluster.server_mut(number).add_flag(flag.to_owned());
-        cluster.launch(number).await?;
+        cluster[number].add_flag(flag);
     }
+    cluster.launch().await?;
     cluster.move_leader(0).await?;
     Ok(cluster)
 }
@@ -79,15 +70,6 @@ async fn put_eventually(at: SocketAddr, key: &str, value_bytes: usize) -> TrialR
     Ok(())
 }
 
-/// Waits for a line of the log that has all `texts`, and returns its fields.
-async fn logged(server: &Server, texts: &[&str]) -> TrialResult<Value> {
-    let find = async || {
-        let mut lines = server.log_lines().into_iter();
-        lines.find(|line| texts.iter().all(|text| line.contains(text))).ok_or_else(|| server.log_end())
-    };
-    Ok(serde_json::from_str(&eventually(&texts.join(", "), find).await?)?)
-}
-
 async fn run(tools: &Tools, at: SocketAddr, command: &str) -> Result<String, String> {
     etcdctl(tools, at, &Vec::from_iter(command.split(' '))).await
 }
@@ -101,14 +83,16 @@ async fn enable_auth(tools: &Tools, at: SocketAddr) -> TrialResult {
 }
 
 async fn slow_requests_are_logged_with_address_and_user(tools: &Tools) -> TrialResult {
-    let server = start(tools, &["--warning-unary-request-duration=1ns", "--bcrypt-cost=4"]).await?;
+    let server =
+        Server::start(&tools.ours, &["--warning-unary-request-duration=1ns", "--bcrypt-cost=4"]).await?;
     enable_auth(tools, server.address()).await?;
     for command in ["put k v", "get k", "lease grant 60"] {
         run(tools, server.address(), &format!("--user=root:pw {command}")).await?;
     }
 
     for request in ["Put", "Range", "LeaseGrant", "Authenticate"] {
-        let line = logged(&server, &["request stats", &format!(r#""request":"{request}""#)]).await?;
+        let line =
+            server.wait_for_log_fields(&["request stats", &format!(r#""request":"{request}""#)]).await?;
         let remote: SocketAddr = line["remote"].as_str().ok_or(line.to_string())?.parse()?;
         assert!(remote.ip().is_loopback() && remote.port() != 0, "{line}");
         assert_eq!(line["user"], "root", "{line}");
@@ -117,7 +101,7 @@ async fn slow_requests_are_logged_with_address_and_user(tools: &Tools) -> TrialR
 }
 
 async fn large_forbidden_put_is_refused_before_the_log(tools: &Tools) -> TrialResult {
-    let server = start(tools, &["--bcrypt-cost=4"]).await?;
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4"]).await?;
     let at = server.address();
     enable_auth(tools, at).await?;
     for command in ["role add r", "role grant-permission r write own", "user grant-role guest r"] {

@@ -10,18 +10,16 @@ mod load;
 use std::path::Path;
 use std::time::Duration;
 
-use conformance::command::{etcdctl, member_flags, run_on_thread};
-use conformance::grpc_client::channel;
-use conformance::login::User;
-use conformance::trial::{self, Trial, TrialResult, text};
+use conformance::trial::{self, Trial, TrialResult};
 use grpc::etcdserverpb::kv_client::KvClient;
 use load::Load;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use testkit::certificates::{self, Authority, Template};
-use testkit::eventually;
-use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::command::{member_flags, run_on_thread};
+use testkit::grpc::channel;
+use testkit::login::User;
 use testkit::tools::Tools;
+use testkit::{Cluster, Server, eventually, text};
 
 /// Leases, tokens and history last for this part of the run, so that the first quarter suffices to fill up.
 const LIFETIMES_PER_RUN: u64 = 60;
@@ -48,7 +46,12 @@ async fn soak(tools: &Tools, secs: u64) -> TrialResult {
         format!("--auth-token-ttl={lifetime_secs}"),
         "--bcrypt-cost=4".to_owned(),
     ]);
-    let members = start_members(tools, &flags).await?;
+    let mut members = Cluster::new(&tools.member_binaries(3), &flags)?;
+    members.use_tls_for_peers();
+    members.set_variable("ETCD_ROOT_PASSWORD", "pw");
+    // The load uses TLS, and the checks use the same port without it.
+    members.iter_mut().for_each(Server::accept_tls_from_clients);
+    members.launch().await?;
 
     let load = Load::new(&members, directory.path().join("ca.pem"), lifetime_secs)?;
     let samples = tokio::select! {
@@ -77,39 +80,13 @@ fn make_certificates(directory: &Path) -> TrialResult<Vec<String>> {
     Ok(files.map(|(flag, name)| format!("--{flag}={}", directory.join(name).display())).to_vec())
 }
 
-async fn start_members(tools: &Tools, flags: &[String]) -> TrialResult<Vec<Server>> {
-    let all = ["m1", "m2", "m3"].map(|name| (name, Ports::free()));
-    let peer_url = |ports: Ports| format!("https://{}", ports.at(ports.peer));
-    let cluster = all.map(|(name, ports)| format!("{name}={}", peer_url(ports))).join(",");
-
-    let mut members = Vec::new();
-    for (name, ports) in all {
-        let config =
-            MemberConfig { initial_cluster: cluster.clone(), ..MemberConfig::discovered(name, ports) };
-        let mut member = Server::new(&tools.ours, flags, ports, config)?;
-        // The load uses TLS, and the checks use the same port without it.
-        member.add_flag(format!("--listen-client-urls=http://{0},https://{0}", member.address()));
-        member.add_flag(format!("--listen-peer-urls={}", peer_url(ports)));
-        member.add_flag(format!("--initial-advertise-peer-urls={}", peer_url(ports)));
-        member.set_variable("ETCD_ROOT_PASSWORD", "pw");
-        member.spawn()?;
-        members.push(member);
-    }
-    for member in &mut members {
-        member.ready().await?;
-    }
-    Ok(members)
-}
-
 async fn compare_with_restore(tools: &Tools, member: &Server, archive: &str) -> TrialResult {
     let expected = eventually("the keys are read", async || all_keys(member, 0).await).await?;
     let revision = expected.header.ok_or("the response has no header")?.revision;
     let check = ["--user=root:pw", "archive", "check"];
-    eventually("the archive passes its check", async || etcdctl(tools, member.address(), &check).await)
-        .await?;
+    eventually("the archive passes its check", async || member.etcdctl(tools, &check).await).await?;
 
-    let ports = Ports::free();
-    let mut restored = Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))?;
+    let mut restored = Server::alone(&tools.ours, &[])?;
     let backup = restored.directory().join("backup.db").display().to_string();
     let export = ["archive", "restore", archive, "--output", &backup, "--revision", &revision.to_string()];
     run_on_thread(&tools.etcdutl, &export).await?;

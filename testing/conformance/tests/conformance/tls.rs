@@ -5,13 +5,13 @@
 use std::path::Path;
 use std::process::Command;
 
-use conformance::trial::{Trial, TrialResult, text};
+use conformance::trial::{Trial, TrialResult};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use testkit::certificates::{self, Authority, Template};
-use testkit::eventually;
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
+use testkit::{Cluster, Server, eventually, text};
 
 use self::listeners::Variant;
 
@@ -86,7 +86,7 @@ async fn check_mutual_tls(tools: &Tools, third: &Path) -> TrialResult {
         [file_flag("cacert", "ca.pem"), file_flag("cert", "root.pem"), file_flag("key", "root.key")];
     let members = start([&tools.ours, &tools.ours, third], &flags).await?;
     write_through_each(tools, &members, &with_certificate)?;
-    for member in &members {
+    for member in members.iter() {
         assert!(
             etcdctl(tools, member, &without_certificate, &["get", "k"]).is_err(),
             "{} has let in a client without a certificate",
@@ -139,32 +139,14 @@ async fn check_unix_sockets(tools: &Tools, binary: &Path) -> TrialResult {
 }
 
 /// Starts three members. Clients may connect with or without TLS, members use TLS.
-async fn start(binaries: [&Path; 3], flags: &[String]) -> TrialResult<Vec<Server>> {
-    let ports = [Ports::free(), Ports::free(), Ports::free()];
-    let url = |port: u16| format!("https://127.0.0.1:{port}");
-    let entry = |(number, ports): (usize, &Ports)| format!("m{number}={}", url(ports.peer));
-    let cluster: Vec<_> = ports.iter().enumerate().map(entry).collect();
-    let mut members = Vec::new();
-    for (number, ports) in ports.into_iter().enumerate() {
-        let (client, peer) = (ports.client, url(ports.peer));
-        let mut all = vec![
-            format!("--listen-client-urls=http://127.0.0.1:{client},{}", url(client)),
-            format!("--advertise-client-urls={}", url(client)),
-            format!("--listen-peer-urls={peer}"),
-            format!("--initial-advertise-peer-urls={peer}"),
-        ];
-        all.extend_from_slice(flags);
-        let config = MemberConfig {
-            initial_cluster: cluster.join(","),
-            ..MemberConfig::discovered(&format!("m{number}"), ports)
-        };
-        let mut member = Server::new(binaries[number], &all, ports, config)?;
-        member.spawn()?;
-        members.push(member);
+async fn start(binaries: [&Path; 3], flags: &[String]) -> TrialResult<Cluster> {
+    let mut members = Cluster::new(&binaries, flags)?;
+    members.use_tls_for_peers();
+    for member in members.iter_mut() {
+        member.accept_tls_from_clients();
+        member.add_flag(format!("--advertise-client-urls=https://{}", member.address()));
     }
-    for member in &mut members {
-        member.ready().await?;
-    }
+    members.launch().await?;
     Ok(members)
 }
 
@@ -197,15 +179,6 @@ fn etcdctl_at(tools: &Tools, endpoint: &str, tls: &[String], words: &[&str]) -> 
     } else {
         Err(String::from_utf8_lossy(&output.stderr).into_owned())
     }
-}
-
-/// Waits for a line in the log that has all `parts`, and returns it.
-async fn wait_for_line(member: &Server, parts: &[&str]) -> TrialResult<String> {
-    Ok(eventually(&format!("the log has {parts:?}"), async || {
-        let mut lines = member.log_lines().into_iter();
-        lines.find(|line| parts.iter().all(|part| line.contains(part))).ok_or_else(|| member.log_end())
-    })
-    .await?)
 }
 
 /// Waits until `etcdctl doctor` prints `part`.

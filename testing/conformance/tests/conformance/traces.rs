@@ -6,7 +6,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use conformance::grpc_client::channel;
 use conformance::trial::{Trial, TrialResult};
 use futures_util::StreamExt;
 use grpc::etcdserverpb::kv_client::KvClient;
@@ -20,7 +19,8 @@ use prost::Message;
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 use proto::otlp::any_value::Value;
 use proto::otlp::{ExportTraceServiceRequest, Span};
-use testkit::server::Server;
+use testkit::Server;
+use testkit::grpc::channel;
 use testkit::tools::Tools;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;

@@ -8,14 +8,12 @@ use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use conformance::command::{etcdctl, run};
-use conformance::trial::{Trial, TrialResult, text};
+use conformance::trial::{Trial, TrialResult};
 use flate2::read::GzDecoder;
 use serde_json::Value;
-use testkit::eventually;
-use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::command::{etcdctl, run};
 use testkit::tools::Tools;
+use testkit::{Server, eventually, text};
 
 /// A revision in the middle of the history.
 const OLD_REVISION: &str = "--rev=4200";
@@ -66,9 +64,9 @@ fn release_dir(commit: &str) -> PathBuf {
 async fn apply_key_file(tools: &Tools, release: &Path) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
     let file = release.join("keys.yaml").display().to_string();
-    etcdctl(tools, server.address(), &["apply", &file, "--yes"]).await?;
+    server.etcdctl(tools, &["apply", &file, "--yes"]).await?;
 
-    let found = etcdctl(tools, server.address(), &["get", "/app/", "--prefix", "--hex"]).await?;
+    let found = server.etcdctl(tools, &["get", "/app/", "--prefix", "--hex"]).await?;
     assert_eq!(found, fs::read_to_string(release.join("keys.hex"))?);
     Ok(())
 }
@@ -77,20 +75,19 @@ async fn apply_key_file(tools: &Tools, release: &Path) -> TrialResult {
 async fn prune_with_exclusion(tools: &Tools, release: &Path) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
     for key in ["/app/config/old", "/app/jobs/1"] {
-        etcdctl(tools, server.address(), &["put", key, "before"]).await?;
+        server.etcdctl(tools, &["put", key, "before"]).await?;
     }
     let file = release.join("keys.yaml").display().to_string();
-    etcdctl(tools, server.address(), &["apply", &file, "--prune", "--yes", "--no-plan-file"]).await?;
+    server.etcdctl(tools, &["apply", &file, "--prune", "--yes", "--no-plan-file"]).await?;
 
-    let found = etcdctl(tools, server.address(), &["get", "/app/", "--prefix"]).await?;
+    let found = server.etcdctl(tools, &["get", "/app/", "--prefix"]).await?;
     let expected = "/app/config/host\ndb.internal\n/app/config/pool\n{\"size\":8}\n/app/jobs/1\nbefore\n";
     assert_eq!(found, expected);
     Ok(())
 }
 
 async fn check_data(tools: &Tools, release: &Path) -> TrialResult {
-    let ports = Ports::free();
-    let mut server = Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))?;
+    let mut server = Server::alone(&tools.ours, &[])?;
     unpack(release, &server)?;
     assert!(
         !segment_versions(&server)?.iter().any(|version| *version != 1),

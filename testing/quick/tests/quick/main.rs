@@ -4,11 +4,10 @@ mod ports_guide;
 
 use std::process::ExitCode;
 
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
 use conformance::load::Load;
 use conformance::script;
 use conformance::trial::{self, Trial, TrialResult};
+use testkit::Cluster;
 use testkit::tools::Tools;
 
 /// The writes that clients have to complete before, during and after a fault.
@@ -36,15 +35,15 @@ fn main() -> ExitCode {
 }
 
 async fn kill_the_leader(tools: &Tools) -> TrialResult {
-    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
+    let mut cluster = Cluster::start(&tools.member_binaries(3), &[]).await?;
     let load = Load::start(&cluster.addresses(), 1);
     load.wait_for_writes(WRITES_PER_STEP).await?;
 
     let leader = cluster.leader().await?;
-    cluster.kill(leader);
+    cluster[leader].kill();
     load.wait_for_writes(WRITES_PER_STEP).await?;
 
-    cluster.launch(leader).await?;
+    cluster[leader].launch().await?;
     load.wait_for_writes(WRITES_PER_STEP).await?;
 
     // This checks every write, read and event that the clients have seen.

@@ -5,28 +5,29 @@
 
 use std::net::SocketAddr;
 
-use conformance::command::{etcdctl, run_on_thread};
 use conformance::trial::{TrialResult, assert_contains, assert_fails_with};
 use testkit::certificates::{self, Authority, Template};
-use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::command::{etcdctl, run_on_thread};
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{Cluster, Server, eventually, http};
+
+/// A busy machine must not cause an election, during which any request may fail.
+const FLAGS: [&str; 1] = ["--election-timeout=5000"];
 
 pub(crate) async fn follow(tools: &Tools) -> TrialResult {
-    let mut members = three_members(tools, "http")?;
+    let mut members = Cluster::new(&tools.member_binaries(3), &FLAGS)?;
 
     // The metrics port responds before there is a quorum.
     members[0].spawn()?;
-    let metrics = metrics_address(&members[0]);
+    let metrics = members[0].metrics_address();
     eventually("the first member lives", async || get(metrics, "/livez").await).await?;
     assert_fails_with(get(metrics, "/readyz").await, "503");
 
     members[1..].iter_mut().try_for_each(Server::spawn)?;
-    wait_until_healthy(&members).await?;
-    assert_contains(&etcdctl(tools, members[0].address(), &["put", "mykey", "myvalue"]).await?, "OK");
-    for member in &members {
-        assert_contains(&etcdctl(tools, member.address(), &["get", "mykey"]).await?, "mykey\nmyvalue");
+    members.ready().await?;
+    assert_contains(&members[0].etcdctl(tools, &["put", "mykey", "myvalue"]).await?, "OK");
+    for member in members.iter() {
+        assert_contains(&member.etcdctl(tools, &["get", "mykey"]).await?, "mykey\nmyvalue");
         check_http(member).await?;
     }
 
@@ -34,7 +35,7 @@ pub(crate) async fn follow(tools: &Tools) -> TrialResult {
 }
 
 async fn check_http(member: &Server) -> TrialResult {
-    let metrics = metrics_address(member);
+    let metrics = member.metrics_address();
     let peer = member.ports.at(member.ports.peer);
 
     assert_contains(&get(member.address(), "/version").await?, r#""etcdserver":"3.7."#);
@@ -63,7 +64,8 @@ async fn check_login(tools: &Tools, address: SocketAddr) -> TrialResult {
 }
 
 pub(crate) async fn follow_with_tls(tools: &Tools) -> TrialResult {
-    let mut members = three_members(tools, "https")?;
+    let mut members = Cluster::new(&tools.member_binaries(3), &FLAGS)?;
+    members.use_tls_for_peers();
     let directory = members[0].directory().to_owned();
     let [ca, cert, key] = ["ca.crt", "etcd.crt", "etcd.key"].map(|name| directory.join(name));
 
@@ -73,16 +75,16 @@ pub(crate) async fn follow_with_tls(tools: &Tools) -> TrialResult {
     certificates::write(&cert, pair.cert)?;
     certificates::write(&key, pair.key)?;
 
-    for member in &mut members {
+    for member in members.iter_mut() {
         for prefix in ["--", "--peer-"] {
             member.add_flag(format!("{prefix}cert-file={}", cert.display()));
             member.add_flag(format!("{prefix}key-file={}", key.display()));
             member.add_flag(format!("{prefix}trusted-ca-file={}", ca.display()));
             member.add_flag(format!("{prefix}client-cert-auth"));
         }
-        member.spawn()?;
+        member.use_tls_for_clients();
     }
-    wait_until_healthy(&members).await?;
+    members.launch().await?;
 
     let run = async |member: &Server, words: &[&str]| {
         let endpoints = format!("--endpoints=https://{}", member.address());
@@ -97,41 +99,6 @@ pub(crate) async fn follow_with_tls(tools: &Tools) -> TrialResult {
     Ok(())
 }
 
-/// Members that are not started yet, with this scheme on their client and peer ports.
-fn three_members(tools: &Tools, scheme: &str) -> TrialResult<Vec<Server>> {
-    let members = ["etcd1", "etcd2", "etcd3"].map(|name| (name, Ports::free()));
-    let peers = members.map(|(name, ports)| format!("{name}={scheme}://{}", ports.at(ports.peer)));
-
-    let server = |(name, ports): (&str, Ports)| {
-        let client = ports.at(ports.client);
-        let peer = ports.at(ports.peer);
-        let flags = [
-            format!("--listen-client-urls={scheme}://{client}"),
-            format!("--advertise-client-urls={scheme}://{client}"),
-            format!("--listen-peer-urls={scheme}://{peer}"),
-            format!("--initial-advertise-peer-urls={scheme}://{peer}"),
-            // A busy machine must not cause an election, during which any request may fail.
-            "--election-timeout=5000".to_owned(),
-        ];
-        let member =
-            MemberConfig { initial_cluster: peers.join(","), ..MemberConfig::discovered(name, ports) };
-        Server::new(&tools.ours, &flags, ports, member)
-    };
-    Ok(members.into_iter().map(server).collect::<Result<_, _>>()?)
-}
-
-async fn wait_until_healthy(members: &[Server]) -> TrialResult {
-    for member in members {
-        let healthy = eventually("a member is ready", async || get(metrics_address(member), "/readyz").await);
-        healthy.await.map_err(|error| format!("{error}; its log ends with\n{}", member.log_end()))?;
-    }
-    Ok(())
-}
-
-fn metrics_address(member: &Server) -> SocketAddr {
-    member.ports.at(member.ports.metrics)
-}
-
 async fn get(address: SocketAddr, path: &str) -> Result<String, String> {
     request(address, "GET", path, "").await
 }
@@ -139,6 +106,6 @@ async fn get(address: SocketAddr, path: &str) -> Result<String, String> {
 /// Returns the body of a successful response. The error has any other status.
 async fn request(address: SocketAddr, method: &str, path: &str, body: &str) -> Result<String, String> {
     let response = http::request(address, method, path, body).await.map_err(|error| error.to_string())?;
-    let body = String::from_utf8_lossy(&response.body).into_owned();
+    let body = response.text();
     if response.status == "200 OK" { Ok(body) } else { Err(format!("{path}: {}: {body}", response.status)) }
 }

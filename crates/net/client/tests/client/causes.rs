@@ -6,10 +6,10 @@ use std::time::Duration;
 use client::{Cause, Client, Config, Error};
 use proto::etcdserverpb::RangeRequest;
 use testkit::certificates::{Authority, Template, write};
-use testkit::on_each_server;
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::ours;
+use testkit::{Server, on_each_server};
 use tls::{Identity, Settings, Trust};
 
 /// The cause of a failed call, or `None` if the call succeeds.

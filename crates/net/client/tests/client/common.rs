@@ -4,17 +4,14 @@ use std::path::Path;
 
 use client::{Client, Config};
 use proto::etcdserverpb::*;
-use testkit::server::Server;
+use testkit::Server;
+pub(crate) use testkit::server::put_request as put;
 
 /// Starts a server, and connects a client to it.
 pub(crate) async fn start(program: &Path) -> (Server, Client) {
     let server = Server::start(program, &[]).await.unwrap();
     let client = Client::connect(Config::new([server.endpoint()])).await.unwrap();
     (server, client)
-}
-
-pub(crate) fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() }
 }
 
 pub(crate) fn get(key: &str) -> RangeRequest {

@@ -5,8 +5,8 @@ use std::pin::pin;
 use std::process::{Child, Command, Stdio};
 
 use client::{Client, Config};
+use testkit::Server;
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -91,7 +91,7 @@ impl Drop for Gateway {
 }
 
 pub(crate) struct Cluster {
-    pub members: [Server; 3],
+    pub members: testkit::Cluster,
     pub links: Vec<Link>,
     /// A gateway whose endpoints are the links.
     pub gateway: Gateway,
@@ -101,21 +101,12 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) async fn start(program: &Path) -> Self {
-        let named = ["a", "b", "c"].map(|name| (name, Ports::free()));
-        let urls = named.map(|(name, ports)| format!("{name}=http://{}", ports.at(ports.peer)));
-        let mut members = named.map(|(name, ports)| {
-            let member =
-                MemberConfig { initial_cluster: urls.join(","), ..MemberConfig::discovered(name, ports) };
-            Server::new(program, &[], ports, member).unwrap()
-        });
-        members.iter_mut().try_for_each(Server::spawn).unwrap();
-
+        let members = testkit::Cluster::start(&[program; 3], &[]).await.unwrap();
         let mut links = vec![];
-        for member in &mut members {
-            member.ready().await.unwrap();
+        for member in members.iter() {
             links.push(Link::to(member).await);
         }
-        let direct = Client::connect(Config::new(members.iter().map(Server::endpoint))).await.unwrap();
+        let direct = Client::connect(Config::new(members.endpoints())).await.unwrap();
         let endpoints: Vec<_> = links.iter().map(|link| link.endpoint.clone()).collect();
         Cluster { members, links, gateway: Gateway::to(program, &endpoints), direct }
     }

@@ -6,9 +6,8 @@ use client::{Client, Config, Error, ErrorKind, Session, User};
 use proto::authpb::Permission;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb::*;
-use testkit::server::Server;
 use testkit::tools::ours;
-use testkit::{eventually, on_each_server};
+use testkit::{Server, eventually, on_each_server};
 
 use crate::common::start;
 
@@ -65,7 +64,7 @@ async fn session_lasts_from_its_start_until_it_is_closed(program: &Path) {
 /// Older versions of etcd check no permission for a renewal.
 #[tokio::test]
 async fn refused_renewal_is_repeated_until_the_lease_ends() {
-    let server = Server::start(ours(), &["--bcrypt-cost=4".to_owned()]).await.unwrap();
+    let server = Server::start(ours(), &["--bcrypt-cost=4"]).await.unwrap();
     let (root, shop) = enable_authentication(&server).await;
     let grant = async || root.lease_grant(LeaseGrantRequest { ttl: LONG_TTL_SECS, id: 0 }).await.unwrap().id;
     let (without_keys, never_permitted) = (grant().await, grant().await);

@@ -1,6 +1,4 @@
 //! Copies, locks and elections behind a gateway follow a cluster that is restored or starts empty.
-//!
-//! `KEELSON_FAULT_SEED` selects another seed.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,8 +6,7 @@ use std::process::Command;
 use client::{Client, Config, Error, Followed, Lock, Session, txn};
 use fastrand::Rng;
 use proto::etcdserverpb::TxnRequest;
-use testkit::server::Server;
-use testkit::{eventually, on_each_server};
+use testkit::{Server, eventually, on_each_server};
 use tokio::task::JoinHandle;
 
 use crate::common::start;
@@ -39,7 +36,7 @@ enum Revision {
 }
 
 async fn copies_and_locks_follow_restores_and_empty_starts(program: &Path) {
-    let seed = std::env::var("KEELSON_FAULT_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let seed = testkit::seeds::seed();
     let mut chance = Rng::with_seed(seed);
     let mut rounds = [
         (Accident::Restart, Revision::Ahead),

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use client::{Client, Config, ErrorKind, Session};
 use proto::etcdserverpb::{RangeRequest, StatusRequest};
-use testkit::server::Server;
-use testkit::{eventually, on_each_server};
+use testkit::{Cluster, eventually, on_each_server};
 
 use crate::common::{get, put, start, watch};
 use crate::faults::{Gateway, Link, Traffic};
@@ -19,7 +18,7 @@ on_each_server! {
 
 /// The healthy member is a cluster of its own, so that its keys show where a call has gone.
 async fn client_leaves_a_member_without_a_leader(program: &Path) {
-    let [cut_off, mut peer] = Server::start_pair(program, |_| ()).await.unwrap();
+    let [cut_off, mut peer] = Cluster::start(&[program; 2], &[]).await.unwrap().into_members();
     let (healthy, at_healthy) = start(program).await;
     let endpoints = [cut_off.endpoint(), healthy.endpoint()];
     let connect = async || Client::connect(Config::new([cut_off.endpoint()])).await.unwrap();
@@ -69,7 +68,7 @@ async fn client_leaves_a_member_without_a_leader(program: &Path) {
 }
 
 async fn waiters_outlast_an_outage_that_is_longer_than_their_timeout(program: &Path) {
-    let [member, peer] = Server::start_pair(program, |_| ()).await.unwrap();
+    let [member, peer] = Cluster::start(&[program; 2], &[]).await.unwrap().into_members();
     let direct = Client::connect(Config::new([member.endpoint()])).await.unwrap();
     let office = Session::new(&direct, 3600).await.unwrap().campaign("job", "old").await.unwrap();
     let link = Link::to(&member).await;

@@ -13,10 +13,9 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::*;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use testkit::on_each_server;
 use testkit::relay::{Mode, Relay};
-use testkit::server::Server;
 use testkit::tools::ours;
+use testkit::{Server, on_each_server};
 
 use crate::common::{get, put, start};
 

@@ -21,7 +21,7 @@ on_each_server! {
 async fn local_copy_equals_the_store_after_faults_and_compactions(program: &Path) {
     let mut cluster = Cluster::start(program).await;
     let direct = cluster.direct.clone();
-    let mut chance = Rng::with_seed(1);
+    let mut chance = Rng::with_seed(testkit::seeds::seed());
     write(&direct, &mut chance).await;
     let mut copies = [
         CheckedCopy::new(&cluster.connect().await, "a/").await,

@@ -11,7 +11,7 @@ use client::{Client, Config, Error, Session, txn};
 use fastrand::Rng;
 use futures_util::future::join_all;
 use proto::etcdserverpb::*;
-use testkit::{eventually, on_each_server};
+use testkit::{eventually, on_each_server, seeds};
 use tonic::Code;
 
 use crate::common::{get, put, start};
@@ -19,7 +19,7 @@ use crate::faults::{Cluster, Link, Traffic};
 
 /// No lease expires during a test, so only a release frees a lock.
 const TTL_SECS: i64 = 3600;
-const SEEDS: u64 = 3;
+const SEEDS: [u64; 3] = [0, 1, 2];
 const TURNS: usize = 6;
 const NAME: &str = "job";
 
@@ -60,19 +60,19 @@ async fn contend_under_faults(program: &Path, turns: &[Turn]) {
         sessions.push(Session::new(&client, TTL_SECS).await.unwrap());
     }
 
-    for seed in 0..SEEDS {
-        println!("seed {seed}");
+    let selected = seeds::selected(SEEDS);
+    for seed in seeds::each(SEEDS) {
         let mut chance = Rng::with_seed(seed);
         let work = join_all(sessions.iter().map(|session| take_turns(session, turns, &judge, chance.fork())));
         tokio::select! {
             _ = work => {}
-            () = disturb(&mut cluster, chance, seed == SEEDS - 1) => {}
+            () = disturb(&mut cluster, chance, selected.last() == Some(&seed)) => {}
             () = judge.wait_for_standstill() => panic!("the lock is taken, and nobody has its guard"),
         }
         cluster.set_links(Traffic::Flows);
         becomes_free(&judge.client).await;
     }
-    assert!(judge.grants.get() >= SEEDS);
+    assert!(judge.grants.get() >= selected.len() as u64);
 }
 
 async fn take_turns(session: &Session, turns: &[Turn], judge: &Judge, mut chance: Rng) {

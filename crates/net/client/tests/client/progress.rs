@@ -8,8 +8,8 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::*;
 use proto::keelson::v1::ProgressResponse;
 use proto::keelson::v1::progress_request::Job;
+use testkit::Server;
 use testkit::metrics::Scrape;
-use testkit::server::Server;
 use testkit::tools::{etcd, ours};
 
 use crate::common::{put, start};
@@ -84,7 +84,7 @@ async fn fill(client: &Client) {
 
 /// Our server, with a high limit for the operations of a transaction, and a client.
 async fn large() -> (Server, Client) {
-    let server = Server::start(ours(), &["--max-txn-ops=1000".to_owned()]).await.unwrap();
+    let server = Server::start(ours(), &["--max-txn-ops=1000"]).await.unwrap();
     let client = Client::connect(Config::new([server.endpoint()])).await.unwrap();
     (server, client)
 }

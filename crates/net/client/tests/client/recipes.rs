@@ -5,8 +5,7 @@ use std::path::Path;
 use bytes::Bytes;
 use client::{Client, Error, Isolation, Session};
 use proto::etcdserverpb::*;
-use testkit::on_each_server;
-use testkit::server::Server;
+use testkit::{Server, on_each_server};
 
 use crate::common::{get, put, start};
 

@@ -9,7 +9,7 @@
 //!
 //! In the end the faults stop, the status of the chosen cluster has to pass, and its uploads have to be
 //! merged. Then come faults that lose no object. Once the storage and the settings are right again, archiving
-//! has to go on without a restart or a command. `KEELSON_ARCHIVE_SEEDS=FIRST..END` selects other seeds.
+//! has to go on without a restart or a command.
 
 // The key files are real ones.
 #![allow(clippy::disallowed_methods)]
@@ -24,6 +24,7 @@ use mvcc::Table;
 use parking_lot::Mutex;
 use sim_bucket::{Fault, MemoryBucket};
 use store::Snapshot;
+use testkit::seeds;
 
 use crate::common::{Node, RETENTION, START_SECS, State, TestArchive, load, names, noise, remove_all};
 
@@ -36,12 +37,8 @@ const NO_KEY: usize = 2;
 
 #[test]
 fn generated_faults_never_let_a_wrong_archive_pass() {
-    let range = std::env::var("KEELSON_ARCHIVE_SEEDS").ok().map(|text| {
-        let (first, end) = text.split_once("..").expect("FIRST..END");
-        first.parse().unwrap()..end.parse().unwrap()
-    });
-    let (mut passes, mut restores, is_selected) = (0, 0, range.is_some());
-    for seed in range.unwrap_or(SEEDS) {
+    let (mut passes, mut restores) = (0, 0);
+    for seed in seeds::each(SEEDS) {
         let mut world = World::new(seed);
         for _ in 0..STEPS {
             world.step();
@@ -55,7 +52,7 @@ fn generated_faults_never_let_a_wrong_archive_pass() {
         world.check_encryption();
     }
     println!("{passes} statuses have passed, and {restores} restores have succeeded");
-    assert!(is_selected || passes > 0 && restores > 0);
+    assert!(seeds::are_selected() || passes > 0 && restores > 0);
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

@@ -1,22 +1,11 @@
 //! Members that find each other through a discovery service. Both run the binary under test.
 
-use std::path::Path;
-
-use testkit::eventually;
+use proto::etcdserverpb::{MemberListRequest, RangeRequest};
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
+use testkit::{Server, ensure, eventually, text};
 
-use crate::calls::{member_names, put, values};
-
-fn ours() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_etcd"))
-}
-
-/// A discovery service, not started yet.
-fn service() -> Server {
-    let ports = Ports::free();
-    Server::new(ours(), &[], ports, MemberConfig::alone(ports)).expect("a directory")
-}
+use crate::json_cluster::ours;
 
 /// A member that uses this discovery service. Its first endpoint is a port on which nothing listens.
 fn member(name: &str, token: &str, service: &Server) -> Server {
@@ -28,48 +17,41 @@ fn member(name: &str, token: &str, service: &Server) -> Server {
 
 async fn set_size(service: &Server, token: &str, size: &str) {
     let key = format!("/_etcd/registry/{token}/_config/size");
-    put(service.ports.client, &key, size).await.expect("it is put");
+    service.put(&key, size).await.expect("it is put");
 }
 
 /// Waits until this number of members have registered.
 async fn registered(service: &Server, token: &str, count: usize) {
     eventually("members register", async || {
-        let members = values(service.ports.client, &format!("/_etcd/registry/{token}/members")).await?;
-        if members.len() == count { Ok(()) } else { Err(format!("{members:?}")) }
+        let key = format!("/_etcd/registry/{token}/members").into();
+        let all = RangeRequest { key, range_end: "\0".into(), ..Default::default() };
+        let members = service.range(all).await.map_err(text)?.kvs;
+        ensure(members.len() == count, &format!("{members:?}"))
     })
     .await
     .expect("they do");
 }
 
-async fn logs(server: &Server, text: &str) {
-    let look = async || {
-        if server.has_logged(text) { Ok(()) } else { Err(server.log_end()) }
-    };
-    eventually(text, look).await.expect("it is logged");
-}
-
 /// Waits until a member has failed to start, and checks that it logged the reason.
 async fn is_refused(member: &mut Server, reason: &str) {
-    let status = member.wait_for_exit().await.expect("it ends");
-    assert_eq!(status.code(), Some(1));
+    member.wait_for_failure().await.unwrap();
     assert!(member.has_logged(reason), "{}", member.log_end());
 }
 
 #[tokio::test]
 async fn discovery_forms_a_cluster_although_members_and_service_restart() {
-    let mut service = service();
-    service.launch().await.expect("it serves");
+    let mut service = Server::start(ours(), &[]).await.unwrap();
     set_size(&service, "t", "3").await;
     service.kill();
 
     let [mut first, mut second, mut third] = ["m1", "m2", "m3"].map(|name| member(name, "t", &service));
     first.spawn().expect("it runs");
-    logs(&first, "retry connecting to discovery service").await;
+    first.wait_for_log(&["retry connecting to discovery service"]).await.unwrap();
     service.launch().await.expect("it serves again");
     registered(&service, "t", 1).await;
-    logs(&first, "waiting for peers from discovery service").await;
+    first.wait_for_log(&["waiting for peers from discovery service"]).await.unwrap();
     service.kill();
-    logs(&first, "\"reason\":\"watch for members\"").await;
+    first.wait_for_log(&["\"reason\":\"watch for members\""]).await.unwrap();
     service.launch().await.expect("it serves again");
 
     second.spawn().expect("it runs");
@@ -83,12 +65,14 @@ async fn discovery_forms_a_cluster_although_members_and_service_restart() {
     }
 
     let all = eventually("all have told their names", async || {
-        let names = member_names(second.ports.client).await?;
+        let list = second.member_list(MemberListRequest { linearizable: true }).await.map_err(text)?;
+        let mut names = Vec::from_iter(list.members.into_iter().map(|member| member.name));
+        names.sort();
         if names == ["m1", "m2", "m3"] { Ok(()) } else { Err(format!("{names:?}")) }
     });
     all.await.expect("they have");
-    put(first.ports.client, "key", "value").await.expect("it is put");
-    assert_eq!(values(third.ports.client, "key").await, Ok(vec!["value".to_owned()]));
+    first.put("key", "value").await.expect("it is put");
+    assert_eq!(third.get("key").await.unwrap().unwrap(), "value");
 
     let mut fourth = member("m4", "t", &service);
     fourth.spawn().expect("it runs");
@@ -104,8 +88,7 @@ async fn discovery_forms_a_cluster_although_members_and_service_restart() {
 
 #[tokio::test]
 async fn discovery_refuses_a_missing_or_invalid_cluster_size() {
-    let mut service = service();
-    service.launch().await.expect("it serves");
+    let service = Server::start(ours(), &[]).await.unwrap();
     set_size(&service, "bad", "three").await;
     for (token, reason) in [
         ("none", "failed to join discovery cluster (discovery: size key not found)"),
@@ -116,15 +99,14 @@ async fn discovery_refuses_a_missing_or_invalid_cluster_size() {
         is_refused(&mut member, reason).await;
     }
     let mut joining = member("m1", "none", &service);
-    joining.set_member(MemberConfig { joins: true, ..MemberConfig::discovered("m1", joining.ports) });
+    joining.member.joins = true;
     joining.spawn().expect("it runs");
     is_refused(&mut joining, "discovery URL should not be set when joining existing initial cluster").await;
 }
 
 #[tokio::test]
 async fn discovery_refuses_two_members_with_the_same_name() {
-    let mut service = service();
-    service.launch().await.expect("it serves");
+    let service = Server::start(ours(), &[]).await.unwrap();
     set_size(&service, "t", "2").await;
     let mut members = ["same", "same"].map(|name| member(name, "t", &service));
     for member in &mut members {

@@ -1,25 +1,18 @@
 //! `ETCD_ROOT_PASSWORD` creates `root` when a cluster is bootstrapped, and at no other time.
 
-use std::path::Path;
-
 use client::{Client, Config, User};
 use proto::etcdserverpb::{AuthDisableRequest, AuthUserAddRequest, AuthUserListRequest};
-use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
-use testkit::{eventually, http};
+use serde_json::json;
+use testkit::{Cluster, Server, eventually, http};
 
-use crate::calls::put;
+use crate::json_cluster::{NO_TOKEN, ours};
 
 const VARIABLE: &str = "ETCD_ROOT_PASSWORD";
+const CHEAP_HASHES: &str = "--bcrypt-cost=4";
 const UNUSED: &str = "ETCD_ROOT_PASSWORD is set, but authentication is disabled";
 
-fn program() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_etcd"))
-}
-
 fn server() -> Server {
-    let (ports, flags) = (Ports::free(), ["--bcrypt-cost=4".to_owned()]);
-    Server::new(program(), &flags, ports, MemberConfig::alone(ports)).unwrap()
+    Server::alone(ours(), &[CHEAP_HASHES]).unwrap()
 }
 
 async fn root(endpoint: String, password: &str) -> Result<Client, client::Error> {
@@ -29,21 +22,17 @@ async fn root(endpoint: String, password: &str) -> Result<Client, client::Error>
 }
 
 async fn assert_is_closed(server: &Server) {
-    let refusal = put(server.ports.client, "k", "v").await.unwrap_err();
-    assert!(refusal.contains("user name is empty"), "{refusal}");
+    let refusal = server.json(NO_TOKEN, "kv/put", json!({"key": "aw=="})).await.unwrap();
+    assert_eq!(refusal["message"], "etcdserver: user name is empty");
     assert!(!server.has_logged(UNUSED));
 }
 
 #[tokio::test]
 async fn bootstrap_members_create_root_before_they_serve_clients() {
-    let prepare = |servers: &mut [Server; 2]| {
-        for server in servers {
-            server.set_variable(VARIABLE, "s3cret");
-            server.add_flag("--bcrypt-cost=4".to_owned());
-        }
-    };
-    let servers = Server::start_pair(program(), prepare).await.unwrap();
-    for server in &servers {
+    let mut cluster = Cluster::new(&[ours(); 2], &[CHEAP_HASHES]).unwrap();
+    cluster.set_variable(VARIABLE, "s3cret");
+    cluster.launch().await.unwrap();
+    for server in cluster.iter() {
         assert_is_closed(server).await;
         root(server.endpoint(), "s3cret").await.unwrap();
         assert!(!server.has_logged("s3cret"));
@@ -57,11 +46,7 @@ async fn bootstrap_member_that_is_killed_does_not_leave_the_cluster_open() {
     // Hashing takes longer than this test needs to see a line.
     server.add_flag("--bcrypt-cost=12".to_owned());
     server.spawn().unwrap();
-    let is_bootstrapped = async || {
-        let has_published = server.has_logged("published local member");
-        has_published.then_some(()).ok_or_else(|| server.log_end())
-    };
-    eventually("the cluster is bootstrapped", is_bootstrapped).await.unwrap();
+    server.wait_for_log(&["published local member"]).await.unwrap();
     server.kill();
     server.launch().await.unwrap();
     assert_is_closed(&server).await;
@@ -70,11 +55,7 @@ async fn bootstrap_member_that_is_killed_does_not_leave_the_cluster_open() {
 #[tokio::test]
 async fn interrupted_bootstrap_member_does_not_start_without_the_password() {
     // The bootstrap cannot end before the second bootstrap member starts.
-    let (ports, absent) = (Ports::free(), Ports::free());
-    let initial_cluster = format!("a={},b={}", ports.peer_url(), absent.peer_url());
-    let member =
-        MemberConfig { initial_cluster: initial_cluster.clone(), ..MemberConfig::discovered("a", ports) };
-    let mut server = Server::new(program(), &[], ports, member).unwrap();
+    let [mut server, mut second] = Cluster::new(&[ours(); 2], &[]).unwrap().into_members();
     let file = server.directory().join("password");
     let marker = server.data_dir().join("member/first-user.pending");
     std::fs::write(&file, "s3cret").unwrap();
@@ -85,9 +66,7 @@ async fn interrupted_bootstrap_member_does_not_start_without_the_password() {
     server.kill();
 
     let assert_refused = async |server: &mut Server| {
-        server.spawn().unwrap();
-        assert_eq!(server.wait_for_exit().await.unwrap().code(), Some(1));
-        let last = server.log_lines().pop().unwrap();
+        let last = server.refusal().await.unwrap();
         assert!(last.contains("interrupted before user root was created"), "{last}");
     };
     std::fs::remove_file(&file).unwrap();
@@ -103,12 +82,9 @@ async fn interrupted_bootstrap_member_does_not_start_without_the_password() {
     assert!(server.has_logged("To serve without authentication, unset both and ETCD_INITIAL_USERS"));
     server.set_variable("ETCD_ROOT_PASSWORD_FILE", "");
     server.spawn().unwrap();
-    let member = MemberConfig { initial_cluster, ..MemberConfig::discovered("b", absent) };
-    let mut second = Server::new(program(), &[], absent, member).unwrap();
     second.launch().await.unwrap();
-    eventually("a write", async || put(server.ports.client, "k", "v").await).await.unwrap();
-    let read = http::request(second.address(), "POST", "/v3/kv/range", r#"{"key":"aw=="}"#).await.unwrap();
-    assert!(String::from_utf8_lossy(&read.body).contains(r#""value":"dg==""#), "{}", read.status);
+    server.put_eventually("k", "v").await.unwrap();
+    assert_eq!(second.get("k").await.unwrap().unwrap(), "v");
 }
 
 #[tokio::test]
@@ -161,7 +137,7 @@ async fn authentication_stays_disabled_after_a_restart() {
     client.auth_disable(AuthDisableRequest {}).await.unwrap();
     server.stop().await.unwrap();
     server.launch().await.unwrap();
-    put(server.ports.client, "k", "v").await.unwrap();
+    server.put("k", "v").await.unwrap();
     assert!(server.has_logged(UNUSED));
 }
 
@@ -169,9 +145,7 @@ async fn authentication_stays_disabled_after_a_restart() {
 async fn invalid_root_password_is_fatal_for_a_bootstrap_member() {
     let mut server = server();
     server.set_variable("ETCD_ROOT_PASSWORD_FILE", "/no/such/file");
-    server.spawn().unwrap();
-    assert_eq!(server.wait_for_exit().await.unwrap().code(), Some(1));
-    let last = server.log_lines().pop().unwrap();
+    let last = server.refusal().await.unwrap();
     assert!(last.contains(r#""level":"fatal""#) && last.contains("/no/such/file"), "{last}");
 }
 
@@ -188,26 +162,20 @@ async fn root_is_left_to_the_start_script_of_bitnami() {
 /// Two bootstrap members serve without the variable, and are used. Then the third starts for the first time,
 /// with it.
 async fn assert_late_bootstrap_member_changes_nothing(use_cluster: impl AsyncFn(&Server)) {
-    let members = ["a", "b", "c"].map(|name| (name, Ports::free()));
-    let urls = members.map(|(name, ports)| format!("{name}=http://{}", ports.at(ports.peer)));
-    let [mut a, mut b, mut late] = members.map(|(name, ports)| {
-        let member =
-            MemberConfig { initial_cluster: urls.join(","), ..MemberConfig::discovered(name, ports) };
-        Server::new(program(), &["--bcrypt-cost=4".to_owned()], ports, member).unwrap()
-    });
+    let [mut a, mut b, mut late] = Cluster::new(&[ours(); 3], &[CHEAP_HASHES]).unwrap().into_members();
     a.spawn().unwrap();
     b.launch().await.unwrap();
     use_cluster(&b).await;
     late.set_variable(VARIABLE, "s3cret");
     late.launch().await.unwrap();
-    put(late.ports.client, "k", "v").await.unwrap();
+    late.put("k", "v").await.unwrap();
     assert!(late.has_logged(UNUSED));
 }
 
 #[tokio::test]
 async fn late_bootstrap_member_leaves_a_cluster_with_keys_open() {
     assert_late_bootstrap_member_changes_nothing(async |server| {
-        put(server.ports.client, "k", "v").await.unwrap()
+        server.put("k", "v").await.unwrap();
     })
     .await;
 }
@@ -215,13 +183,12 @@ async fn late_bootstrap_member_leaves_a_cluster_with_keys_open() {
 #[tokio::test]
 async fn late_bootstrap_member_does_not_enable_a_root_with_another_password() {
     assert_late_bootstrap_member_changes_nothing(async |server| {
-        let client = Client::connect(Config::new([server.endpoint()])).await.unwrap();
         let user = AuthUserAddRequest {
             name: "root".into(),
             password: "another".into(),
             ..AuthUserAddRequest::default()
         };
-        client.user_add(user).await.unwrap();
+        server.user_add(user).await.unwrap();
     })
     .await;
 }

@@ -2,23 +2,16 @@
 //! that call before they log in.
 
 use std::fs;
-use std::path::Path;
 
 use client::{Client, Config, User};
 use proto::etcdserverpb::{AuthUserDeleteRequest, AuthUserListRequest, PutRequest};
 use serde_json::json;
-use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
-use testkit::{eventually, http};
+use testkit::{Cluster, Server, eventually, http};
 
-use crate::json_cluster::{call, log_in_as_root, logged, members, start};
+use crate::json_cluster::{call, log_in_as_root, ours};
 
 const ABSENT: &str = "a user of --initial-users does not exist";
 const DIFFERS: &str = "a user differs from this member's bootstrap settings";
-
-fn program() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_etcd"))
-}
 
 fn list_users(server: &mut Server) {
     let file = server.directory().join("password");
@@ -31,8 +24,7 @@ fn list_users(server: &mut Server) {
 }
 
 fn server() -> Server {
-    let ports = Ports::free();
-    let mut server = Server::new(program(), &[], ports, MemberConfig::alone(ports)).unwrap();
+    let mut server = Server::alone(ours(), &[]).unwrap();
     list_users(&mut server);
     server
 }
@@ -88,8 +80,10 @@ fn ends_of_entries(segment: &[u8]) -> Vec<usize> {
 
 #[tokio::test]
 async fn initial_users_are_created_by_all_bootstrap_members_together() {
-    let prepare = |servers: &mut [Server; 2]| servers.iter_mut().for_each(list_users);
-    for server in &Server::start_pair(program(), prepare).await.unwrap() {
+    let mut cluster = Cluster::new(&[ours(); 2], &[]).unwrap();
+    cluster.iter_mut().for_each(list_users);
+    cluster.launch().await.unwrap();
+    for server in cluster.iter() {
         assert_has_all_users(server).await;
     }
 }
@@ -124,17 +118,11 @@ async fn member_that_is_killed_before_the_initial_users_needs_their_passwords() 
     // Slow hashing gives the test time to see the log line and kill the member.
     server.add_flag("--bcrypt-cost=11".to_owned());
     server.spawn().unwrap();
-    let is_closed = async || {
-        let has_root = server.has_logged("created user root and enabled authentication");
-        has_root.then_some(()).ok_or_else(|| server.log_end())
-    };
-    eventually("authentication is enabled", is_closed).await.unwrap();
+    server.wait_for_log(&["created user root and enabled authentication"]).await.unwrap();
     server.kill();
 
     server.set_variable("KEELSON_PASSWORD_PATRONI", "");
-    server.spawn().unwrap();
-    assert_eq!(server.wait_for_exit().await.unwrap().code(), Some(1));
-    let last = server.log_lines().pop().unwrap();
+    let last = server.refusal().await.unwrap();
     assert!(last.contains("set a valid KEELSON_PASSWORD_PATRONI or"), "{last}");
 
     server.set_variable("KEELSON_PASSWORD_PATRONI", "s3cret-of-patroni");
@@ -163,13 +151,15 @@ async fn initial_users_change_nothing_after_the_bootstrap() {
 
 #[tokio::test]
 async fn late_member_leaves_a_revoked_permission_and_warns_about_its_settings() {
-    let mut servers = members::<3>(&["--initial-users=app=/${A}/,app=/b/"]);
+    let mut servers =
+        Cluster::new(&[ours(); 3], &["--initial-users=app=/${A}/,app=/b/", "--bcrypt-cost=4"]).unwrap();
     for (server, password) in servers.iter_mut().zip(["s3cret", "s3cret", "${s3cret}"]) {
         server.set_variable("ETCD_ROOT_PASSWORD", "pw");
         server.set_variable("KEELSON_PASSWORD_APP", password);
     }
-    start(&mut servers[..2]).await;
-    let [early, _, late] = &mut servers;
+    let [early, other, late] = &mut servers.into_members();
+    other.spawn().unwrap();
+    early.launch().await.unwrap();
     let token = log_in_as_root(early).await;
     let prefix_b = json!({"role": "app", "key": "L2Iv", "range_end": "L2Iw"});
     call(early, &token, "auth/role/revoke", prefix_b).await;
@@ -179,10 +169,13 @@ async fn late_member_leaves_a_revoked_permission_and_warns_about_its_settings() 
     assert_eq!(role["perm"].as_array().unwrap().len(), 1, "{role}");
 
     late.stop().await.unwrap();
-    let lines = logged(late, DIFFERS).await;
+    let lines = late.logged(DIFFERS).await.unwrap();
     let differences = Vec::from_iter(lines.iter().filter_map(|line| line["difference"].as_str()));
     assert_eq!(differences, ["password", "prefixes"]);
-    assert_eq!(logged(late, "a prefix in --initial-users is taken literally").await[0]["prefix"], "/${A}/");
+    assert_eq!(
+        late.logged("a prefix in --initial-users is taken literally").await.unwrap()[0]["prefix"],
+        "/${A}/"
+    );
     assert!(late.has_logged("a variable that was not expanded") && !late.has_logged("s3cret"));
 }
 
@@ -202,9 +195,7 @@ async fn initial_users_are_checked_before_anything_is_written() {
     ] {
         let mut server = server();
         server.set_variable(variable, value);
-        server.spawn().unwrap();
-        assert_eq!(server.wait_for_exit().await.unwrap().code(), Some(1), "{variable}");
-        let last = server.log_lines().pop().unwrap();
+        let last = server.refusal().await.unwrap();
         assert!(last.contains(cause), "{last}");
         assert!(!server.has_logged("s3cret") && !server.data_dir().join("member").exists(), "{variable}");
     }

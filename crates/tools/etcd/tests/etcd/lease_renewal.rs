@@ -5,10 +5,9 @@ use std::time::Duration;
 use monitoring::ROUTES;
 use serde_json::{Value, json};
 use testkit::relay::{Mode, Relay};
-use testkit::server::Server;
-use testkit::{eventually, http};
+use testkit::{Cluster, Server, eventually, http};
 
-use crate::json_cluster::{NO_TOKEN, call, logged, members, put_leader_first, start, start_with_root};
+use crate::json_cluster::{NO_TOKEN, call, ours, start_with_root};
 
 const PUBLIC: &str = "--public-lease-renewal";
 /// `/lock` in Base64.
@@ -40,7 +39,7 @@ async fn renewal_without_a_valid_token_is_refused_and_logged_by_default() {
         assert_eq!(renew(&server, NO_TOKEN, id).await["error"]["message"], "etcdserver: user name is empty");
     }
 
-    let lines = logged(&server, "refused to renew a lease").await;
+    let lines = server.logged("refused to renew a lease").await.unwrap();
     assert_eq!(lines[0]["lease-id"], format!("{id:016x}"));
     assert!(lines[0]["remote-addr"].is_string() && lines.len() < 10, "{lines:?}");
 }
@@ -97,13 +96,12 @@ async fn no_route_shows_a_lease_id_without_a_login() {
 
 #[tokio::test]
 async fn follower_logs_the_client_of_an_expired_lease() {
-    let (mut servers, token) = start_with_root(&[]).await;
-    put_leader_first(&mut servers, &token).await;
+    let (servers, token) = start_with_root(&[]).await;
     let [_leader, follower] = &servers;
     let id = lock(follower, &token, 4).await;
     assert_eq!(renew(follower, &token, id).await["result"]["TTL"], "4");
 
-    let lines = logged(follower, "an expired lease was last renewed through this member").await;
+    let lines = follower.logged("an expired lease was last renewed through this member").await.unwrap();
     assert_eq!(lines[0]["lease-id"], format!("{id:016x}"));
     assert_eq!(lines[0]["user"], "root");
 }
@@ -113,21 +111,20 @@ async fn follower_renews_leases_while_new_connections_to_the_leader_fail() {
     /// Longer than the time after which a member closes an idle connection.
     const IDLE: Duration = Duration::from_secs(6);
 
-    let mut servers = members(&[]);
+    let mut servers = Cluster::new(&[ours(); 2], &[]).unwrap();
     let mut relays = Vec::new();
     let mut urls = Vec::new();
-    for server in &mut servers {
+    for server in servers.iter_mut() {
         let relay = Relay::to(&server.ports.at(server.ports.peer).to_string()).await;
         server.add_flag(format!("--initial-advertise-peer-urls=http://{}", relay.endpoint));
         urls.push(format!("{}=http://{}", server.name(), relay.endpoint));
         relays.push(relay);
     }
-    for server in &mut servers {
+    for server in servers.iter_mut() {
         server.add_flag(format!("--initial-cluster={}", urls.join(",")));
     }
-    start(&mut servers).await;
-    put_leader_first(&mut servers, NO_TOKEN).await;
-    let [_leader, follower] = &servers;
+    servers.launch().await.unwrap();
+    let follower = &servers[servers.follower().await.unwrap()];
     let id = grant(follower, NO_TOKEN, 600).await;
     renew(follower, NO_TOKEN, id).await;
 

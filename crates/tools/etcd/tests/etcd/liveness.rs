@@ -1,79 +1,68 @@
 //! `etcd healthcheck --liveness` against real members. The check is not told about their metrics ports.
 
-use std::path::Path;
-
-use client::{Client, Config};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, MemberAddRequest};
-use testkit::eventually;
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::{Cluster, Server, eventually};
 use tokio::process::Command;
 
-const ETCD: &str = env!("CARGO_BIN_EXE_etcd");
+use crate::json_cluster::ours;
 
-async fn healthcheck(server: &Server, peer_url: &str, args: &[&str]) -> Result<(), String> {
-    let mut command = Command::new(ETCD);
+async fn healthcheck(server: &Server, args: &[&str]) -> Result<(), String> {
+    let mut command = Command::new(ours());
     command.arg("healthcheck").args(args).env_clear();
     command.env("ETCD_LISTEN_CLIENT_URLS", format!("http://{}", server.address()));
-    command.env("ETCD_LISTEN_PEER_URLS", peer_url);
+    command.env("ETCD_LISTEN_PEER_URLS", server.peer_url());
     let output = command.output().await.unwrap();
     output.status.success().then_some(()).ok_or_else(|| String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-async fn assert_alive_until_frozen(server: &Server, peer_url: &str) {
-    let is_alive = async || healthcheck(server, peer_url, &["--liveness"]).await;
+async fn assert_alive_until_frozen(server: &Server) {
+    let is_alive = async || healthcheck(server, &["--liveness"]).await;
     eventually("the member is alive", is_alive).await.unwrap();
 
     server.freeze().unwrap();
-    let error = healthcheck(server, peer_url, &["--liveness"]).await.unwrap_err();
+    let error = healthcheck(server, &["--liveness"]).await.unwrap_err();
     assert!(error.contains("does not respond"), "{error}");
 }
 
 #[tokio::test]
 async fn liveness_passes_while_a_new_member_waits_for_its_peers() {
     let wait = async |scheme: &str, joins| {
-        let ports = Ports::free();
-        let url = format!("{scheme}://{}", ports.at(ports.peer));
-        let initial_cluster = format!("a={url},b={scheme}://{}", ports.at(Ports::next()));
-        let member = MemberConfig { initial_cluster, joins, ..MemberConfig::discovered("a", ports) };
-        let flags = [
-            format!("--listen-peer-urls={url}"),
-            format!("--initial-advertise-peer-urls={url}"),
-            format!("--peer-auto-tls={}", scheme == "https"),
-            "--join-timeout=1h".to_owned(),
-        ];
-        let mut server = Server::new(Path::new(ETCD), &flags, ports, member).unwrap();
+        let mut cluster = Cluster::new(&[ours(); 2], &["--join-timeout=1h"]).unwrap();
+        if scheme == "https" {
+            cluster.use_tls_for_peers();
+            cluster[0].add_flag("--peer-auto-tls");
+        }
+        let [mut server, _absent] = cluster.into_members();
+        server.member.joins = joins;
         server.spawn().unwrap();
-        assert_alive_until_frozen(&server, &url).await;
+        assert_alive_until_frozen(&server).await;
         assert!(!server.has_logged("rejected connection"));
     };
     tokio::join!(wait("http", false), wait("http", true), wait("https", false), wait("https", true));
 }
 
-/// Returns a single member that is not started yet, and its peer URL.
-fn single_member(scheme: &str) -> (Server, String) {
-    let ports = Ports::free();
-    let url = format!("{scheme}://{}", ports.at(ports.peer));
-    let member = MemberConfig { initial_cluster: format!("a={url}"), ..MemberConfig::discovered("a", ports) };
-    let flags = [
-        format!("--listen-peer-urls={url}"),
-        format!("--initial-advertise-peer-urls={url}"),
-        format!("--peer-auto-tls={}", scheme == "https"),
-    ];
-    (Server::new(Path::new(ETCD), &flags, ports, member).unwrap(), url)
+/// Returns a single member that is not started yet.
+fn single_member(scheme: &str) -> Server {
+    let mut server = Server::alone(ours(), &[]).unwrap();
+    if scheme == "https" {
+        server.use_tls_for_peers();
+        server.add_flag("--peer-auto-tls");
+    }
+    server
 }
 
 #[tokio::test]
 async fn liveness_fails_until_a_single_member_serves_clients() {
     for scheme in ["http", "https"] {
         // At this cost, hashing root's password delays the start for longer than the test runs.
-        let (mut server, url) = single_member(scheme);
+        let mut server = single_member(scheme);
         server.set_variable("ETCD_ROOT_PASSWORD", "pw");
         server.add_flag("--bcrypt-cost=31".to_owned());
         server.spawn().unwrap();
         let is_starting = async || {
-            let error = healthcheck(&server, &url, &["--liveness"]).await.unwrap_err();
+            let error = healthcheck(&server, &["--liveness"]).await.unwrap_err();
             error.contains("does not serve clients yet").then_some(()).ok_or(error)
         };
         eventually("the member is starting", is_starting).await.unwrap();
@@ -81,7 +70,7 @@ async fn liveness_fails_until_a_single_member_serves_clients() {
         server.kill();
         server.add_flag("--bcrypt-cost=4".to_owned());
         server.launch().await.unwrap();
-        healthcheck(&server, &url, &["--liveness"]).await.unwrap();
+        healthcheck(&server, &["--liveness"]).await.unwrap();
     }
 }
 
@@ -91,29 +80,27 @@ async fn liveness_passes_while_the_first_member_of_a_grown_cluster_waits() {
 }
 
 async fn restart_without_the_added_member(scheme: &str) {
-    let (mut server, url) = single_member(scheme);
+    let mut server = single_member(scheme);
     server.launch().await.unwrap();
-    let client = Client::connect(Config::new([server.endpoint()])).await.unwrap();
     let peer_urls = vec![Ports::free().peer_url()];
-    client
+    server
         .member_add(MemberAddRequest { peer_ur_ls: peer_urls, is_learner: false, promote_when_ready: false })
         .await
         .unwrap();
 
     server.stop().await.unwrap();
     server.spawn().unwrap();
-    assert_alive_until_frozen(&server, &url).await;
+    assert_alive_until_frozen(&server).await;
 }
 
 #[tokio::test]
 async fn alarm_fails_the_health_check_but_not_the_liveness_check() {
-    let server = Server::start(Path::new(ETCD), &[]).await.unwrap();
-    let client = Client::connect(Config::new([server.endpoint()])).await.unwrap();
+    let server = Server::start(ours(), &[]).await.unwrap();
     let alarm =
         AlarmRequest { action: AlarmAction::Activate.into(), member_id: 1, alarm: AlarmType::Nospace.into() };
-    client.alarm(alarm).await.unwrap();
+    server.alarm(alarm).await.unwrap();
 
-    let error = healthcheck(&server, &server.peer_url(), &[]).await.unwrap_err();
+    let error = healthcheck(&server, &[]).await.unwrap_err();
     assert!(error.contains("ALARM NOSPACE"), "{error}");
-    assert_alive_until_frozen(&server, &server.peer_url()).await;
+    assert_alive_until_frozen(&server).await;
 }

@@ -6,22 +6,12 @@ use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use testkit::eventually;
-use testkit::http;
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::{Server, eventually, http, text};
 use tokio::net::UnixDatagram;
 use tokio::process::Command;
 
-use crate::calls::put;
-
-/// A server that is not started yet.
-fn server(flags: &[&str]) -> Server {
-    let ports = Ports::free();
-    let flags: Vec<_> = flags.iter().map(|flag| flag.to_string()).collect();
-    let program = Path::new(env!("CARGO_BIN_EXE_etcd"));
-    Server::new(program, &flags, ports, MemberConfig::alone(ports)).expect("a directory")
-}
+use crate::json_cluster::ours;
 
 fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).expect("the folder is there");
@@ -34,11 +24,15 @@ fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
 async fn log_file_is_rotated_while_the_server_runs() {
     /// Bytes that are left of the first megabyte. The start logs some ten thousand.
     const ROOM: usize = 40_000;
-    let mut server = server(&[
-        "--warning-unary-request-duration=1ns",
-        "--enable-log-rotation",
-        "--log-rotation-config-json={\"maxsize\": 1, \"compress\": true}",
-    ]);
+    let mut server = Server::alone(
+        ours(),
+        &[
+            "--warning-unary-request-duration=1ns",
+            "--enable-log-rotation",
+            "--log-rotation-config-json={\"maxsize\": 1, \"compress\": true}",
+        ],
+    )
+    .unwrap();
     let folder = server.directory().join("logs");
     let log = folder.join("etcd.log");
     server.add_flag(format!("--log-outputs={}", log.display()));
@@ -49,7 +43,7 @@ async fn log_file_is_rotated_while_the_server_runs() {
     let compressed = async || {
         // With this flag each request is logged as slow, up to a hundred lines per second.
         for _ in 0..100 {
-            put(server.ports.client, "k", "v").await?;
+            server.put("k", "v").await.map_err(text)?;
         }
         match files(&folder, ".gz").len() {
             0 => Err(format!("{:?}", files(&folder, ""))),
@@ -126,23 +120,19 @@ fn log_messages_that_tools_search_for_are_in_the_code() {
 
 #[tokio::test]
 async fn log_has_the_messages_that_tools_search_for() {
-    let mut server = server(&[
-        "--snapshot-count=10",
-        "--warning-unary-request-duration=1ns",
-        "--warning-apply-duration=1ns",
-    ]);
+    let mut server = Server::alone(
+        ours(),
+        &["--snapshot-count=10", "--warning-unary-request-duration=1ns", "--warning-apply-duration=1ns"],
+    )
+    .unwrap();
     server.launch().await.expect("it starts");
     for value in 0..30 {
-        put(server.ports.client, "k", &value.to_string()).await.expect("it is put");
+        server.put("k", value.to_string()).await.expect("it is put");
     }
     let compaction = r#"{"revision": 20, "physical": true}"#;
     let answer = http::request(server.address(), "POST", "/v3/kv/compaction", compaction).await;
     assert_eq!(answer.expect("an answer").status, "200 OK");
-    let has = |server: &Server, text: &str| server.has_logged(&format!("\"msg\":\"{text}\""));
-    let snapshot = async || {
-        if has(&server, "saved snapshot to disk") { Ok(()) } else { Err(server.log_end()) }
-    };
-    eventually("there is a snapshot", snapshot).await.expect("there is");
+    server.logged("saved snapshot to disk").await.unwrap();
     server.stop().await.expect("it stops");
     let lines = server.log_lines();
     let lines: Vec<Value> =
@@ -198,7 +188,7 @@ async fn systemd_is_notified_of_start_watchdog_and_stop() {
 /// Go ignores these signals, so there are scripts that send them to any process.
 #[tokio::test]
 async fn signals_that_go_ignores_do_not_end_the_server() {
-    let mut server = server(&[]);
+    let mut server = Server::alone(ours(), &[]).unwrap();
     server.launch().await.expect("it starts");
     let process = server.pid().expect("it runs");
     for signal in [Signal::USR1, Signal::USR2, Signal::ALARM, Signal::PROF] {

@@ -1,6 +1,5 @@
 //! Runs the binary `etcd` as users do.
 
-mod calls;
 mod command_line;
 mod demo;
 mod discovery;

@@ -11,10 +11,12 @@ use tempfile::TempDir;
 use testkit::certificates::{self, Authority, Template};
 use testkit::http::{self, Response};
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
-use testkit::{binaries, eventually};
+use testkit::server::MemberConfig;
+use testkit::{Server, eventually};
 use tls::{Identity, Settings, Trust};
 use tokio::net::TcpStream;
+
+use crate::json_cluster::ours;
 
 /// The callers for whom the response of a path contains a secret.
 #[derive(Clone, Copy, Debug)]
@@ -120,8 +122,7 @@ impl Member {
         let usual = ["--enable-pprof", "--bcrypt-cost=4"].iter();
         let path = directory.path().to_str().unwrap();
         all.extend(usual.chain(flags).map(|flag| flag.replace("{}", path)));
-        let binary = binaries::built().unwrap().join("etcd");
-        let mut server = Server::new(&binary, &all, ports, MemberConfig::alone(ports)).unwrap();
+        let mut server = Server::new(ours(), &all, ports, MemberConfig::alone(ports)).unwrap();
         server.launch().await.unwrap();
         let member = Member { server, client, certificates: directory };
         member.call("kv/put", KEY).await;
@@ -274,7 +275,7 @@ fn client_with_certificate(directory: &Path, name: &str) -> tls::Client {
 }
 
 fn text(response: &Response) -> String {
-    String::from_utf8_lossy(&response.body).into_owned()
+    response.text()
 }
 
 /// Flags for TLS that requires certificates of clients and members.
@@ -402,23 +403,21 @@ async fn metrics_have_the_first_write_of_each_prefix_in_a_series_of_its_own() {
 
 #[tokio::test]
 async fn advice_for_an_unknown_console_host_opens_the_console_and_keeps_json_clients() {
-    let binary = binaries::built().unwrap().join("etcd");
     let send = async |at, host: &str, method, target, body| {
         let socket = TcpStream::connect(at).await.unwrap();
         http::exchange(socket, at, method, target, &format!("Host: {host}\r\n"), body).await.unwrap()
     };
-    let keys = async |server: &Server, host| {
-        send(server.ports.at(server.ports.metrics), host, "GET", "/console/keys", "").await
-    };
+    let keys =
+        async |server: &Server, host| send(server.metrics_address(), host, "GET", "/console/keys", "").await;
 
-    let server = Server::start(&binary, &[]).await.unwrap();
+    let server = Server::start(ours(), &[]).await.unwrap();
     let permitted = keys(&server, "127.0.0.1").await.status;
     let refusal = keys(&server, "console.example").await;
     assert_eq!(refusal.status[..3], *"421");
-    let advice = String::from_utf8_lossy(&refusal.body).into_owned();
+    let advice = refusal.text();
     let flag = advice.split([' ', ',']).find(|word| word.starts_with("--")).unwrap();
 
-    let server = Server::start(&binary, &[format!("{flag}=console.example")]).await.unwrap();
+    let server = Server::start(ours(), &[format!("{flag}=console.example")]).await.unwrap();
     assert_eq!(keys(&server, "console.example").await.status, permitted);
     assert_eq!(keys(&server, "other.example").await.status, refusal.status);
     for host in ["127.0.0.1", "etcd1.internal"] {
@@ -429,8 +428,8 @@ async fn advice_for_an_unknown_console_host_opens_the_console_and_keeps_json_cli
 
 #[tokio::test]
 async fn host_whitelist_for_the_console_keeps_health_at_the_own_url() {
-    let (binary, flag) = (binaries::built().unwrap().join("etcd"), "--host-whitelist=console.example");
-    let server = Server::start(&binary, &[flag.to_owned()]).await.unwrap();
+    let flag = "--host-whitelist=console.example";
+    let server = Server::start(ours(), &[flag.to_owned()]).await.unwrap();
     let (client, metrics) = (server.ports.client, server.ports.metrics);
     for (port, host, target, status) in [
         (metrics, "console.example", "/console/keys", 400),

@@ -1,24 +1,14 @@
 //! A server with unusual settings that etcd accepts.
 
-use std::path::Path;
-
 use client::{Client, Config, User};
 use proto::etcdserverpb::{AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest};
-use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
-use testkit::{eventually, http};
+use testkit::{Server, eventually, http};
 
-use crate::calls::put;
-
-async fn start(flags: &[&str]) -> Server {
-    let flags: Vec<_> = flags.iter().map(|flag| flag.to_string()).collect();
-    let started = Server::start(Path::new(env!("CARGO_BIN_EXE_etcd")), &flags).await;
-    started.unwrap()
-}
+use crate::json_cluster::ours;
 
 #[tokio::test]
 async fn empty_auth_token_flag_lets_nobody_log_in() {
-    let server = start(&["--auth-token=", "--bcrypt-cost=4"]).await;
+    let server = Server::start(ours(), &["--auth-token=", "--bcrypt-cost=4"]).await.unwrap();
     let config = Config::new([server.endpoint()]);
     let client = Client::connect(config.clone()).await.unwrap();
     let (name, password) = ("root".to_owned(), "pw".to_owned());
@@ -41,15 +31,15 @@ async fn log_to_a_file_url_has_the_local_address_as_plain_text() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("log");
     let output = format!("--log-outputs=file://{}", file.display());
-    let _server = start(&[&output, "--feature-gates=SetMemberLocalAddr=true"]).await;
+    let _server = Server::start(ours(), &[&output, "--feature-gates=SetMemberLocalAddr=true"]).await.unwrap();
     let log = std::fs::read_to_string(file).unwrap();
     assert!(log.contains(r#""LocalAddr":"""#) && !log.contains("Some("), "{log}");
 }
 
 #[tokio::test]
 async fn member_reports_the_prefix_quotas_that_apply_to_no_key() {
-    let server = start(&["--prefix-quota=registry/*/=1GiB,/registry/*/=1GiB"]).await;
-    put(server.ports.client, "/registry/pods/a", "v").await.unwrap();
+    let server = Server::start(ours(), &["--prefix-quota=registry/*/=1GiB,/registry/*/=1GiB"]).await.unwrap();
+    server.put("/registry/pods/a", "v").await.unwrap();
     let is_reported = async || {
         let report = http::request(server.address(), "GET", "/keelson/insight", "").await.unwrap();
         let report = String::from_utf8(report.body).unwrap();
@@ -60,15 +50,18 @@ async fn member_reports_the_prefix_quotas_that_apply_to_no_key() {
 
 #[tokio::test]
 async fn grpc_proxy_without_the_ca_warns_of_the_missing_flag() {
-    let (program, ports) = (Path::new(env!("CARGO_BIN_EXE_etcd")), Ports::free());
-    let url = format!("https://{}", ports.at(ports.client));
-    let flags = [format!("--listen-client-urls={url}"), "--auto-tls".to_owned()];
-    let mut server = Server::new(program, &flags, ports, MemberConfig::alone(ports)).unwrap();
+    let mut server = Server::alone(ours(), &["--auto-tls"]).unwrap();
+    server.use_tls_for_clients();
     server.spawn().unwrap();
 
     let log = server.directory().join("proxy.log");
-    let _proxy = tokio::process::Command::new(program)
-        .args(["grpc-proxy", "start", "--listen-addr=127.0.0.1:0", &format!("--endpoints={url}")])
+    let _proxy = tokio::process::Command::new(ours())
+        .args([
+            "grpc-proxy",
+            "start",
+            "--listen-addr=127.0.0.1:0",
+            &format!("--endpoints={}", server.client_url()),
+        ])
         .stderr(std::fs::File::create(&log).unwrap())
         .kill_on_drop(true)
         .spawn()
@@ -86,10 +79,10 @@ async fn grpc_proxy_without_the_ca_warns_of_the_missing_flag() {
 #[tokio::test]
 async fn log_without_syncs_keeps_few_files_open() {
     const OPEN_SEGMENTS_MAX: usize = 8;
-    let server = start(&["--unsafe-no-fsync"]).await;
+    let server = Server::start(ours(), &["--unsafe-no-fsync"]).await.unwrap();
     let value = "x".repeat(1 << 20);
     for _ in 0..32 {
-        put(server.ports.client, "k", &value).await.unwrap();
+        server.put("k", &value).await.unwrap();
     }
 
     let descriptors = format!("/proc/{}/fd", server.pid().unwrap());

@@ -1,22 +1,19 @@
 //! The shutdown of a leader.
 
-use testkit::{ensure, eventually};
+use testkit::Cluster;
 
-use crate::json_cluster::{NO_TOKEN, members, put_leader_first, start};
+use crate::json_cluster::{leader_first, ours};
 
 #[tokio::test]
 async fn leader_does_not_wait_for_a_successor_that_has_stopped_too() {
     // The election timeout also limits the transfer, and the successor must be killed within that limit.
-    let mut servers = members(&["--election-timeout=5000"]);
-    start(&mut servers).await;
-    put_leader_first(&mut servers, NO_TOKEN).await;
-    let [mut leader, mut successor] = servers;
+    let cluster = Cluster::start(&[ours(); 2], &["--election-timeout=5000"]).await.unwrap();
+    let [mut leader, mut successor] = leader_first(cluster).await;
 
     // The successor is still connected when the transfer begins, and ends without having responded.
     successor.freeze().unwrap();
     leader.terminate().unwrap();
-    let has_begun = async || ensure(leader.has_logged("leadership transfer starting"), &leader.log_end());
-    eventually("the transfer begins", has_begun).await.unwrap();
+    leader.wait_for_log(&["leadership transfer starting"]).await.unwrap();
     successor.kill();
 
     leader.wait_for_exit().await.unwrap();

@@ -4,9 +4,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
 use rustix::fs::{CWD, Mode, OFlags, mkfifoat, open};
-use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
-use testkit::tools;
+use testkit::{Cluster, tools};
 use tokio::runtime::Runtime;
 
 use crate::servers::{etcdctl, output, server};
@@ -41,19 +39,7 @@ fn commands_wait_for_a_server_that_starts_later() {
 #[test]
 fn commands_wait_for_a_leader_until_the_timeout() {
     let runtime = Runtime::new().unwrap();
-    let ports = [Ports::free(), Ports::free()];
-    let initial_cluster = format!("m0={},m1={}", ports[0].peer_url(), ports[1].peer_url());
-    let [mut one, mut other] = [0, 1].map(|index| {
-        let member = MemberConfig {
-            initial_cluster: initial_cluster.clone(),
-            ..MemberConfig::discovered(&format!("m{index}"), ports[index])
-        };
-        let mut server = Server::new(tools::ours(), &[], ports[index], member).unwrap();
-        server.spawn().unwrap();
-        server
-    });
-    runtime.block_on(one.ready()).unwrap();
-    runtime.block_on(other.ready()).unwrap();
+    let [one, mut other] = runtime.block_on(Cluster::start(&[tools::ours(); 2], &[])).unwrap().into_members();
     other.kill();
     let endpoint = format!("--endpoints={}", one.endpoint());
     let mut get = etcdctl(&endpoint, &["get", "a", "--debug", "--command-timeout=180s"]);

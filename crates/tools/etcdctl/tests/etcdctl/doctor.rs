@@ -6,9 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 use testkit::certificates::{Authority, Template};
 use testkit::ports::Ports;
-use testkit::server::Server;
-
-use testkit::{ensure, eventually, http, tools};
+use testkit::{Cluster, Server, ensure, eventually, tools};
 use tokio::runtime::Runtime;
 
 const SECRET: &str = "correct horse battery staple";
@@ -34,8 +32,7 @@ fn findings(server: &Server) -> Vec<String> {
 #[test]
 fn doctor_finds_a_planted_fault_and_hides_values() {
     let runtime = Runtime::new().unwrap();
-    let flags = ["--quota-backend-bytes=100000".to_owned()];
-    let server = runtime.block_on(Server::start(tools::ours(), &flags)).unwrap();
+    let server = runtime.block_on(Server::start(tools::ours(), &["--quota-backend-bytes=100000"])).unwrap();
     assert_eq!(findings(&server), [""; 0]);
     let value = SECRET.repeat(90_000 / SECRET.len());
     assert!(etcdctl(&server, &["put", SECRET, &value]).status.success());
@@ -51,9 +48,15 @@ fn doctor_finds_a_planted_fault_and_hides_values() {
     assert!(!bundle.contains(SECRET));
 }
 
+/// Starts the members `a` and `b`, which have no quorum without each other. `prepare` may change them before.
 fn pair(prepare: impl FnOnce(&mut [Server; 2])) -> [Server; 2] {
-    let started = Server::start_pair(tools::ours(), prepare);
-    Runtime::new().unwrap().block_on(started).unwrap()
+    let mut cluster = Cluster::new(&[tools::ours(); 2], &[]).unwrap();
+    cluster[0].member.name = "a".into();
+    cluster[1].member.name = "b".into();
+    cluster.update_initial_cluster();
+    prepare(cluster.first_chunk_mut().unwrap());
+    Runtime::new().unwrap().block_on(cluster.launch()).unwrap();
+    cluster.into_members()
 }
 
 fn printed(output: Output) -> String {
@@ -63,8 +66,8 @@ fn printed(output: Output) -> String {
 #[test]
 fn doctor_compares_the_settings_that_are_in_effect() {
     let [a, _b] = pair(|[a, b]| {
-        a.add_flag("--quota-backend-bytes=8000000000".into());
-        a.add_flag("--auto-compaction-retention=1".into());
+        a.add_flag("--quota-backend-bytes=8000000000");
+        a.add_flag("--auto-compaction-retention=1");
         b.set_variable("ETCD_QUOTA_BACKEND_BYTES", "8000000000");
         b.set_variable("ETCD_AUTO_COMPACTION_RETENTION", "60m");
         b.set_variable("ETCD_MAX_TXN_OPS", "500");
@@ -103,8 +106,8 @@ fn doctor_ends_while_a_member_with_tls_hangs() {
 fn doctor_and_top_need_no_quorum_to_log_in() {
     let [a, mut b] = pair(|servers| {
         for server in servers {
-            server.add_flag("--bcrypt-cost=4".into());
-            server.add_flag("--quota-backend-bytes=100000".into());
+            server.add_flag("--bcrypt-cost=4");
+            server.add_flag("--quota-backend-bytes=100000");
         }
     });
     assert!(!etcdctl(&a, &["put", "a", &"x".repeat(110_000)]).status.success());
@@ -115,10 +118,7 @@ fn doctor_and_top_need_no_quorum_to_log_in() {
     assert!(printed(etcdctl(&a, &["doctor"])).contains("user name is empty"));
     b.kill();
     let leaderless = eventually("no leader", async || {
-        let metrics = http::request(a.address(), "GET", "/metrics", "").await;
-        let metrics = metrics.map_err(|error| error.to_string())?.body;
-        let has_none = String::from_utf8_lossy(&metrics).contains("etcd_server_has_leader 0");
-        has_none.then_some(()).ok_or_else(String::new)
+        ensure(a.metric("etcd_server_has_leader").await? == 0.0, "it has one")
     });
     Runtime::new().unwrap().block_on(leaderless).unwrap();
 
@@ -139,7 +139,7 @@ fn doctor_and_top_need_no_quorum_to_log_in() {
 fn commands_for_each_endpoint_suggest_doctor_if_the_login_times_out() {
     let [a, mut b] = pair(|servers| {
         for server in servers {
-            server.add_flag("--bcrypt-cost=4".into());
+            server.add_flag("--bcrypt-cost=4");
         }
     });
     for words in [&["user", "add", "root:pw"][..], &["auth", "enable"]] {
@@ -167,7 +167,7 @@ fn tools_tell_members_apart_behind_a_gateway() {
     let servers = pair(|servers| {
         for server in servers {
             server.add_flag(format!("--advertise-client-urls=http://127.0.0.1:{}", Ports::next()));
-            server.add_flag("--bcrypt-cost=4".into());
+            server.add_flag("--bcrypt-cost=4");
         }
     });
     let runtime = Runtime::new().unwrap();
@@ -207,8 +207,8 @@ fn tools_tell_members_apart_behind_a_gateway() {
 #[test]
 fn ok_to_stop_asks_for_a_login_if_the_member_list_is_public() {
     let runtime = Runtime::new().unwrap();
-    let flags = ["--public-member-list", "--bcrypt-cost=4"].map(str::to_owned);
-    let server = runtime.block_on(Server::start(tools::ours(), &flags)).unwrap();
+    let server =
+        runtime.block_on(Server::start(tools::ours(), &["--public-member-list", "--bcrypt-cost=4"])).unwrap();
     for words in [&["user", "add", "root:pw"][..], &["auth", "enable"]] {
         assert!(etcdctl(&server, words).status.success());
     }
@@ -223,10 +223,10 @@ fn ok_to_stop_asks_for_root_if_the_client_certificate_names_no_user() {
         let authority = Authority::new("ca").unwrap();
         std::fs::write(b.directory().join("ca.pem"), authority.pem()).unwrap();
         authority.sign(&Template::new("b", 2)).unwrap().write(b.directory(), "b").unwrap();
-        b.add_flag("--bcrypt-cost=4".into());
+        b.add_flag("--bcrypt-cost=4");
         b.add_flag(format!("--listen-client-urls=http://{},{url}", b.endpoint()));
         b.add_flag(format!("--advertise-client-urls={url}"));
-        b.add_flag("--client-cert-auth".into());
+        b.add_flag("--client-cert-auth");
         for (flag, file) in [("cert-file", "b.pem"), ("key-file", "b.key"), ("trusted-ca-file", "ca.pem")] {
             b.add_flag(format!("--{flag}={}", b.directory().join(file).display()));
         }

@@ -71,8 +71,7 @@ fn random_bytes(random: &mut fastrand::Rng) -> Vec<u8> {
 #[test]
 fn export_and_apply_copy_random_keys_exactly() {
     let cluster = Cluster::start(&[]);
-    let seed = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let mut random = fastrand::Rng::with_seed(seed);
+    let mut random = fastrand::Rng::with_seed(testkit::seeds::seed());
     for prefix in ["a/", "a/", "a/", "b/"] {
         let pairs = (0..100).map(|_| (random_bytes(&mut random), random_bytes(&mut random)));
         let puts = BTreeMap::from_iter(pairs).into_iter();

@@ -6,9 +6,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
-use testkit::tools;
+use testkit::{Cluster, Server, tools};
 use tokio::runtime::Runtime;
 
 use crate::servers::{etcdctl, output};
@@ -42,15 +40,11 @@ fn member_set_grows_and_shrinks_a_cluster_of_etcd() {
 #[test]
 fn member_set_removes_a_lost_voter_when_the_cluster_refuses_a_new_one() {
     let runtime = Runtime::new().unwrap();
-    let ports = [(); 4].map(|()| Ports::free());
-    let mut servers = [0, 1, 2].map(|at| spawn(tools::ours(), &ports, at, &list(&ports, &[0, 1, 2])));
-    for server in &mut servers {
-        runtime.block_on(server.ready()).unwrap();
-    }
-    let [_first, _second, lost] = servers;
-    drop(lost);
-    let endpoint = format!("--endpoints={}", ports[0].at(ports[0].client));
-    let wanted = list(&ports, &[0, 1, 3]);
+    let mut servers = runtime.block_on(Cluster::start(&[tools::ours(); 3], &[])).unwrap();
+    servers.push_new(tools::ours()).unwrap();
+    servers[2].kill();
+    let endpoint = format!("--endpoints={}", servers[0].endpoint());
+    let wanted = list(&servers, &[0, 1, 3]);
     let mut command = etcdctl(&endpoint, &["member", "set", &wanted, "--timeout=2m"]);
     let mut command = command.stderr(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(command.stderr.take().unwrap()).lines();
@@ -59,41 +53,23 @@ fn member_set_removes_a_lost_voter_when_the_cluster_refuses_a_new_one() {
     steps.dedup();
     command.kill().unwrap();
     command.wait().unwrap();
-    assert_eq!(steps, ["Add m3 as a learner", "Remove m2", "Add m3 as a learner"]);
+    assert_eq!(steps, ["Add m4 as a learner", "Remove m3", "Add m4 as a learner"]);
 }
 
 /// These members in the form of `--initial-cluster`.
-fn list(ports: &[Ports], members: &[usize]) -> String {
-    let pairs = members.iter().map(|&at| format!("m{at}={}", ports[at].peer_url()));
-    pairs.collect::<Vec<_>>().join(",")
-}
-
-/// The first three members are the bootstrap members.
-fn spawn(binary: &Path, ports: &[Ports], at: usize, initial_cluster: &str) -> Server {
-    let member = MemberConfig {
-        initial_cluster: initial_cluster.to_owned(),
-        joins: at >= 3,
-        ..MemberConfig::discovered(&format!("m{at}"), ports[at])
-    };
-    let mut server = Server::new(binary, &["--bcrypt-cost=4".to_owned()], ports[at], member).unwrap();
-    server.spawn().unwrap();
-    server
+fn list(servers: &[Server], members: &[usize]) -> String {
+    Vec::from_iter(members.iter().map(|&at| servers[at].initial_cluster_entry())).join(",")
 }
 
 fn grow_and_shrink(binary: &Path) {
     let runtime = Runtime::new().unwrap();
-    let ports = [(); 5].map(|()| Ports::free());
-    let list = |members: &[usize]| list(&ports, members);
+    let mut servers = runtime.block_on(Cluster::start(&[binary; 3], &["--bcrypt-cost=4"])).unwrap();
+    let added = [(); 2].map(|()| servers.push_new(binary).unwrap());
+    let all_endpoints = servers.endpoints();
     let endpoints = |members: &[usize]| {
-        let addresses = members.iter().map(|&at| ports[at].at(ports[at].client).to_string());
-        format!("--endpoints={}", addresses.collect::<Vec<_>>().join(","))
+        format!("--endpoints={}", Vec::from_iter(members.iter().map(|&at| &*all_endpoints[at])).join(","))
     };
-    let spawn = |at: usize, initial_cluster: &str| spawn(binary, &ports, at, initial_cluster);
-    let mut servers: Vec<_> = (0..3).map(|at| spawn(at, &list(&[0, 1, 2]))).collect();
-    for server in &mut servers {
-        runtime.block_on(server.ready()).unwrap();
-    }
-    let (bootstrap_members, five) = (endpoints(&[0, 1, 2]), list(&[0, 1, 2, 3, 4]));
+    let (bootstrap_members, five) = (endpoints(&[0, 1, 2]), servers.initial_cluster());
     let is_done = Arc::new(AtomicBool::new(false));
     let writer = std::thread::spawn({
         let (endpoints, is_done) = (bootstrap_members.clone(), is_done.clone());
@@ -101,31 +77,33 @@ fn grow_and_shrink(binary: &Path) {
     });
 
     let (plan, _) = run(&bootstrap_members, &["member", "set", &five, "--dry-run"]);
-    assert!(plan.starts_with("Add m3 as a learner\nPromote m3"), "{plan}");
+    assert!(plan.starts_with("Add m4 as a learner\nPromote m4"), "{plan}");
     assert_eq!(run(&bootstrap_members, &["member", "list"]).0.lines().count(), 3);
     // No new member runs yet, so the command cannot finish.
     let unfinished = output(&bootstrap_members, &["member", "set", &five, "--timeout=1s"]);
     assert_eq!(unfinished.status.code(), Some(5));
 
     // Each new member is started as the command says, and the command is killed each time.
-    for at in [3, 4] {
+    for at in added {
         let mut command = etcdctl(&bootstrap_members, &["member", "set", &five, "--timeout=2m"]);
         let mut command = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(command.stderr.take().unwrap()).lines();
         let initial_cluster = lines.map_while(Result::ok).find_map(|line| {
             let (_, members) = line.split_once("--initial-cluster=")?;
-            members.contains(&format!("m{at}=")).then(|| members.to_owned())
+            members.contains(&servers[at].initial_cluster_entry()).then(|| members.to_owned())
         });
         command.kill().unwrap();
         command.wait().unwrap();
-        servers.push(spawn(at, &initial_cluster.expect("a learner is added")));
+        servers[at].member.initial_cluster = initial_cluster.expect("a learner is added");
+        servers[at].member.joins = true;
+        servers[at].spawn().unwrap();
     }
     let (members, _) = run(&bootstrap_members, &["member", "set", &five, "--timeout=2m"]);
     assert_eq!(members.matches(", false\n").count(), 5, "{members}");
 
     // The leader is removed, and it is the only endpoint.
-    run(&bootstrap_members, &["move-leader", "m0"]);
-    let three = list(&[2, 3, 4]);
+    run(&bootstrap_members, &["move-leader", "m1"]);
+    let three = list(&servers, &[2, 3, 4]);
     let (members, steps) = run(&endpoints(&[0]), &["member", "set", &three, "--timeout=2m"]);
     assert_eq!(members.lines().count(), 3, "{members}");
     assert!(steps.contains("Move the leadership to"), "{steps}");
@@ -153,7 +131,7 @@ fn grow_and_shrink(binary: &Path) {
             &["--user=root:secret", "--dial-timeout=1m", "--command-timeout=1m", "get", "key"],
         );
     }
-    let two = list(&[2, 3]);
+    let two = list(&servers, &[2, 3]);
     assert!(!output(&remaining, &["member", "set", &two, "--timeout=2s"]).status.success());
     let (members, _) = run(&remaining, &["--user=root:secret", "member", "set", &two, "--timeout=2m"]);
     assert_eq!(members.lines().count(), 2, "{members}");

@@ -3,11 +3,11 @@
 use std::process::Output;
 
 use client::{Client, Config};
-use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
+use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use testkit::server::Server;
-use testkit::tools;
+use testkit::server::put_request;
+use testkit::{Server, ensure, eventually, tools};
 use tokio::runtime::Runtime;
 
 use crate::servers::{etcdctl, output};
@@ -26,7 +26,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn start(flags: &[&str]) -> Cluster {
-        Cluster::with(TempDir::new().unwrap(), flags.iter().map(ToString::to_string).collect())
+        Cluster::with(TempDir::new().unwrap(), flags)
     }
 
     /// Starts a member of the real etcd.
@@ -39,14 +39,14 @@ impl Cluster {
     pub(crate) fn with_archive() -> Cluster {
         let archive = TempDir::new().unwrap();
         let url = format!("--archive-url=file://{}", archive.path().display());
-        let cluster = Cluster::with(archive, vec![url, "--archive-interval=100ms".into()]);
+        let cluster = Cluster::with(archive, &[&url, "--archive-interval=100ms"]);
         cluster.wait_for(&["get", "k", &cluster.archive_flag()]);
         cluster
     }
 
-    fn with(archive: TempDir, flags: Vec<String>) -> Cluster {
+    fn with(archive: TempDir, flags: &[&str]) -> Cluster {
         let runtime = Runtime::new().unwrap();
-        let server = runtime.block_on(Server::start(tools::ours(), &flags)).unwrap();
+        let server = runtime.block_on(Server::start(tools::ours(), flags)).unwrap();
         Cluster::of(runtime, server, archive)
     }
 
@@ -66,12 +66,7 @@ impl Cluster {
 
     /// Returns the revision of the write.
     pub(crate) fn put(&self, key: &str, value: impl AsRef<[u8]>) -> i64 {
-        let request = PutRequest {
-            key: key.to_owned().into(),
-            value: value.as_ref().to_vec().into(),
-            ..Default::default()
-        };
-        self.runtime.block_on(self.client.put(request)).unwrap().header.unwrap().revision
+        self.runtime.block_on(self.client.put(put_request(key, value))).unwrap().header.unwrap().revision
     }
 
     /// Returns the revision after the deletion.
@@ -95,12 +90,11 @@ impl Cluster {
 
     /// Repeats a command until it succeeds.
     pub(crate) fn wait_for(&self, words: &[&str]) {
-        const ATTEMPTS_MAX: usize = 1000;
-        let succeeds = |_| {
-            std::thread::sleep(std::time::Duration::from_millis(50));
-            output(&self.endpoint, words).status.success()
+        let succeeds = async || {
+            let output = output(&self.endpoint, words);
+            ensure(output.status.success(), &format!("{output:?}"))
         };
-        assert!((0..ATTEMPTS_MAX).any(succeeds), "{:?}", output(&self.endpoint, words));
+        self.runtime.block_on(eventually(&words.join(" "), succeeds)).unwrap();
     }
 
     pub(crate) fn stdout(&self, words: &[&str]) -> String {
@@ -358,10 +352,10 @@ fn compacted_moments_are_read_from_the_archive() {
 #[test]
 fn archive_is_found_at_another_member() {
     let (runtime, archive) = (Runtime::new().unwrap(), TempDir::new().unwrap());
-    let prepare = |servers: &mut [Server; 2]| {
-        servers[1].add_flag(format!("--archive-url=file://{}", archive.path().display()));
-    };
-    let [server, _archiver] = runtime.block_on(Server::start_pair(tools::ours(), prepare)).unwrap();
+    let mut members = testkit::Cluster::new(&[tools::ours(); 2], &[]).unwrap();
+    members[1].add_flag(format!("--archive-url=file://{}", archive.path().display()));
+    runtime.block_on(members.launch()).unwrap();
+    let [server, _archiver] = members.into_members();
     let cluster = Cluster::of(runtime, server, archive);
     cluster.wait_for(&["get", "k", &cluster.archive_flag()]);
     cluster.write_example();

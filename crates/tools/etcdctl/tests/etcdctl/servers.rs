@@ -5,8 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-use testkit::server::Server;
-use testkit::tools;
+use testkit::{Server, tools};
 use tokio::runtime::Runtime;
 
 use crate::terminal::{self, terminal};
@@ -199,8 +198,7 @@ impl Drop for Mirror {
 #[test]
 fn mirror_copies_to_a_destination_with_lower_limits() {
     let (runtime, _from, from) = server();
-    let flags = ["--max-txn-ops=2".to_owned()];
-    let to_server = runtime.block_on(Server::start(tools::ours(), &flags)).unwrap();
+    let to_server = runtime.block_on(Server::start(tools::ours(), &["--max-txn-ops=2"])).unwrap();
     let to = format!("--endpoints={}", to_server.endpoint());
     for key in ["a", "b", "c", "d", "e", "f", "g"] {
         assert!(output(&from, &["put", key, "1"]).status.success());

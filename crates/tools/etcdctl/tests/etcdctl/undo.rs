@@ -14,6 +14,7 @@ use proto::etcdserverpb::{
     TxnRequest,
 };
 use proto::mvccpb::KeyValue;
+use testkit::seeds;
 use undo::{Error, Moment, Options, PlanFile, Selection, Source, UndoPlan};
 
 use crate::moments::{Cluster, stdout};
@@ -654,14 +655,13 @@ fn undo_from_a_backup_splits_transactions_to_fit_the_server() {
 }
 
 /// Between any two transactions, another client may write, the history may be compacted, the store may be
-/// full, and the undo may be interrupted. `KEELSON_UNDO_SEEDS` sets the number of histories.
+/// full, and the undo may be interrupted.
 #[test]
 fn undo_restores_random_histories_and_takes_back_only_its_own_writes() {
     let cluster = Cluster::start(&["--max-txn-ops=4", "--unsafe-no-fsync"]);
     let (client, runtime) = (&cluster.client, &cluster.runtime);
-    let seeds = std::env::var("KEELSON_UNDO_SEEDS").map_or(12, |it| it.parse().unwrap());
     let mut seen = BTreeSet::new();
-    for seed in 0..seeds {
+    for seed in seeds::each(0..12) {
         let mut random = fastrand::Rng::with_seed(seed);
         let grant =
             || runtime.block_on(client.lease_grant(LeaseGrantRequest { ttl: 3600, id: 0 })).unwrap().id;
@@ -765,7 +765,7 @@ fn undo_restores_random_histories_and_takes_back_only_its_own_writes() {
             }
         }
     }
-    assert_eq!(seen.len(), 6, "{seen:?}");
+    assert!(seeds::are_selected() || seen.len() == 6, "{seen:?}");
 }
 
 fn differing(a: &BTreeMap<String, KeyValue>, b: &BTreeMap<String, KeyValue>) -> BTreeSet<String> {

@@ -4,8 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
 
-use testkit::server::Server;
-use testkit::tools;
+use testkit::{Server, tools};
 use tokio::runtime::Runtime;
 
 use crate::servers::output;
@@ -13,14 +12,13 @@ use crate::servers::output;
 /// A server with authentication.
 struct Cluster {
     server: Server,
-    _runtime: Runtime,
 }
 
 impl Cluster {
     fn start() -> Self {
         let runtime = Runtime::new().unwrap();
-        let server = runtime.block_on(Server::start(tools::ours(), &["--bcrypt-cost=4".to_owned()])).unwrap();
-        let cluster = Self { server, _runtime: runtime };
+        let server = runtime.block_on(Server::start(tools::ours(), &["--bcrypt-cost=4"])).unwrap();
+        let cluster = Self { server };
         cluster.root("user add root:pw").unwrap();
         cluster.root("auth enable").unwrap();
         cluster

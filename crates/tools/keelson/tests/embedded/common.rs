@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use keelson::embed::Member;
-use keelson::messages::{PutRequest, RangeRequest};
+use keelson::messages::RangeRequest;
 use keelson::{Bytes, Client, Config, Error};
+use testkit::server::put_request;
 
 /// The pause between two checks of a condition.
 pub(crate) const PAUSE: Duration = Duration::from_millis(5);
@@ -20,8 +21,7 @@ pub(crate) async fn connect(endpoint: &str) -> Client {
 
 /// Returns the revision of the write.
 pub(crate) async fn put(client: &Client, key: &str, value: &str) -> Result<i64, Error> {
-    let put = PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
-    Ok(client.put(put).await?.header.unwrap().revision)
+    Ok(client.put(put_request(key, value)).await?.header.unwrap().revision)
 }
 
 pub(crate) async fn get(client: &Client, key: &str) -> Bytes {

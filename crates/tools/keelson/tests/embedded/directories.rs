@@ -4,8 +4,8 @@ use std::fs;
 
 use keelson::embed::Member;
 use keelson::messages::MemberAddRequest;
+use testkit::Server;
 use testkit::ports::Ports;
-use testkit::server::Server;
 
 use crate::common::{connect, get, put};
 

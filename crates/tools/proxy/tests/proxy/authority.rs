@@ -4,7 +4,7 @@ use http2::frame::{FrameHead, HEAD_BYTES, PAYLOAD_MAX, flag, kind};
 use http2::{Decoder, Encoder, PREFACE};
 use prost::Message;
 use proto::etcdserverpb::StatusRequest;
-use testkit::server::Server;
+use testkit::Server;
 use testkit::tools::ours;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

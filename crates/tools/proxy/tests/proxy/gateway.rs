@@ -6,9 +6,8 @@ use std::time::Duration;
 use client::{Client, Config};
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 use proxy::gateway;
-use testkit::on_each_server;
 use testkit::ports::Ports;
-use testkit::server::Server;
+use testkit::{Server, on_each_server};
 use tokio::sync::oneshot;
 
 async fn start(endpoints: Vec<String>) -> String {

@@ -16,12 +16,11 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::*;
 use proxy::grpc_proxy::{self, Register};
 use testkit::certificates::{self, Authority, Template};
-use testkit::http;
-use testkit::on_each_server;
 use testkit::ports::Ports;
-use testkit::raw_grpc;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
+pub(crate) use testkit::server::put_request as put;
 use testkit::tools::{etcd, ours};
+use testkit::{Server, http, on_each_server, raw_grpc};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
@@ -55,10 +54,6 @@ pub(crate) async fn start(config: grpc_proxy::Config) -> Client {
     tokio::spawn(async { grpc_proxy::run(config, ready).await.unwrap() });
     listens.await.unwrap();
     Client::connect(Config::new([listen])).await.unwrap()
-}
-
-pub(crate) fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() }
 }
 
 fn get(key: &str) -> RangeRequest {
@@ -227,7 +222,7 @@ async fn grpc_proxy_shares_one_watcher_among_many(program: &Path) {
     for _ in 0..WATCHERS {
         watchers.push(client.watch(watch("a")).await.unwrap());
     }
-    let metrics = server.ports.at(server.ports.metrics);
+    let metrics = server.metrics_address();
     let metrics = page(metrics, "/metrics").await;
     assert!(metrics.contains("\netcd_debugging_mvcc_watcher_total 1\n"), "{metrics}");
     for change in 0..3 {

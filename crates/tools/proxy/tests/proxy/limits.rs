@@ -5,6 +5,7 @@ use std::time::Duration;
 use http2::FrameLimits;
 use logging::Limit;
 use proxy::grpc_proxy::{Config, PortLimits, run_with_limits};
+use testkit::Server;
 use testkit::limits::{
     Port, address_leaves_a_connection_for_others, incomplete_handshakes_are_closed, resets_of_streams,
     third_stream_is_refused,
@@ -13,7 +14,6 @@ use testkit::ports::Ports;
 use testkit::raw_http2::{
     DATA, END_STREAM, HEADERS, PING, PUT, RST_STREAM, RawClient, frame, frames, request,
 };
-use testkit::server::Server;
 use testkit::tools::ours;
 use tokio::sync::oneshot;
 

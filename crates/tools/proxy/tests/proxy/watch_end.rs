@@ -6,8 +6,8 @@ use client::{Client, Config, Error, User};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{CompactionRequest, WatchCancelRequest, WatchCreateRequest};
 use testkit::ports::Ports;
-use testkit::server::Server;
 use testkit::tools::ours;
+use testkit::{Cluster, Server};
 use tokio::time::timeout;
 use tonic::Code;
 
@@ -22,7 +22,7 @@ async fn heard<T>(waiting: impl Future<Output = T>) -> T {
 
 #[tokio::test]
 async fn grpc_proxy_watch_ends_without_a_leader_only_if_it_requires_one() {
-    let [mut first, mut second] = Server::start_pair(ours(), |_| ()).await.unwrap();
+    let [mut first, mut second] = Cluster::start(&[ours(); 2], &[]).await.unwrap().into_members();
     let patient = start(config(&first)).await;
     let strict = patient.requiring_leader();
     // Each kind of watcher is the first one of a key, and so opens its source.

@@ -1,16 +1,14 @@
 //! Advice about the files of a data directory.
 
-use std::fs;
+use std::{fs, slice};
 
-use conformance::advice::{check_served, move_away, refusal, replace_last, retry};
-use conformance::command::{etcdctl, member_flags, run};
-use conformance::files::copy;
-use conformance::members::{LAST, wipe};
-use conformance::observe::wait_for_health;
+use conformance::advice::{check_served, move_away, replace_last, retry};
+use conformance::members::LAST;
 use conformance::trial::{TrialResult, assert_contains};
-use testkit::eventually;
-use testkit::server::Server;
+use testkit::command::{member_flags, run};
+use testkit::files::copy;
 use testkit::tools::Tools;
+use testkit::{Server, eventually};
 use types::advice::REPLACE_MEMBER;
 
 use super::shape::{Shape, start};
@@ -19,20 +17,20 @@ use super::{KEY, KEYS, VALUE};
 pub(super) async fn mix_in_an_older_log(tools: &Tools, shape: Shape) -> TrialResult {
     let tools = &tools.with_our_tools();
     let mut members = start(tools, shape).await?;
-    let log = members.0[LAST].data_dir().join("member/wal");
-    let [older, current] = ["older", "current"].map(|name| members.0[LAST].directory().join(name));
-    members.0[LAST].stop().await?;
+    let log = members[LAST].data_dir().join("member/wal");
+    let [older, current] = ["older", "current"].map(|name| members[LAST].directory().join(name));
+    members[LAST].stop().await?;
     copy(&log, &older)?;
-    members.0[LAST].launch().await?;
+    members[LAST].launch().await?;
     retry(tools, &members, LAST, "put later yes").await?;
     let keys = format!("{KEYS}later\nyes\n");
 
     for has_current_log in [true, false] {
-        let last = &mut members.0[LAST];
+        let last = &mut members[LAST];
         last.stop().await?;
         fs::rename(&log, &current)?;
         copy(&older, &log)?;
-        let error = refusal(last).await?;
+        let error = last.refusal().await?;
         assert_contains(&error, "copied from the same member at the same time");
         assert_contains(&error, REPLACE_MEMBER);
 
@@ -43,7 +41,7 @@ pub(super) async fn mix_in_an_older_log(tools: &Tools, shape: Shape) -> TrialRes
         } else {
             replace_last(tools, &mut members, "member replace m3").await?;
         }
-        check_served(tools, &members.0, &keys).await?;
+        check_served(tools, &members, &keys).await?;
     }
     Ok(())
 }
@@ -53,7 +51,7 @@ pub(super) async fn copy_only_the_log(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
     let mut server = server_with_key(tools).await?;
     let backup = server.directory().join("backup.db").display().to_string();
-    etcdctl(tools, server.address(), &["snapshot", "save", &backup]).await?;
+    server.etcdctl(tools, &["snapshot", "save", &backup]).await?;
     // Unlike the log of a new cluster, a restored one does not have all writes.
     restore(tools, &mut server, &backup).await?;
     server.stop().await?;
@@ -62,34 +60,34 @@ pub(super) async fn copy_only_the_log(tools: &Tools) -> TrialResult {
     fs::rename(&member, &original)?;
     fs::create_dir(&member)?;
     copy(&original.join("wal"), &member.join("wal"))?;
-    assert_contains(&refusal(&mut server).await?, "A copy of a member needs all of this directory");
+    assert_contains(&server.refusal().await?, "A copy of a member needs all of this directory");
 
     copy(&original, &member)?;
     server.launch().await?;
-    check_served(tools, [&server], KEYS).await
+    check_served(tools, &[server], KEYS).await
 }
 
 pub(super) async fn damage_the_record_of_a_replacement(tools: &Tools, shape: Shape) -> TrialResult {
     let mut members = start(tools, shape).await?;
-    let last = &mut members.0[LAST];
+    let last = &mut members[LAST];
     let record = last.data_dir().join("member/replacement.json");
-    wipe(last)?;
-    last.add_flag("--auto-replace-delay=1h".to_owned());
+    last.wipe()?;
+    last.add_flag("--auto-replace-delay=1h");
     last.spawn()?;
-    wait_for_health(last, &["is replaced after --auto-replace-delay"]).await?;
+    last.wait_for_health(&["is replaced after --auto-replace-delay"]).await?;
     eventually("the record", async || fs::metadata(&record).map_err(|error| error.to_string())).await?;
     last.kill();
     fs::write(&record, "{")?;
     assert_contains(
-        &refusal(last).await?,
+        &last.refusal().await?,
         "If the file is damaged, remove it. Then set --initial-cluster-state",
     );
 
     fs::remove_file(&record)?;
-    last.add_flag("--auto-replace-delay=1ms".to_owned());
+    last.add_flag("--auto-replace-delay=1ms");
     members.join_existing_as(LAST);
-    members.0[LAST].launch().await?;
-    check_served(tools, &members.0, KEYS).await
+    members[LAST].launch().await?;
+    check_served(tools, &members, KEYS).await
 }
 
 /// The log was copied to `--wal-dir`, and the one in the data directory lacks the later writes.
@@ -103,7 +101,7 @@ pub(super) async fn back_up_beside_a_stale_log(tools: &Tools) -> TrialResult {
     copy(&stale, &used)?;
     server.add_flag(wal_dir.clone());
     server.launch().await?;
-    etcdctl(tools, server.address(), &["put", "later", "yes"]).await?;
+    server.etcdctl(tools, &["put", "later", "yes"]).await?;
     server.kill();
 
     let [data_dir, ..] = member_flags(&server);
@@ -115,13 +113,13 @@ pub(super) async fn back_up_beside_a_stale_log(tools: &Tools) -> TrialResult {
 
     let keys = format!("{KEYS}later\nyes\n");
     server.launch().await?;
-    check_served(tools, [&server], &keys).await?;
+    check_served(tools, slice::from_ref(&server), &keys).await?;
     move_away(&mut server)?;
     fs::rename(backup, server.data_dir())?;
-    server.add_flag("--wal-dir=".to_owned());
-    server.add_flag("--force-new-cluster".to_owned());
+    server.add_flag("--wal-dir=");
+    server.add_flag("--force-new-cluster");
     server.launch().await?;
-    check_served(tools, [&server], &keys).await
+    check_served(tools, &[server], &keys).await
 }
 
 pub(super) async fn back_up_without_a_log(tools: &Tools) -> TrialResult {
@@ -138,12 +136,12 @@ pub(super) async fn back_up_without_a_log(tools: &Tools) -> TrialResult {
     let error = run(&tools.etcdutl, &words).expect_err("the log is empty");
     assert_contains(&error, "`etcdutl snapshot restore` reads a data directory without its log");
     restore(tools, &mut server, &source).await?;
-    check_served(tools, [&server], KEYS).await
+    check_served(tools, &[server], KEYS).await
 }
 
 pub(super) async fn server_with_key(tools: &Tools) -> TrialResult<Server> {
     let server = Server::start(&tools.ours, &[]).await?;
-    etcdctl(tools, server.address(), &["put", KEY, VALUE]).await?;
+    server.etcdctl(tools, &["put", KEY, VALUE]).await?;
     Ok(server)
 }
 

@@ -3,15 +3,15 @@
 
 use std::fs;
 
-use conformance::advice::{check_served, move_away, refusal};
-use conformance::command::{etcdctl, member_flags, run};
-use conformance::files::{files_ending, flip_bit};
-use conformance::members::{LAST, Members, wipe};
-use conformance::observe::wait_for_health;
+use conformance::advice::{check_served, move_away};
+use conformance::members::LAST;
 use conformance::trial::{TrialResult, assert_contains};
+use testkit::command::{member_flags, run};
+use testkit::files::{files_ending, flip_bit};
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
+use testkit::{Cluster, Server};
 use types::advice::{NO_QUORUM, REPLACE_MEMBER};
 
 use super::files::server_with_key;
@@ -22,14 +22,14 @@ pub(super) async fn damage_the_only_log(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
     let mut server = server_with_key(tools).await?;
     let backup = server.directory().join("backup.db").display().to_string();
-    etcdctl(tools, server.address(), &["snapshot", "save", &backup]).await?;
-    etcdctl(tools, server.address(), &["put", "later", "yes"]).await?;
+    server.etcdctl(tools, &["snapshot", "save", &backup]).await?;
+    server.etcdctl(tools, &["put", "later", "yes"]).await?;
     server.stop().await?;
     flip_bit(&files_ending(&server.data_dir().join("member/wal"), ".wal")?[0], 40)?;
-    assert_contains(&refusal(&mut server).await?, REPLACE_MEMBER);
+    assert_contains(&server.refusal().await?, REPLACE_MEMBER);
 
     recover(tools, &mut server, &[&backup]).await?;
-    check_served(tools, [&server], &format!("{KEYS}later\nyes\n")).await
+    check_served(tools, &[server], &format!("{KEYS}later\nyes\n")).await
 }
 
 pub(super) async fn lose_one_of_two(tools: &Tools, shape: Shape) -> TrialResult {
@@ -37,36 +37,36 @@ pub(super) async fn lose_one_of_two(tools: &Tools, shape: Shape) -> TrialResult 
     let mut members = start(tools, shape).await?;
     let id = members.id_of(tools, 1).await?;
     remove(tools, &members, &format!("member remove {id}")).await?;
-    members.0.remove(1).wait_for_exit().await?;
-    check_served(tools, &members.0, KEYS).await?;
+    members.remove(1).wait_for_exit().await?;
+    check_served(tools, &members, KEYS).await?;
 
-    wipe(&mut members.0[1])?;
-    assert_eq!(cure_of(tools, &members.0[0], "no-leader").await?, NO_QUORUM);
+    members[1].wipe()?;
+    assert_eq!(cure_of(tools, &members[0], "no-leader").await?, NO_QUORUM);
 
-    recover(tools, &mut members.0[0], &[]).await?;
+    recover(tools, &mut members[0], &[]).await?;
     add_and_start(tools, &mut members, 1, 0).await?;
-    check_served(tools, &members.0, KEYS).await
+    check_served(tools, &members, KEYS).await
 }
 
 pub(super) async fn change_all_addresses(tools: &Tools, shape: Shape) -> TrialResult {
     let tools = &tools.with_our_tools();
     let mut members = start(tools, shape).await?;
-    members.0.iter_mut().for_each(Server::kill);
+    members.kill();
     start_at_new_addresses(&mut members)?;
-    wait_for_health(&members.0[0], &["runbooks.md#the-majority-is-lost"]).await?;
+    members[0].wait_for_health(&["runbooks.md#the-majority-is-lost"]).await?;
 
-    members.0.iter_mut().for_each(Server::kill);
-    let [second, third] = [1, LAST].map(|number| members.0[number].data_dir().display().to_string());
-    recover(tools, &mut members.0[0], &[&second, &third]).await?;
+    members.kill();
+    let [second, third] = [1, LAST].map(|number| members[number].data_dir().display().to_string());
+    recover(tools, &mut members[0], &[&second, &third]).await?;
     for number in 1..=LAST {
-        move_away(&mut members.0[number])?;
+        move_away(&mut members[number])?;
         add_and_start(tools, &mut members, number, 0).await?;
     }
-    check_served(tools, &members.0, KEYS).await
+    check_served(tools, &members, KEYS).await
 }
 
-fn start_at_new_addresses(members: &mut Members) -> Result<(), String> {
-    for server in &mut members.0 {
+fn start_at_new_addresses(members: &mut Cluster) -> Result<(), String> {
+    for server in members.iter_mut() {
         server.ports = Ports::free();
         server.set_member(MemberConfig::discovered(server.name(), server.ports));
         server.spawn()?;

@@ -2,8 +2,9 @@
 //! when it starts without data.
 
 use conformance::advice::{check_served, retry};
-use conformance::members::{LAST, Members};
+use conformance::members::LAST;
 use conformance::trial::{Trial, TrialResult};
+use testkit::Cluster;
 use testkit::server::MemberConfig;
 use testkit::tools::Tools;
 
@@ -31,21 +32,20 @@ pub(super) fn on_each_shape(
 }
 
 /// Starts three members, all of which have [`KEYS`].
-pub(super) async fn start(tools: &Tools, shape: Shape) -> TrialResult<Members> {
-    let mut members = Members::new(tools.member_binaries(3), &[CHANGE_AT_ONCE.to_owned()])?;
+pub(super) async fn start(tools: &Tools, shape: Shape) -> TrialResult<Cluster> {
+    let mut members = Cluster::new(&tools.member_binaries(3), &[CHANGE_AT_ONCE])?;
     match shape {
         Shape::Static => members.launch().await?,
         Shape::Grown => grow_from_last(tools, &mut members).await?,
     }
     put_key(tools, &members).await?;
-    check_served(tools, &members.0, KEYS).await?;
+    check_served(tools, &members, KEYS).await?;
     Ok(members)
 }
 
-async fn grow_from_last(tools: &Tools, members: &mut Members) -> TrialResult {
-    let first = &mut members.0[LAST];
-    let initial_cluster = format!("{}={}", first.name(), first.peer_url());
-    first.set_member(MemberConfig { initial_cluster, ..MemberConfig::discovered(first.name(), first.ports) });
+async fn grow_from_last(tools: &Tools, members: &mut Cluster) -> TrialResult {
+    let first = &mut members[LAST];
+    first.member.initial_cluster = first.initial_cluster_entry();
     first.launch().await?;
 
     for number in 0..LAST {
@@ -57,11 +57,11 @@ async fn grow_from_last(tools: &Tools, members: &mut Members) -> TrialResult {
 /// Adds a member without data by a request to member `through`, and starts it with the printed settings.
 pub(super) async fn add_and_start(
     tools: &Tools,
-    members: &mut Members,
+    members: &mut Cluster,
     number: usize,
     through: usize,
 ) -> TrialResult {
-    let server = &members.0[number];
+    let server = &members[number];
     let command = format!("member add {} --peer-urls={}", server.name(), server.peer_url());
     let printed = retry(tools, members, through, &command).await?;
     let setting = |name: &str| {
@@ -69,7 +69,7 @@ pub(super) async fn add_and_start(
         value.map(|value| value.trim_matches('"').to_owned()).ok_or(format!("no {name} in {printed}"))
     };
 
-    let server = &mut members.0[number];
+    let server = &mut members[number];
     server.set_member(MemberConfig {
         initial_cluster: setting("ETCD_INITIAL_CLUSTER")?,
         joins: setting("ETCD_INITIAL_CLUSTER_STATE")? == "existing",

@@ -4,47 +4,41 @@
 use std::cell::Cell;
 use std::path::Path;
 
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::command::{member_flags, run_on_thread};
-use conformance::grpc_client::channel;
-use conformance::trial;
-use conformance::trial::{TrialResult, text};
+use conformance::trial::TrialResult;
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 use proto::mvccpb::KeyValue;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use testkit::eventually;
+use testkit::command::{member_flags, run_on_thread};
+use testkit::grpc::channel;
 use testkit::relay::{Mode, Relay};
 use testkit::tools::Tools;
+use testkit::{Cluster, Server, eventually, seeds, text};
 use tonic::transport::Channel;
 
-use super::{Place, new_server};
+use super::Place;
 
 const MODES: [Mode; 4] = [Mode::LosesResponses, Mode::Open, Mode::Refuses, Mode::Hangs];
 
-/// `KEELSON_ARCHIVE_ROUNDS` rounds, each with one sample, which Keelson restores, and etcd too if it is
+/// `KEELSON_ROUNDS` rounds, each with one sample, which Keelson restores, and etcd too if it is
 /// there.
 pub(crate) async fn check(tools: &Tools, place: &Place, relay: Option<&Relay>) -> TrialResult {
-    let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 3], &[]).await?;
-    for number in 0..3 {
-        cluster.stop(number).await?;
-        place.add_to(cluster.server_mut(number));
-        cluster.launch(number).await?;
-    }
+    let mut cluster = Cluster::new(&tools.member_binaries(3), &[])?;
+    cluster.iter_mut().for_each(|member| place.add_to(member));
+    cluster.launch().await?;
     place.wait_for(1).await?;
     let mut writer = Writer::new(&cluster, 3);
-    for round in 0..trial::number("KEELSON_ARCHIVE_ROUNDS", MODES.len()) {
+    for round in 0..seeds::rounds(MODES.len()) {
         relay.inspect(|relay| relay.set(MODES[round % MODES.len()]));
         writer.write(30).await?;
         writer.sample_and_compact(1).await?;
         let has_uploaded =
-            |number: &usize| cluster.server(*number).log_end().contains("this member uploads the archive");
+            |number: &usize| cluster[*number].log_end().contains("this member uploads the archive");
         let victim = (0..3).cycle().skip(round).take(3).find(has_uploaded).unwrap_or(round % 3);
-        cluster.kill(victim);
+        cluster[victim].kill();
         writer.write(10).await?;
-        cluster.launch(victim).await?;
+        cluster[victim].launch().await?;
     }
     relay.inspect(|relay| relay.set(Mode::Open));
     writer.check_restores(tools, place, &tools.ours).await?;
@@ -67,11 +61,11 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub(crate) fn new(cluster: &Cluster, voters: usize) -> Writer {
-        let members = (0..voters).map(|number| channel(cluster.address(number))).collect();
+        let members = (0..voters).map(|number| channel(cluster[number].address())).collect();
         Writer {
             members,
             calls: Cell::new(0),
-            rng: StdRng::seed_from_u64(1),
+            rng: StdRng::seed_from_u64(seeds::seed()),
             compacted: 1,
             revision: 1,
             samples: Vec::new(),
@@ -131,7 +125,7 @@ impl Writer {
         let spans = place.wait_for(self.revision).await?;
         assert_eq!(spans.len(), 1, "the archive has gaps: {spans:?}");
         for (revision, expected) in &self.samples {
-            let mut server = new_server(binary)?;
+            let mut server = Server::alone(binary, &[])?;
             let backup = server.directory().join("backup.db").display().to_string();
             place.etcdutl("restore", &["--output", &backup, "--revision", &revision.to_string()]).await?;
             let flags = member_flags(&server);

@@ -3,23 +3,21 @@
 use std::fs;
 
 use conformance::advice::check_served;
-use conformance::command::{etcdctl, member_flags};
 use conformance::trial::{TrialResult, assert_fails_with};
-use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::command::{etcdctl, member_flags};
 use testkit::tools::Tools;
-use testkit::{ensure, eventually};
+use testkit::{Cluster, Server, ensure, eventually};
 
-use super::{Place, new_server};
+use super::Place;
 
 async fn start_archived(tools: &Tools, place: &Place) -> TrialResult<Server> {
-    let mut server = new_server(&tools.ours)?;
+    let mut server = Server::alone(&tools.ours, &[])?;
     place.add_to(&mut server);
     server.launch().await?;
     for words in [["role", "add", "app"], ["put", "key", "precious"]] {
-        etcdctl(tools, server.address(), &words).await?;
+        server.etcdctl(tools, &words).await?;
     }
-    etcdctl(tools, server.address(), &["archive", "check"]).await?;
+    server.etcdctl(tools, &["archive", "check"]).await?;
     Ok(server)
 }
 
@@ -27,18 +25,8 @@ async fn start_archived(tools: &Tools, place: &Place) -> TrialResult<Server> {
 pub(crate) async fn three_members(tools: &Tools) -> TrialResult {
     let place = Place::directory(tools)?;
     let mut old = start_archived(tools, &place).await?;
-    let ports = [(); 3].map(|()| Ports::free());
-    let url = |number: usize| format!("m{number}=http://{}", ports[number].at(ports[number].peer));
-    let cluster = [0, 1, 2].map(url).join(",");
-    let new = |number: usize| {
-        let config = MemberConfig {
-            name: format!("m{number}"),
-            initial_cluster: cluster.clone(),
-            ..MemberConfig::alone(ports[number])
-        };
-        Server::new(&tools.ours, &place.flags(), ports[number], config)
-    };
-    let mut members = [new(0)?, new(1)?, new(2)?];
+    let mut members = Cluster::new(&tools.member_binaries(3), &place.flags())?;
+    let cluster = members.initial_cluster();
     let restore = async |server: &Server| {
         let [data_dir, name, _, peer_url] = member_flags(server);
         let cluster = format!("--initial-cluster={cluster}");
@@ -46,28 +34,23 @@ pub(crate) async fn three_members(tools: &Tools) -> TrialResult {
         place.etcdutl("restore", &flags).await
     };
     restore(&members[0]).await?;
-    etcdctl(tools, old.address(), &["role", "delete", "app"]).await?;
+    old.etcdctl(tools, &["role", "delete", "app"]).await?;
     old.stop().await?;
     let printed = restore(&members[1]).await?;
-    let command = printed.lines().find(|line| line.contains("--name=m2"));
+    let command = printed.lines().find(|line| line.contains("--name=m3"));
     let data_dir = format!("--data-dir={}", members[2].data_dir().display());
     let flags = command.ok_or(printed.clone())?.split(' ');
     let flags =
         flags.filter(|it| it.starts_with("--") && !it.starts_with("--data-dir") && !it.contains("key-file"));
     place.etcdutl("restore", &flags.chain([&*data_dir]).collect::<Vec<_>>()).await?;
 
-    members.iter_mut().try_for_each(Server::spawn)?;
+    members.spawn()?;
     for member in &mut members[1..] {
         member.ready().await?;
     }
-    eventually("the member with the role is refused", async || {
-        let is_refused = members[0].has_logged("restored backup that has not served yet");
-        ensure(is_refused, &members[0].log_end())
-    })
-    .await?;
-    members[0].kill();
-    members[0].remove_data()?;
-    etcdctl(tools, members[1].address(), &["put", "later", "value"]).await?;
+    members[0].wait_for_log(&["restored backup that has not served yet"]).await?;
+    members[0].wipe()?;
+    members[1].etcdctl(tools, &["put", "later", "value"]).await?;
     place.wait_for(1_000_000_003).await?;
     let late = ["--history=1", "--bump-revision=1000000000", "--data-dir=late"];
     let printed = place.etcdutl("restore", &late).await?;
@@ -80,9 +63,9 @@ pub(crate) async fn three_members(tools: &Tools) -> TrialResult {
     let skipped = restore(&members[0]).await?;
     assert!(skipped.contains("a quorum of the other members runs"), "{skipped}");
     members[0].launch().await?;
-    for member in &members {
-        let roles = etcdctl(tools, member.address(), &["role", "list"]).await?;
-        let key = etcdctl(tools, member.address(), &["get", "key"]).await?;
+    for member in members.iter() {
+        let roles = member.etcdctl(tools, &["role", "list"]).await?;
+        let key = member.etcdctl(tools, &["get", "key"]).await?;
         assert!(!roles.contains("app") && key.contains("precious"), "{}", roles + &key);
     }
     Ok(())
@@ -91,7 +74,7 @@ pub(crate) async fn three_members(tools: &Tools) -> TrialResult {
 pub(crate) async fn after_a_rehearsal(tools: &Tools) -> TrialResult {
     let place = Place::directory(tools)?;
     let start_from = async |backup: &str| {
-        let mut server = new_server(&tools.ours)?;
+        let mut server = Server::alone(&tools.ours, &[])?;
         place.add_to(&mut server);
         let mut restore = tokio::process::Command::new(&place.etcdutl);
         restore.args(["snapshot", "restore", &place.path(backup)]).args(member_flags(&server));
@@ -122,10 +105,7 @@ pub(crate) async fn after_a_rehearsal(tools: &Tools) -> TrialResult {
     assert!(listed.contains(&writer), "{listed}");
 
     let from_backup = start_from("backup.db").await?;
-    eventually("the cluster from the backup is refused", async || {
-        ensure(from_backup.has_logged("was not restored from it"), &from_backup.log_end())
-    })
-    .await?;
+    from_backup.wait_for_log(&["was not restored from it"]).await?;
     drop(from_backup);
 
     // The warning's command restores the real cluster instead of the rehearsal.
@@ -133,13 +113,13 @@ pub(crate) async fn after_a_rehearsal(tools: &Tools) -> TrialResult {
     let (_, flags) = advice.and_then(|line| line.split_once(&place.path("key"))).ok_or(printed.as_str())?;
     fs::rename(place.path("second.db"), place.path("rehearsal.db"))?;
     place.etcdutl("restore", &Vec::from_iter(flags.split_whitespace())).await?;
-    check_served(tools, [&start_from("second.db").await?], "key\nprecious\n").await
+    check_served(tools, &[start_from("second.db").await?], "key\nprecious\n").await
 }
 
 pub(crate) async fn after_a_kill(tools: &Tools) -> TrialResult {
     let place = Place::directory(tools)?;
     start_archived(tools, &place).await?.stop().await?;
-    let mut server = new_server(&tools.ours)?;
+    let mut server = Server::alone(&tools.ours, &[])?;
     let workspace = server.data_dir().join("unfinished-restore");
     fs::create_dir_all(workspace.join("scratch/store"))?;
     fs::write(workspace.join("scratch/store/segment"), "half")?;
@@ -152,7 +132,7 @@ pub(crate) async fn after_a_kill(tools: &Tools) -> TrialResult {
     place.etcdutl("restore", &flags).await?;
     assert!(!workspace.exists(), "the files of the killed restore are left: {workspace:?}");
     server.launch().await?;
-    let key = etcdctl(tools, server.address(), &["get", "key"]).await?;
+    let key = server.etcdctl(tools, &["get", "key"]).await?;
     assert!(key.contains("precious"), "{key}");
     Ok(())
 }

@@ -6,10 +6,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 
-use conformance::trial::{self, TrialError, TrialResult, text};
+use conformance::trial::{self, TrialError, TrialResult};
 use testkit::relay::Relay;
 use testkit::tools::Tools;
-use testkit::{ensure, eventually, http};
+use testkit::{ensure, eventually, http, text};
 
 use super::Place;
 

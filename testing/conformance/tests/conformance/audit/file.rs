@@ -5,16 +5,15 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use conformance::grpc_client::channel;
-use conformance::trial::{TrialResult, text};
+use conformance::trial::TrialResult;
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::request_op::Request as Operation;
 use serde_json::Value;
-use testkit::server::Server;
+use testkit::grpc::channel;
 use testkit::tools::Tools;
-use testkit::{ensure, eventually};
+use testkit::{Server, ensure, eventually, text};
 
-use super::{lines_of, metric, put, server, txn};
+use super::{lines_of, put, txn};
 
 /// Makes calls whose lines have about 30 KiB. They are refused, and so don't wait for the disk.
 async fn write_long_lines(server: &Server, count: usize) -> TrialResult {
@@ -30,7 +29,7 @@ async fn write_long_lines(server: &Server, count: usize) -> TrialResult {
 
 pub(crate) async fn rotated(tools: &Tools) -> TrialResult {
     let rotation = r#"--log-rotation-config-json={"maxsize": 1}"#;
-    let mut server = server(tools, &["--confine-files", "--enable-log-rotation", rotation])?;
+    let mut server = Server::alone(&tools.ours, &["--confine-files", "--enable-log-rotation", rotation])?;
     let directory = tempfile::tempdir()?;
     server.add_flag(format!("--audit-log={}/new/audit.log", directory.path().display()));
     server.launch().await?;
@@ -51,7 +50,7 @@ pub(crate) async fn rotated(tools: &Tools) -> TrialResult {
 
 /// The member creates a removed file again. If its directory is gone too, `doctor` reports the lost lines.
 pub(crate) async fn removed(tools: &Tools) -> TrialResult {
-    let mut server = server(tools, &["--confine-files"])?;
+    let mut server = Server::alone(&tools.ours, &["--confine-files"])?;
     let directory = tempfile::tempdir()?;
     let path = directory.path().join("audit.log");
     server.add_flag(format!("--audit-log={}", path.display()));
@@ -78,7 +77,7 @@ pub(crate) async fn removed(tools: &Tools) -> TrialResult {
 pub(crate) async fn stalled(tools: &Tools) -> TrialResult {
     /// More than the queue and the pipe can hold.
     const CALLS: usize = 600;
-    let mut server = server(tools, &[])?;
+    let mut server = Server::alone(&tools.ours, &[])?;
     let path = server.directory().join("pipe");
     Command::new("mkfifo").arg(&path).status()?;
     // Opening a pipe only for reading would wait for its writer.
@@ -86,7 +85,7 @@ pub(crate) async fn stalled(tools: &Tools) -> TrialResult {
     server.add_flag(format!("--audit-log={}", path.display()));
     server.launch().await?;
     write_long_lines(&server, CALLS).await?;
-    let dropped = metric(&server, "keelson_audit_dropped_total").await?;
+    let dropped = server.metric("keelson_audit_dropped_total").await?;
     assert!(dropped > 0.0, "expected dropped lines: {dropped:?}");
     let (mut written, mut reported) = (0, 0);
     for line in BufReader::new(pipe).lines() {
@@ -99,7 +98,7 @@ pub(crate) async fn stalled(tools: &Tools) -> TrialResult {
             break;
         }
     }
-    let dropped = metric(&server, "keelson_audit_dropped_total").await?;
+    let dropped = server.metric("keelson_audit_dropped_total").await?;
     assert_eq!(reported as f64, dropped, "expected the gap in the file: {:?}", (reported, dropped));
     Ok(())
 }
@@ -127,7 +126,7 @@ pub(crate) async fn checked(tools: &Tools) -> TrialResult {
     }
     let created = fs::read_dir(directory.path())?.count();
     assert_eq!(created, 0, "expected no new files: {created:?}");
-    let mut server = server(tools, &[&format!("--audit-log={}", directory.path().display())])?;
+    let mut server = Server::alone(&tools.ours, &[format!("--audit-log={}", directory.path().display())])?;
     server.spawn()?;
     let has_failed = !server.wait_for_exit().await?.success();
     assert!(

@@ -1,11 +1,10 @@
 //! Calls that arrive as plain HTTP.
 
-use conformance::trial::{TrialResult, text};
+use conformance::trial::TrialResult;
 use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};
-use testkit::server::Server;
 use testkit::tools::Tools;
-use testkit::{ensure, eventually, http};
+use testkit::{Server, ensure, eventually, http, text};
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;

@@ -1,12 +1,12 @@
 //! A store whose live keys take most of its quota needs no defragmentation.
 
-use conformance::grpc_client::channel;
 use conformance::trial::{Trial, TrialResult};
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{CompactionRequest, PutRequest};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use testkit::server::Server;
+use testkit::Server;
+use testkit::grpc::channel;
 use testkit::tools::Tools;
 
 const QUOTA_BYTES: usize = 16_000_000;

@@ -5,14 +5,12 @@
 
 use std::path::Path;
 
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::command::{doctor_on_thread, etcdctl, run};
 use conformance::trial::TrialResult;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::*;
+use testkit::command::{doctor_on_thread, run};
 use testkit::tools::Tools;
-use testkit::{ensure, eventually};
+use testkit::{Cluster, Network, eventually};
 use tonic::Code;
 
 const FLAGS: [&str; 3] =
@@ -26,12 +24,12 @@ const BLOCKED: &str = "alarm NOSPACE stays until this member is a tenth below it
 /// Fills the store of three members, `binaries`, and empties it.
 pub(crate) async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
     let flags: Vec<_> = FLAGS.iter().map(|flag| (*flag).to_owned()).collect();
-    let mut cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;
+    let mut cluster = Cluster::start_in(Network::relayed()?, &binaries, &flags).await?;
     for (number, binary) in binaries.iter().enumerate() {
         if *binary == tools.ours {
-            cluster.server_mut(number).add_flag(CLEAR_DELAY.to_owned());
-            cluster.stop(number).await?;
-            cluster.launch(number).await?;
+            cluster[number].add_flag(CLEAR_DELAY);
+            cluster[number].stop().await?;
+            cluster[number].launch().await?;
         }
     }
     // Only our members clear the alarm, and number 0 is always ours.
@@ -41,10 +39,7 @@ pub(crate) async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> Trial
     delete_all(&cluster).await?;
     let etcd_members: Vec<_> = (0..binaries.len()).filter(|number| binaries[*number] != tools.ours).collect();
     if !etcd_members.is_empty() {
-        eventually("the leader names the full member", async || {
-            if cluster.server(0).has_logged(BLOCKED) { Ok(()) } else { Err("not yet".to_owned()) }
-        })
-        .await?;
+        cluster[0].wait_for_log(&[BLOCKED]).await?;
         assert_eq!(
             put(&cluster, "k").await,
             Err(Code::ResourceExhausted),
@@ -65,12 +60,12 @@ pub(crate) async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> Trial
 pub(crate) async fn fill_with_compressible_data(tools: &Tools) -> TrialResult {
     // Each raft snapshot makes a member look for segments to compress.
     let flags = [FLAGS[0], "--snapshot-count=2"].map(str::to_owned);
-    let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 5], &flags).await?;
+    let mut cluster = Cluster::start_in(Network::relayed()?, &[tools.ours.as_path(); 5], &flags).await?;
     for lagging in [3, 4] {
-        cluster.stop(lagging).await?;
-        cluster.server_mut(lagging).add_flag("--snapshot-count=10000".to_owned());
+        cluster[lagging].stop().await?;
+        cluster[lagging].add_flag("--snapshot-count=10000");
     }
-    cluster.launch(4).await?;
+    cluster[4].launch().await?;
     cluster.move_leader(0).await?;
     for other in 0..4 {
         cluster.cut(other, 4)?;
@@ -78,34 +73,31 @@ pub(crate) async fn fill_with_compressible_data(tools: &Tools) -> TrialResult {
     }
     for number in 0..70 {
         eventually("the store has room for a put", async || {
-            let size = cluster.status(0).await.map_err(|status| status.to_string())?.db_size;
+            let size = cluster[0].status().await.map_err(|status| status.to_string())?.db_size;
             let key = format!("/data/{number}");
             match size {
                 ..3_000_000 => put(&cluster, &key).await.map_err(|code| format!("{code:?}")),
-                _ => etcdctl(tools, cluster.address(0), &["put", "k", "v"]).await.and(Err(size.to_string())),
+                _ => cluster[0].etcdctl(tools, &["put", "k", "v"]).await.and(Err(size.to_string())),
             }
         })
         .await?;
     }
-    cluster.launch(3).await?;
+    cluster[3].launch().await?;
     cluster.heal()?;
     for lagging in [3, 4] {
         eventually("the member takes a write after its backlog", async || {
-            etcdctl(tools, cluster.address(lagging), &["get", "k"]).await?;
-            etcdctl(tools, cluster.address(lagging), &["put", "k", "v"]).await
+            cluster[lagging].etcdctl(tools, &["get", "k"]).await?;
+            cluster[lagging].etcdctl(tools, &["put", "k", "v"]).await
         })
         .await?;
-        let server = cluster.server(lagging);
+        let server = &mut cluster[lagging];
         assert!(!server.has_logged("raising alarm NOSPACE"), "{}", server.log_end());
     }
-    eventually("the leader warns of the quota of etcd", async || {
-        ensure(cluster.server(0).has_logged("etcd does not compress"), "it does not")
-    })
-    .await?;
-    let report = doctor_on_thread(tools, cluster.server(0)).await?;
+    cluster[0].wait_for_log(&["etcd does not compress"]).await?;
+    let report = doctor_on_thread(tools, &cluster[0]).await?;
     assert!(report.contains("quota-for-etcd"), "{report}");
-    cluster.stop(1).await?;
-    let data_dir = format!("--data-dir={}", cluster.server(1).data_dir().display());
+    cluster[1].stop().await?;
+    let data_dir = format!("--data-dir={}", cluster[1].data_dir().display());
     let output = run(&tools.with_our_tools().etcdutl, &["convert", &data_dir, "--to=bolt"])?;
     let named = output.split_once(" is below ");
     let named = named.and_then(|(_, rest)| rest.split(',').next()?.parse::<usize>().ok());
@@ -116,9 +108,9 @@ pub(crate) async fn fill_with_compressible_data(tools: &Tools) -> TrialResult {
 /// Fills and empties the stores of two of our members, while the third is down.
 pub(crate) async fn fill_and_empty_while_a_member_is_down(tools: &Tools) -> TrialResult {
     let flags: Vec<_> = FLAGS.into_iter().chain([CLEAR_DELAY]).map(str::to_owned).collect();
-    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    let mut cluster = Cluster::start_in(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
     cluster.move_leader(0).await?;
-    cluster.stop(2).await?;
+    cluster[2].stop().await?;
     fill(&cluster).await?;
     delete_all(&cluster).await?;
     eventually("writes succeed again", async || put(&cluster, "k").await.map_err(|code| format!("{code:?}")))
@@ -139,28 +131,23 @@ async fn fill(cluster: &Cluster) -> TrialResult<usize> {
 }
 
 async fn put(cluster: &Cluster, key: &str) -> Result<(), Code> {
-    let request = PutRequest {
-        key: key.to_owned().into(),
-        value: vec![b'x'; VALUE_BYTES].into(),
-        ..Default::default()
-    };
-    cluster.put(0, request).await.map(drop).map_err(|status| status.code())
+    cluster[0].put(key, vec![b'x'; VALUE_BYTES]).await.map(drop).map_err(|status| status.code())
 }
 
 async fn delete_all(cluster: &Cluster) -> TrialResult {
     let request =
         DeleteRangeRequest { key: "/data/".into(), range_end: "/data0".into(), ..Default::default() };
-    cluster.delete_range(0, request).await?;
+    cluster[0].delete_range(request).await?;
     Ok(())
 }
 
 async fn defragment(cluster: &Cluster, number: usize) -> TrialResult {
     eventually("the file of the etcd member shrinks", async || {
-        let defragmented = cluster.call(number, DefragmentRequest {}, async |at, request| {
+        let defragmented = cluster[number].call(DefragmentRequest {}, async |at, request| {
             MaintenanceClient::new(at).defragment(request).await
         });
         defragmented.await.map_err(|status| status.to_string())?;
-        let status = cluster.status(number).await.map_err(|status| status.to_string())?;
+        let status = cluster[number].status().await.map_err(|status| status.to_string())?;
         // It still contains the deleted keys until they are compacted.
         if status.db_size < 1_000_000 { Ok(()) } else { Err(format!("{} bytes", status.db_size)) }
     })

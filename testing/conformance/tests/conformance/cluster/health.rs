@@ -3,13 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::cluster::slow_disk::AdjustableDisk;
 use conformance::trial::{Trial, TrialResult};
-use proto::etcdserverpb::{PutRequest, RangeRequest};
+use proto::etcdserverpb::RangeRequest;
+use testkit::slow_disk::AdjustableDisk;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{Cluster, Network, eventually, http};
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
@@ -24,19 +22,19 @@ pub(crate) fn trials() -> Vec<Trial> {
 }
 
 async fn restart_lagging_member(tools: &Tools) -> TrialResult {
-    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
+    let mut cluster = Cluster::start_in(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
     cluster.move_leader(0).await?;
-    cluster.stop(2).await?;
+    cluster[2].stop().await?;
     let mut written = 0;
     for _ in 0..20 {
-        written = eventually("a write succeeds", async || put(&cluster, 200_000).await).await?;
+        written = cluster[0].put_eventually("key", vec![b'v'; 200_000]).await?;
     }
     // The first message tells the member its leader. The missing entries take several more.
     cluster.delay(0, 2, Duration::from_millis(200))?;
-    cluster.spawn(2).await?;
+    cluster[2].spawn()?;
     let served = eventually("the member serves clients", async || {
         let range = RangeRequest { key: "key".into(), serializable: true, ..RangeRequest::default() };
-        let found = cluster.range(2, range).await.map_err(|status| status.to_string())?;
+        let found = cluster[2].range(range).await.map_err(|status| status.to_string())?;
         Ok(found.header.unwrap_or_default().revision)
     });
     let revision = served.await?;
@@ -51,11 +49,10 @@ async fn hang_disks(tools: &Tools, working: usize, hanging: usize) -> TrialResul
     let mut binaries: Vec<&Path> = vec![&tools.ours; working];
     binaries.extend(disks.iter().map(|disk| &*disk.binary));
     // The leader must keep its leadership on a busy machine.
-    let flags = ["--election-timeout=2000".to_owned()];
-    let cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;
+    let cluster = Cluster::start_in(Network::relayed()?, &binaries, &["--election-timeout=2000"]).await?;
     cluster.move_leader(0).await?;
     disks.iter().try_for_each(|disk| disk.set_delay(u32::MAX))?;
-    eventually("a write fails", async || match put(&cluster, 1).await {
+    eventually("a write fails", async || match cluster[0].put("key", "v").await {
         Ok(revision) => Err(format!("revision {revision} is written")),
         Err(_) => Ok(()),
     })
@@ -64,24 +61,14 @@ async fn hang_disks(tools: &Tools, working: usize, hanging: usize) -> TrialResul
         0 => ("a write to the raft log does not finish", "the disk of this member"),
         _ => ("no quorum writes the raft log", "no quorum of the members"),
     };
-    eventually("the leader warns", async || {
-        if cluster.server(0).has_logged(warning) { Ok(()) } else { Err(cluster.server(0).log_end()) }
-    })
-    .await?;
+    cluster[0].wait_for_log(&[warning]).await?;
     for (path, status, text) in
         [("/health", "503", reason), ("/readyz", "503", reason), ("/livez", "200", "ok")]
     {
-        let response = http::request(cluster.address(0), "GET", path, "").await?;
+        let response = http::request(cluster[0].address(), "GET", path, "").await?;
         let body = String::from_utf8_lossy(&response.body);
         assert!(response.status.starts_with(status), "{path}: {} {body}", response.status);
         assert!(body.contains(text), "{path}: {} {body}", response.status);
     }
     Ok(())
-}
-
-/// Writes a value of this length through the first member, and returns the revision.
-async fn put(cluster: &Cluster, len: usize) -> Result<i64, String> {
-    let put = PutRequest { key: "key".into(), value: vec![b'v'; len].into(), ..PutRequest::default() };
-    let written = cluster.put(0, put).await.map_err(|status| status.to_string())?;
-    Ok(written.header.unwrap_or_default().revision)
 }

@@ -8,18 +8,17 @@
 //! Keelson opens the data directory of etcd. For the way back, the cluster is downgraded to the version of
 //! the real etcd, and each data directory is converted.
 
+use conformance::cluster::faults;
 use conformance::cluster::kept_data::KeptData;
 use conformance::cluster::lease_holder::LeaseHolder;
-use conformance::cluster::network::Network;
-use conformance::cluster::{Cluster, faults};
-use conformance::command::convert_to_etcd;
 use conformance::load::{Load, Report};
 use conformance::trial::TrialResult;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::*;
+use testkit::command::convert_to_etcd;
 use testkit::tools::{MINOR_VERSIONS, Tools};
-use testkit::{eventually, http};
+use testkit::{Cluster, eventually, http};
 
 /// Writes between two steps.
 const WRITES_PER_STEP: usize = 100;
@@ -28,7 +27,7 @@ const WRITES_PER_STEP: usize = 100;
 pub(crate) async fn migrate_and_back(tools: &Tools, members: usize, seed: u64) -> TrialResult<Report> {
     let etcd_version = tools.reference_minor()?;
     let binaries = vec![&*tools.reference; members];
-    let mut cluster = Cluster::start(Network::relayed()?, &binaries, &faults::flags()).await?;
+    let mut cluster = Cluster::start(&binaries, &faults::flags()).await?;
     cluster.leader().await?;
     let mut kept_data = KeptData::create(tools, &cluster).await?;
     let load = Load::start(&cluster.addresses(), seed);
@@ -41,12 +40,12 @@ pub(crate) async fn migrate_and_back(tools: &Tools, members: usize, seed: u64) -
         }
         let step = async {
             load.wait_for_writes(WRITES_PER_STEP).await?;
-            cluster.stop(number).await?;
+            cluster[number].stop().await?;
             if binary == tools.reference && tools.ours_is_keelson() {
-                convert_to_etcd(tools, &cluster.server(number).data_dir(), Some(etcd_version)).await?;
+                convert_to_etcd(tools, &cluster[number].data_dir(), Some(etcd_version)).await?;
             }
-            cluster.server_mut(number).set_binary(binary);
-            cluster.launch(number).await?;
+            cluster[number].set_binary(binary);
+            cluster[number].launch().await?;
             compact(&cluster, load.watched_revision()).await?;
             cluster.wait_for_equal_hashes_under_load().await?;
             kept_data.check(tools, &cluster, number).await
@@ -69,8 +68,8 @@ async fn downgrade(cluster: &Cluster, target: &str) -> TrialResult {
         eventually("a downgrade begins", async || {
             let request =
                 DowngradeRequest { action: DowngradeAction::Enable.into(), version: version.into() };
-            let begun = cluster
-                .call(0, request, async |at, request| MaintenanceClient::new(at).downgrade(request).await);
+            let begun = cluster[0]
+                .call(request, async |at, request| MaintenanceClient::new(at).downgrade(request).await);
             begun.await.map(drop).map_err(|status| status.to_string())
         })
         .await?;
@@ -91,7 +90,7 @@ async fn downgrade(cluster: &Cluster, target: &str) -> TrialResult {
 async fn versions(cluster: &Cluster) -> Result<Vec<String>, String> {
     let mut versions = Vec::new();
     for number in cluster.running() {
-        let response = http::request(cluster.address(number), "GET", "/version", "").await;
+        let response = http::request(cluster[number].address(), "GET", "/version", "").await;
         let body = response.map_err(|error| error.to_string())?.body;
         let versions_of_member: serde_json::Value =
             serde_json::from_slice(&body).map_err(|error| error.to_string())?;
@@ -104,7 +103,7 @@ async fn versions(cluster: &Cluster) -> Result<Vec<String>, String> {
 async fn compact(cluster: &Cluster, revision: i64) -> Result<(), String> {
     eventually("the history is compacted", async || {
         let request = CompactionRequest { revision, physical: true };
-        match cluster.compact(0, request).await {
+        match cluster[0].compact(request).await {
             Ok(_) => Ok(()),
             // An earlier attempt has succeeded, but its response was lost.
             Err(status) if status.message().contains("has been compacted") => Ok(()),

@@ -5,16 +5,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::grpc_client::channel;
 use conformance::trial::TrialResult;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::*;
+use testkit::grpc::channel;
 use testkit::metrics::Scrape;
 use testkit::pods::{mix, pod};
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{Cluster, Network, eventually, http};
 
 /// The log keeps only a few entries before its last snapshot. The leader must stay, also while large values
 /// hold up its heartbeats on a busy machine.
@@ -37,9 +35,9 @@ pub(crate) async fn send_to_ours(tools: &Tools) -> TrialResult {
     let (mut cluster, stopped) = stop_until_compacted(tools.member_binaries(3), 1).await?;
     let sent_before = sent_bytes(&cluster, stopped).await?;
     cluster.delay(0, stopped, DELAY)?;
-    cluster.spawn(stopped).await?;
+    cluster[stopped].spawn()?;
     let progress = eventually("the member reports its progress", async || {
-        let ports = cluster.server(stopped).ports;
+        let ports = cluster[stopped].ports;
         let health = http::request(ports.at(ports.metrics), "GET", "/health", "").await;
         let health = String::from_utf8_lossy(&health.map_err(|error| error.to_string())?.body).into_owned();
         let progress = health.split_once("receiving missing changes: ");
@@ -47,15 +45,15 @@ pub(crate) async fn send_to_ours(tools: &Tools) -> TrialResult {
         percent.ok_or(health)
     })
     .await?;
-    cluster.kill(stopped);
+    cluster[stopped].kill();
     cluster.heal()?;
-    cluster.launch(stopped).await?;
+    cluster[stopped].launch().await?;
     cluster.wait_for_equal_hashes().await?;
 
     let others = cluster.running().into_iter().filter(|number| *number != stopped);
     assert!(progress < 100, "interrupted at {progress} %, or a database was sent");
     assert!(
-        !others.into_iter().any(|number| cluster.server(number).has_logged(SENDING_DATABASE)),
+        !others.into_iter().any(|number| cluster[number].has_logged(SENDING_DATABASE)),
         "interrupted at {progress} %, or a database was sent"
     );
     // At least one part had arrived before the interruption. It must not be sent again.
@@ -75,12 +73,12 @@ pub(crate) async fn send_to_ours(tools: &Tools) -> TrialResult {
 /// leader reports the progress.
 pub(crate) async fn send_to_new(tools: &Tools) -> TrialResult {
     let flags = FLAGS.map(str::to_owned);
-    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    let mut cluster = Cluster::start_in(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
     cluster.move_leader(0).await?;
     for number in 0..SHARED {
         put(&cluster, number).await?;
     }
-    let (leader, new) = (cluster.address(0), cluster.len());
+    let (leader, new) = (cluster[0].address(), cluster.len());
     cluster.delay(0, new, DELAY)?;
     let notices = async || {
         let mut leader = MaintenanceClient::new(channel(leader));
@@ -100,8 +98,8 @@ pub(crate) async fn send_to_new(tools: &Tools) -> TrialResult {
         });
         progress.ok_or_else(|| format!("{notices:?}"))
     });
-    let (added, (member, percent)) = tokio::try_join!(cluster.add(&tools.ours, true), progress)?;
-    let id = format!("member {:x}", cluster.id(added));
+    let (added, (member, percent)) = tokio::try_join!(cluster.add_learner(&tools.ours), progress)?;
+    let id = format!("member {:x}", cluster[added].id());
     assert_eq!(member, id, "{member} received {percent} %, and {id} was added");
     assert!(percent <= 100, "{member} received {percent} %, and {id} was added");
     cluster.heal()?;
@@ -120,16 +118,16 @@ pub(crate) async fn send_compressed(tools: &Tools) -> TrialResult {
     const VALUES: usize = 200;
     const PODS: u64 = 30;
     let flags = FLAGS.map(str::to_owned);
-    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    let mut cluster = Cluster::start_in(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
     let mut bytes = 0;
     for number in 0..VALUES {
         let value: Vec<u8> = (0..PODS).flat_map(|n| pod(number as u64 * PODS + n)).collect();
         bytes += value.len();
-        put_value(&cluster, number, value).await?;
+        cluster[0].put(&format!("key/{number:03}"), value).await?;
     }
-    let added = cluster.add(&tools.ours, true).await?;
+    let added = cluster.add_learner(&tools.ours).await?;
     cluster.promote(added).await?;
-    let status = cluster.status(added).await?;
+    let status = cluster[added].status().await?;
     cluster.wait_for_equal_hashes().await?;
     let (sent, stored) = (sent_bytes(&cluster, added).await? as usize, status.db_size as usize);
     assert!(
@@ -144,9 +142,9 @@ pub(crate) async fn send_to_etcd(tools: &Tools) -> TrialResult {
     let etcd = binaries.iter().position(|binary| *binary != tools.ours);
     let etcd = etcd.ok_or("all members are ours")?;
     let (mut cluster, stopped) = stop_until_compacted(binaries, etcd).await?;
-    cluster.launch(stopped).await?;
+    cluster[stopped].launch().await?;
     cluster.wait_for_equal_hashes().await?;
-    let leader = cluster.server(0);
+    let leader = &cluster[0];
     assert!(
         leader.has_logged(SENDING_DATABASE) && !leader.has_logged(SENDING_CHANGES),
         "no database was sent; the log ends with\n{}",
@@ -158,43 +156,36 @@ pub(crate) async fn send_to_etcd(tools: &Tools) -> TrialResult {
 /// Starts a cluster that number 0 leads, and stops member `stopped` while the others write and compact.
 async fn stop_until_compacted(binaries: [&Path; 3], stopped: usize) -> TrialResult<(Cluster, usize)> {
     let flags = FLAGS.map(str::to_owned);
-    let mut cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;
+    let mut cluster = Cluster::start_in(Network::relayed()?, &binaries, &flags).await?;
     cluster.move_leader(0).await?;
     for number in 0..SHARED {
         put(&cluster, number).await?;
     }
     cluster.wait_for_equal_hashes().await?;
-    cluster.stop(stopped).await?;
+    cluster[stopped].stop().await?;
     let mut revision = 0;
     for number in 0..MISSING {
         // Some values are replaced.
         revision = put(&cluster, SHARED / 2 + number).await?;
     }
     let compaction = CompactionRequest { revision: revision - 5, physical: true };
-    cluster.compact(0, compaction).await?;
+    cluster[0].compact(compaction).await?;
     Ok((cluster, stopped))
 }
 
 /// Puts a value that does not compress. Returns the revision.
 async fn put(cluster: &Cluster, number: usize) -> TrialResult<i64> {
     let words = (number * VALUE_BYTES..).map(|n| mix(n as u64));
-    let value = words.flat_map(u64::to_le_bytes).take(VALUE_BYTES).collect();
-    put_value(cluster, number, value).await
-}
-
-async fn put_value(cluster: &Cluster, number: usize, value: Vec<u8>) -> TrialResult<i64> {
-    let request =
-        PutRequest { key: format!("key/{number:03}").into(), value: value.into(), ..Default::default() };
-    let response = cluster.put(0, request).await?;
-    Ok(response.header.unwrap_or_default().revision)
+    let value: Vec<u8> = words.flat_map(u64::to_le_bytes).take(VALUE_BYTES).collect();
+    Ok(cluster[0].put(&format!("key/{number:03}"), value).await?)
 }
 
 /// Bytes that the others have sent to a member.
 async fn sent_bytes(cluster: &Cluster, to: usize) -> TrialResult<f64> {
-    let id = format!("{:x}", cluster.id(to));
+    let id = format!("{:x}", cluster[to].id());
     let mut sent = 0.0;
     for number in (0..cluster.len()).filter(|number| *number != to) {
-        let metrics = Scrape::of(cluster.server(number)).await?;
+        let metrics = Scrape::of(&cluster[number]).await?;
         let samples = metrics.of_family("etcd_network_peer_sent_bytes_total");
         let to_member = samples.filter(|sample| sample.labels.get("To") == Some(&id));
         sent += to_member.map(|sample| sample.value).sum::<f64>();

@@ -4,10 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use conformance::cluster::Cluster;
 use conformance::cluster::kept_data::KeptData;
-use conformance::cluster::network::Network;
-use conformance::command::{convert_to_etcd, etcdctl, run_on_thread};
 use conformance::trial::{Trial, TrialError, TrialResult};
 use disk::RealDisk;
 use futures_util::future::try_join_all;
@@ -15,10 +12,11 @@ use grpc::etcdserverpb::cluster_client::ClusterClient;
 use proto::authpb::Permission;
 use proto::etcdserverpb::*;
 use serde_json::Value;
+use testkit::command::member_flags;
+use testkit::command::{convert_to_etcd, run_on_thread};
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
-use testkit::{binaries, eventually, http};
+use testkit::{Cluster, Network, Server, binaries, eventually, http};
 use wal::{SnapDir, Wal};
 
 /// etcd 3.5 keeps this many entries before its raft snapshot. A member that needs more gets the snapshot.
@@ -54,8 +52,8 @@ fn program(debian_release: u32, name: &str) -> TrialResult<PathBuf> {
 async fn cluster_with_a_past(tools: &Tools, flags: &[&str]) -> TrialResult<(Cluster, KeptData)> {
     let (etcd_3_4, etcd_3_5) = (program(12, "etcd")?, program(13, "etcd")?);
     let flags: Vec<String> = flags.iter().chain(&["--bcrypt-cost=4"]).map(ToString::to_string).collect();
-    let mut cluster = Cluster::start(Network::relayed()?, &[&etcd_3_4, &etcd_3_4], &flags).await?;
-    let added = cluster.add(&etcd_3_4, true).await?;
+    let mut cluster = Cluster::start_in(Network::relayed()?, &[&etcd_3_4, &etcd_3_4], &flags).await?;
+    let added = cluster.add_learner(&etcd_3_4).await?;
     cluster.promote(added).await?;
     let kept_data = KeptData::create(tools, &cluster).await?;
 
@@ -63,92 +61,85 @@ async fn cluster_with_a_past(tools: &Tools, flags: &[&str]) -> TrialResult<(Clus
         restart_as(&mut cluster, number, &etcd_3_5).await?;
     }
     eventually("the cluster is at version 3.5", async || {
-        let versions = get(cluster.address(0), "/version").await?;
+        let versions = get(cluster[0].address(), "/version").await?;
         if versions["etcdcluster"] == "3.5.0" { Ok(()) } else { Err(versions.to_string()) }
     })
     .await?;
 
     move_to_another_peer_url(&mut cluster, 1).await?;
-    let added = cluster.add(&etcd_3_5, true).await?;
+    let added = cluster.add_learner(&etcd_3_5).await?;
     cluster.promote(added).await?;
-    cluster.remove(0).await?;
+    cluster.remove_member(0).await?;
     Ok((cluster, kept_data))
 }
 
 /// etcd 3.4.23 accepts a permission for an empty range, and drops a deletion at the compact revision, as the
 /// first releases of 3.5 do.
 async fn keep_what_later_releases_do_not_store(tools: &Tools) -> TrialResult {
-    let mut cluster = Cluster::start(Network::relayed()?, &[&program(12, "etcd")?], &[]).await?;
+    let mut cluster = Cluster::start_in(Network::relayed()?, &[&program(12, "etcd")?], &[]).await?;
     let role = AuthRoleAddRequest { name: "nothing".into() };
-    cluster.role_add(0, role).await?;
+    cluster[0].role_add(role).await?;
     let perm = Permission { key: "b".into(), range_end: "a".into(), ..Permission::default() };
     let grant = AuthRoleGrantPermissionRequest { name: "nothing".into(), perm: Some(perm) };
-    cluster.role_grant_permission(0, grant).await?;
+    cluster[0].role_grant_permission(grant).await?;
 
-    put(&cluster, 0, "deleted").await?;
+    cluster[0].put_eventually("deleted", "").await?;
     let delete = DeleteRangeRequest { key: "deleted".into(), ..Default::default() };
-    let deleted = cluster.delete_range(0, delete).await?;
+    let deleted = cluster[0].delete_range(delete).await?;
     let compact = CompactionRequest { revision: deleted.header.unwrap().revision, physical: true };
-    cluster.compact(0, compact).await?;
+    cluster[0].compact(compact).await?;
 
     restart_as(&mut cluster, 0, &program(13, "etcd")?).await?;
-    put(&cluster, 0, "kept").await?;
+    cluster[0].put_eventually("kept", "").await?;
     let hash_in_etcd = cluster.wait_for_equal_hashes().await?;
     restart_as(&mut cluster, 0, &tools.ours).await?;
     assert_eq!(cluster.wait_for_equal_hashes().await?, hash_in_etcd);
-    let role = etcdctl(tools, cluster.address(0), &["role", "get", "nothing"]).await?;
+    let role = cluster[0].etcdctl(tools, &["role", "get", "nothing"]).await?;
     assert!(role.contains("[b, a)"), "{role}");
     Ok(())
 }
 
-async fn put(cluster: &Cluster, number: usize, key: &'static str) -> Result<(), String> {
-    eventually("a put succeeds", async || {
-        let request = PutRequest { key: key.into(), ..Default::default() };
-        cluster.put(number, request).await.map(drop).map_err(|status| status.to_string())
-    })
-    .await
-}
-
 async fn restart_as(cluster: &mut Cluster, number: usize, binary: &Path) -> Result<(), String> {
-    cluster.stop(number).await?;
-    cluster.server_mut(number).set_binary(binary);
-    cluster.launch(number).await
+    cluster[number].stop().await?;
+    cluster[number].set_binary(binary);
+    cluster[number].launch().await
 }
 
 async fn move_to_another_peer_url(cluster: &mut Cluster, number: usize) -> TrialResult {
-    cluster.stop(number).await?;
-    let server = cluster.server_mut(number);
-    let moved = MemberConfig::discovered(server.name(), server.ports);
-    server.set_member(MemberConfig { advertised_port: Ports::next(), ..moved });
+    cluster[number].stop().await?;
+    cluster[number].member.advertised_port = Ports::next();
+    cluster[number].member.initial_cluster.clear();
+    cluster[number].member.joins = false;
 
-    let request = MemberUpdateRequest { id: cluster.id(number), peer_ur_ls: vec![peer_url(cluster, number)] };
+    let request =
+        MemberUpdateRequest { id: cluster[number].id(), peer_ur_ls: vec![peer_url(cluster, number)] };
     eventually("the peer URL is updated", async || {
         let update = async |at, request| ClusterClient::new(at).member_update(request).await;
-        cluster.call(0, request.clone(), update).await.map_err(|status| status.to_string())
+        cluster[0].call(request.clone(), update).await.map_err(|status| status.to_string())
     })
     .await?;
-    Ok(cluster.launch(number).await?)
+    Ok(cluster[number].launch().await?)
 }
 
 fn peer_url(cluster: &Cluster, number: usize) -> String {
-    cluster.server(number).peer_url()
+    cluster[number].peer_url()
 }
 
 /// Adds a Keelson member, to which the leader has to send a snapshot.
 async fn add_keelson_by_snapshot(tools: &Tools, cluster: &mut Cluster) -> TrialResult {
     const WRITERS: usize = 50;
     let leader = cluster.leader().await?;
-    put(cluster, leader, "filler").await?;
+    cluster[leader].put_eventually("filler", "").await?;
     let write = async |_| {
         for _ in 0..(CATCH_UP_ENTRIES + 1100) / WRITERS {
-            put(cluster, leader, "filler").await?;
+            cluster[leader].put_eventually("filler", "").await?;
         }
         Ok::<_, String>(())
     };
     try_join_all((0..WRITERS).map(write)).await?;
 
-    let added = cluster.add(&tools.ours, false).await?;
-    assert!(cluster.server(added).has_logged("applied snapshot"), "{}", cluster.server(added).log_end());
+    let added = cluster.add_voter(&tools.ours).await?;
+    assert!(cluster[added].has_logged("applied snapshot"), "{}", cluster[added].log_end());
     eventually("the new member lists what the leader lists", async || {
         let (own, leaders) = (list(cluster, added).await?, list(cluster, leader).await?);
         let is_complete = own.as_array().into_iter().flatten().all(|member| member["name"].is_string());
@@ -163,7 +154,7 @@ async fn add_learner_that_never_starts(cluster: &Cluster) -> Result<(), String> 
     let request = MemberAddRequest { peer_ur_ls, is_learner: true, ..Default::default() };
     eventually("a learner is added", async || {
         let add = async |at, request| ClusterClient::new(at).member_add(request).await;
-        match cluster.call(1, request.clone(), add).await {
+        match cluster[1].call(request.clone(), add).await {
             // An earlier attempt has succeeded, but its response was lost.
             Err(status) if status.message().contains("Peer URLs already exists") => Ok(()),
             added => added.map(drop).map_err(|status| status.to_string()),
@@ -185,7 +176,7 @@ async fn migrate(tools: &Tools, cluster: &mut Cluster, kept_data: &mut KeptData)
     for number in 1..=3 {
         restart_as(cluster, number, &tools.ours).await?;
         wait_for_list(cluster, &listed).await?;
-        put(cluster, number, "migrated").await?;
+        cluster[number].put_eventually("migrated", "").await?;
     }
 
     kept_data.check(tools, cluster, 1).await?;
@@ -200,7 +191,7 @@ async fn get(address: std::net::SocketAddr, path: &str) -> Result<Value, String>
 
 /// A member's own list, from its peer port, which needs no login.
 async fn list(cluster: &Cluster, number: usize) -> Result<Value, String> {
-    let ports = cluster.server(number).ports;
+    let ports = cluster[number].ports;
     get(ports.at(ports.peer), "/members").await
 }
 
@@ -219,24 +210,18 @@ async fn wait_for_list(cluster: &Cluster, expected: &Value) -> TrialResult {
 async fn restore_by_3_4(tools: &Tools) -> TrialResult {
     let original = Server::start(&tools.ours, &[]).await?;
     let backup = original.directory().join("backup.db").display().to_string();
-    etcdctl(tools, original.address(), &["put", "key", "restored"]).await?;
-    etcdctl(tools, original.address(), &["snapshot", "save", &backup]).await?;
+    original.etcdctl(tools, &["put", "key", "restored"]).await?;
+    original.etcdctl(tools, &["snapshot", "save", &backup]).await?;
 
-    let ports = Ports::free();
-    let mut restored = Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))?;
-    let flags = [
-        format!("--data-dir={}", restored.data_dir().display()),
-        format!("--name={}", restored.name()),
-        format!("--initial-cluster={}", ports.initial_cluster()),
-        format!("--initial-advertise-peer-urls={}", restored.peer_url()),
-    ];
+    let mut restored = Server::alone(&tools.ours, &[])?;
+    let flags = member_flags(&restored);
     let mut words = vec!["snapshot", "restore", &backup];
     words.extend(flags.iter().map(String::as_str));
     run_on_thread(&program(12, "etcdctl")?, &words).await?;
 
     restored.launch().await?;
-    assert_eq!(etcdctl(tools, restored.address(), &["get", "key"]).await?, "key\nrestored\n");
-    let members = etcdctl(tools, restored.address(), &["member", "list"]).await?;
+    assert_eq!(restored.etcdctl(tools, &["get", "key"]).await?, "key\nrestored\n");
+    let members = restored.etcdctl(tools, &["member", "list"]).await?;
     assert_eq!(members.lines().count(), 1, "{members}");
     assert!(members.contains(&restored.peer_url()), "{members}");
     Ok(())
@@ -246,18 +231,18 @@ async fn restore_by_3_4(tools: &Tools) -> TrialResult {
 /// to 0.7.0 imported such lists.
 async fn mend_outdated_list(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
-    let mut cluster = Cluster::start(Network::relayed()?, &[&*tools.ours; 3], &[]).await?;
+    let mut cluster = Cluster::start_in(Network::relayed()?, &[&*tools.ours; 3], &[]).await?;
     eventually("the cluster is at version 3.7", async || {
-        let versions = get(cluster.address(0), "/version").await?;
+        let versions = get(cluster[0].address(), "/version").await?;
         if versions["storage"] == "3.7.0" { Ok(()) } else { Err(versions.to_string()) }
     })
     .await?;
-    put(&cluster, 0, "key").await?;
+    cluster[0].put_eventually("key", "").await?;
     let expected = list(&cluster, 0).await?;
     cluster.move_leader(1).await?;
-    cluster.stop(0).await?;
+    cluster[0].stop().await?;
 
-    let data_dir = cluster.server(0).data_dir();
+    let data_dir = cluster[0].data_dir();
     convert_to_etcd(tools, &data_dir, None).await?;
     let right_url = peer_url(&cluster, 2);
     // Nothing listens at this address of the loopback range.
@@ -268,23 +253,23 @@ async fn mend_outdated_list(tools: &Tools) -> TrialResult {
     overwrite(&mut database, &right_url, &former_url);
     fs::write(data_dir.join("member/snap/db"), database)?;
     drop_client_urls_from_snapshot(&data_dir)?;
-    cluster.launch(0).await?;
+    cluster[0].launch().await?;
 
-    let health = etcdctl(tools, cluster.address(0), &["endpoint", "health", "--cluster"]).await.unwrap_err();
-    assert!(health.contains(&format!("Member {:x} is left out", cluster.id(1))), "{health}");
+    let health = cluster[0].etcdctl(tools, &["endpoint", "health", "--cluster"]).await.unwrap_err();
+    assert!(health.contains(&format!("Member {:x} is left out", cluster[1].id())), "{health}");
     let endpoints: Vec<String> = cluster.addresses().iter().map(ToString::to_string).collect();
     let mut doctor = std::process::Command::new(&tools.etcdctl);
     doctor.args(["doctor", "-w", "json", "--endpoints", &endpoints.join(",")]);
     let findings = String::from_utf8(tokio::task::spawn_blocking(move || doctor.output()).await??.stdout)?;
-    let id = format!("{:x}", cluster.id(2));
+    let id = format!("{:x}", cluster[2].id());
     for part in ["not-published", "peer-urls-differ", &format!("etcdctl member update {id} --peer-urls=")] {
         assert!(findings.contains(part), "{part} is not in {findings}");
     }
 
-    etcdctl(tools, cluster.address(1), &["member", "update", &id, "--peer-urls", &right_url]).await?;
+    cluster[1].etcdctl(tools, &["member", "update", &id, "--peer-urls", &right_url]).await?;
     for number in [1, 2] {
         restart_as(&mut cluster, number, &tools.ours).await?;
-        put(&cluster, number, "key").await?;
+        cluster[number].put_eventually("key", "").await?;
     }
     wait_for_list(&cluster, &expected).await
 }

@@ -3,16 +3,14 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::cluster::slow_disk::AdjustableDisk;
-use conformance::grpc_client::channel;
 use conformance::trial::{Trial, TrialResult};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use grpc::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest};
+use testkit::grpc::channel;
+use testkit::slow_disk::AdjustableDisk;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{Cluster, Network, eventually, http};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -63,11 +61,11 @@ fn binaries(tools: &Tools, is_leader_etcd: bool) -> [&Path; 3] {
 }
 
 async fn start(binaries: [&Path; 3]) -> TrialResult<Cluster> {
-    let cluster = Cluster::start(Network::relayed()?, &binaries, &[]).await?;
+    let cluster = Cluster::start_in(Network::relayed()?, &binaries, &[]).await?;
     cluster.move_leader(FIRST_LEADER).await?;
     for id in 1..=LEASES {
         eventually("the lease is granted", async || {
-            grant(channel(cluster.address(FOLLOWER)), id, TTL_SECS_MIN + id).await
+            grant(channel(cluster[FOLLOWER].address()), id, TTL_SECS_MIN + id).await
         })
         .await?;
     }
@@ -75,19 +73,19 @@ async fn start(binaries: [&Path; 3]) -> TrialResult<Cluster> {
 }
 
 async fn renew_across_leaders(binaries: [&Path; 3]) -> TrialResult {
-    let mut cluster = start(binaries).await?;
+    let cluster = start(binaries).await?;
     renew_all(&cluster).await?;
     for leader in [THIRD, FOLLOWER, FIRST_LEADER] {
         tokio::try_join!(renew_all(&cluster), cluster.move_leader(leader))?;
     }
-    cluster.freeze(FIRST_LEADER)?;
+    cluster[FIRST_LEADER].freeze()?;
     renew_all(&cluster).await?;
     Ok(())
 }
 
 async fn renew_at_deposed_leader(binary: &Path) -> TrialResult {
     let mut cluster = start([binary; 3]).await?;
-    let ports = cluster.server(FIRST_LEADER).ports;
+    let ports = cluster[FIRST_LEADER].ports;
     let batch = async || {
         let response = http::request(ports.at(ports.peer), "GET", "/keelson/renewals", "[2,99,1]").await;
         let body = response.map_err(|error| error.to_string())?.body;
@@ -101,13 +99,13 @@ async fn renew_at_deposed_leader(binary: &Path) -> TrialResult {
     .await?;
 
     // When it continues, it still takes itself for the leader.
-    cluster.freeze(FIRST_LEADER)?;
+    cluster[FIRST_LEADER].freeze()?;
     for other in [FOLLOWER, THIRD] {
         cluster.cut(FIRST_LEADER, other)?;
         cluster.cut(other, FIRST_LEADER)?;
     }
     cluster.leader_of(&[FOLLOWER, THIRD]).await?;
-    cluster.thaw(FIRST_LEADER)?;
+    cluster[FIRST_LEADER].thaw()?;
     assert_eq!(batch().await?, "not a primary lessor\n");
     Ok(())
 }
@@ -120,7 +118,7 @@ async fn renew_after_revocation(tools: &Tools) -> TrialResult {
 
     for (id, member) in (1..=LEASES).zip([FOLLOWER, FIRST_LEADER, THIRD].into_iter().cycle()) {
         eventually("the lease is revoked", async || {
-            let mut leases = LeaseClient::new(channel(cluster.address(FOLLOWER)));
+            let mut leases = LeaseClient::new(channel(cluster[FOLLOWER].address()));
             match leases.lease_revoke(LeaseRevokeRequest { id }).await {
                 Err(status) if status.code() != Code::NotFound => Err(status.to_string()),
                 _ => Ok(()),
@@ -129,7 +127,7 @@ async fn renew_after_revocation(tools: &Tools) -> TrialResult {
         .await?;
 
         let responses = eventually("the renewal has a response", async || {
-            renew(channel(cluster.address(member)), vec![id]).await.map_err(|status| status.to_string())
+            renew(channel(cluster[member].address()), vec![id]).await.map_err(|status| status.to_string())
         });
         assert_eq!(responses.await?, [(id, 0)]);
     }
@@ -143,7 +141,7 @@ async fn keep_many_alive(binaries: [&Path; 3]) -> TrialResult {
     for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)] {
         cluster.delay(from, to, Duration::from_millis(10))?;
     }
-    let at = channel(cluster.address(FOLLOWER));
+    let at = channel(cluster[FOLLOWER].address());
     let mut ids = Vec::new();
     let mut all_granted = Instant::now();
     while all_granted.elapsed() < 3 * TTL {
@@ -167,7 +165,7 @@ async fn renew_all(cluster: &Cluster) -> Result<(), String> {
     let ids = Vec::from_iter((0..RENEWALS).map(|number| 1 + number % (LEASES + 1)));
     let ttl = |id| if id <= LEASES { TTL_SECS_MIN + id } else { 0 };
     let responses = eventually("all renewals have responses", async || {
-        let responses = renew(channel(cluster.address(FOLLOWER)), ids.clone()).await;
+        let responses = renew(channel(cluster[FOLLOWER].address()), ids.clone()).await;
         responses.map_err(|status| status.to_string())
     })
     .await?;

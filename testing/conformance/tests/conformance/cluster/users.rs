@@ -6,23 +6,21 @@
 use std::cell::Cell;
 use std::path::Path;
 
-use conformance::cluster::network::Network;
-use conformance::cluster::{Cluster, faults};
-use conformance::command::etcdctl;
-use conformance::grpc_client::channel;
-use conformance::login::User;
+use conformance::cluster::faults;
 use conformance::trial::TrialResult;
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::PutRequest;
-use testkit::eventually;
+use testkit::grpc::channel;
+use testkit::login::User;
 use testkit::tools::Tools;
+use testkit::{Cluster, eventually};
 use tonic::Code;
 
 const ROOT: &str = "--user=root:pw";
 
 /// Starts a cluster with these binaries, and changes users at all members.
 pub(crate) async fn change_at_all_members(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
-    let mut cluster = Cluster::start(Network::relayed()?, &binaries, &faults::flags()).await?;
+    let mut cluster = Cluster::start(&binaries, &faults::flags()).await?;
     cluster.leader().await?;
     for number in 0..3 {
         add_user(tools, &cluster, number).await?;
@@ -62,8 +60,8 @@ pub(crate) async fn change_at_all_members(tools: &Tools, binaries: [&Path; 3]) -
     check_put_at_all(&cluster, "k2", &users[2], None).await?;
 
     for number in 0..3 {
-        cluster.stop(number).await?;
-        cluster.launch(number).await?;
+        cluster[number].stop().await?;
+        cluster[number].launch().await?;
         let users = etcdctl_at(tools, &cluster, number, &format!("{ROOT} user list")).await?;
         assert_eq!(users, "root\nu1\nu2\n", "m{} knows {users:?}", number + 1);
         let user = log_in_at(&cluster, 2).await?;
@@ -89,7 +87,7 @@ pub(crate) async fn change_during_snapshots(
         "--experimental-snapshot-catchup-entries=1".to_owned(),
         "--bcrypt-cost=4".to_owned(),
     ];
-    let mut cluster = Cluster::start(Network::relayed()?, &[binary; 3], &flags).await?;
+    let mut cluster = Cluster::start(&[binary; 3], &flags).await?;
     cluster.leader().await?;
     add_user(tools, &cluster, 0).await?;
     // A repeated `auth enable` needs a login.
@@ -107,17 +105,17 @@ pub(crate) async fn change_during_snapshots(
         let other = (round + 1) % 3;
         settle_at(tools, &cluster, other, &format!("--user=u0:pw0 put x{round} 1")).await?;
         if round % 2 == 0 {
-            cluster.kill(other);
+            cluster[other].kill();
         } else {
-            cluster.stop(other).await?;
+            cluster[other].stop().await?;
         }
         cluster.leader().await?;
         let revoke = format!("{ROOT} role revoke-permission x{round} x{round}");
         settle_at(tools, &cluster, round, &revoke).await?;
-        cluster.launch(other).await?;
+        cluster[other].launch().await?;
     }
-    let joined = cluster.add(binary, false).await?;
-    assert_ne!(cluster.snapshots_received(joined).await?, 0, "the member has joined without a snapshot");
+    let joined = cluster.add_voter(binary).await?;
+    assert_ne!(cluster[joined].snapshots_received().await?, 0, "the member has joined without a snapshot");
     settle_at(tools, &cluster, joined, "--user=u0:pw0 put k0 joined").await?;
     let mut revisions = Vec::new();
     for number in 0..cluster.len() {
@@ -162,7 +160,7 @@ async fn lease(tools: &Tools, cluster: &Cluster) -> TrialResult<String> {
 /// The user that this member has created, with a token of this member.
 async fn log_in_at(cluster: &Cluster, number: usize) -> TrialResult<User> {
     let user = User::new(&format!("u{number}"), &format!("pw{number}"));
-    user.log_in(channel(cluster.address(number))).await?;
+    user.log_in(channel(cluster[number].address())).await?;
     Ok(user)
 }
 
@@ -175,7 +173,7 @@ async fn check_put_at_all(
 ) -> Result<(), String> {
     for number in 0..3 {
         let put = user.request(PutRequest { key: key.to_owned().into(), ..PutRequest::default() });
-        let response = KvClient::new(channel(cluster.address(number))).put(put).await;
+        let response = KvClient::new(channel(cluster[number].address())).put(put).await;
         let code = response.as_ref().err().map(tonic::Status::code);
         if code != refusal {
             return Err(format!("m{}: a put of {key}: {response:?}, not {refusal:?}", number + 1));
@@ -210,5 +208,5 @@ async fn settle_at(tools: &Tools, cluster: &Cluster, number: usize, words: &str)
 
 async fn etcdctl_at(tools: &Tools, cluster: &Cluster, number: usize, words: &str) -> Result<String, String> {
     let words: Vec<_> = words.split(' ').collect();
-    etcdctl(tools, cluster.address(number), &words).await
+    cluster[number].etcdctl(tools, &words).await
 }

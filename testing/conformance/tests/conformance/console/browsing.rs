@@ -4,12 +4,10 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use conformance::browser::{Browser, DOWN, ENTER, LEFT};
-use conformance::command::etcdctl;
 use conformance::trial::TrialResult;
 use serde_json::json;
-use testkit::http;
-use testkit::server::Server;
 use testkit::tools::Tools;
+use testkit::{Server, http};
 
 use super::local::LocalConsole;
 use super::{HTML, console, enable_auth, log_in, shows, url};
@@ -30,7 +28,7 @@ pub(crate) async fn through_etcdctl(tools: &Tools) -> TrialResult {
 
 /// A server with 500 keys below `many/`, and some unusual ones below `odd/`.
 async fn start(tools: &Tools) -> TrialResult<Server> {
-    let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4"]).await?;
     let mut keys = Vec::from_iter((0..500).map(|number| format!("many/{number:03}").into_bytes()));
     keys.extend([&b"odd/"[..], b"odd/\xff &#%\n", format!("odd/{HTML}").as_bytes()].map(<[u8]>::to_vec));
     for keys in keys.chunks(128) {
@@ -75,7 +73,7 @@ async fn browse(tools: &Tools, browser: &Browser, server: &Server) -> TrialResul
     let link = browser.run("return location.hash").await?;
     // The list follows the cluster, and keeps the focus.
     for command in [&["put", "odd/new", "1"][..], &["del", "odd/"]] {
-        etcdctl(tools, server.address(), &[&["--user=root:rootpw"], command].concat()).await?;
+        server.etcdctl(tools, &[&["--user=root:rootpw"], command].concat()).await?;
     }
     browser.wait_for(&lists(&[HTML, "new", binary])).await?;
     browser.wait_for(&has_focus(binary)).await?;

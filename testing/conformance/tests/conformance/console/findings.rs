@@ -3,14 +3,11 @@
 use std::path::PathBuf;
 
 use conformance::browser::Browser;
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::command::etcdctl;
 use conformance::small_disk::SmallDisks;
 use conformance::trial::TrialResult;
 use testkit::certificates::{Template, self_signed};
-use testkit::server::Server;
 use testkit::tools::Tools;
+use testkit::{Cluster, Server};
 
 use super::{console, shows, url};
 
@@ -28,15 +25,8 @@ pub(crate) async fn certificate_and_disk(tools: &Tools) -> TrialResult {
         format!("--peer-key-file={}", text(directory.join("peer.key"))),
         format!("--wal-dir={}", text(disks.mount_point().join("wal"))),
     ];
-    let ports = testkit::ports::Ports::free();
-    let peer_url = ports.peer_url().replace("http:", "https:");
-    let urls =
-        [format!("--listen-peer-urls={peer_url}"), format!("--initial-advertise-peer-urls={peer_url}")];
-    let member = testkit::server::MemberConfig {
-        initial_cluster: ports.initial_cluster().replace("http:", "https:"),
-        ..testkit::server::MemberConfig::alone(ports)
-    };
-    let mut server = Server::new(&binary, &[&flags[..], &urls].concat(), ports, member)?;
+    let mut server = Server::alone(&binary, &flags)?;
+    server.use_tls_for_peers();
     server.launch().await?;
     browser.open(&url(console(&server))).await?;
     for finding in [
@@ -52,15 +42,13 @@ pub(crate) async fn certificate_and_disk(tools: &Tools) -> TrialResult {
 /// A second peer URL to which nothing listens.
 pub(crate) async fn unreachable_address(tools: &Tools) -> TrialResult {
     let browser = Browser::start().await?;
-    let cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
+    let cluster = Cluster::start(&tools.member_binaries(3), &[]).await?;
     // Nothing listens on port 1.
     let unreachable = "http://127.0.0.1:1";
-    let (id, urls) = (
-        format!("{:x}", cluster.id(1)),
-        format!("--peer-urls={},{unreachable}", cluster.server(1).peer_url()),
-    );
-    etcdctl(tools, cluster.address(0), &["member", "update", &id, &urls]).await?;
-    browser.open(&url(console(cluster.server(0)))).await?;
+    let (id, urls) =
+        (format!("{:x}", cluster[1].id()), format!("--peer-urls={},{unreachable}", cluster[1].peer_url()));
+    cluster[0].etcdctl(tools, &["member", "update", &id, &urls]).await?;
+    browser.open(&url(console(&cluster[0]))).await?;
     let finding = format!("{unreachable}, which m2 announces, can't be reached from m1");
     browser.wait_for(&shows(&finding)).await?;
     Ok(())

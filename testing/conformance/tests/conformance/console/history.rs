@@ -1,24 +1,22 @@
 //! The view of changes over time in `etcdctl console`, with differences and undo.
 
 use conformance::browser::{Browser, ENTER};
-use conformance::command::etcdctl;
 use conformance::trial::{TrialResult, assert_contains};
-use testkit::server::Server;
 use testkit::tools::Tools;
-use testkit::{ensure, eventually};
+use testkit::{Server, ensure, eventually};
 
 use super::local::LocalConsole;
 use super::{HTML, click, enable_auth, shows};
 
 async fn run_all(tools: &Tools, server: &Server, commands: &[&[&str]]) -> Result<(), String> {
     for command in commands {
-        etcdctl(tools, server.address(), command).await?;
+        server.etcdctl(tools, command).await?;
     }
     Ok(())
 }
 
 async fn expect_keys(tools: &Tools, server: &Server, expected: &str) -> TrialResult {
-    let keys = etcdctl(tools, server.address(), &["get", "/", "--prefix"]).await?;
+    let keys = server.etcdctl(tools, &["get", "/", "--prefix"]).await?;
     assert_eq!(keys, expected);
     Ok(())
 }
@@ -33,7 +31,7 @@ pub(crate) async fn diff_and_undo(tools: &Tools) -> TrialResult {
     let browser = Browser::start().await?;
     let server = Server::start(&tools.ours, &[]).await?;
     let odd = format!("/app/{HTML}");
-    let granted = etcdctl(tools, server.address(), &["lease", "grant", "600"]).await?;
+    let granted = server.etcdctl(tools, &["lease", "grant", "600"]).await?;
     let lease = granted.split(' ').nth(1).unwrap_or_default();
     let commands: [&[&str]; 8] = [
         &["put", &odd, HTML],
@@ -92,7 +90,7 @@ pub(crate) async fn from_the_archive(tools: &Tools) -> TrialResult {
     let browser = Browser::start().await?;
     let directory = tempfile::tempdir()?;
     let url = format!("--archive-url=file://{}", directory.path().display());
-    let server = Server::start(&tools.ours, &[url, "--archive-interval=100ms".into()]).await?;
+    let server = Server::start(&tools.ours, &[url, "--archive-interval=100ms".to_owned()]).await?;
     let local = LocalConsole::start(tools, server.address(), &[]).await?;
     // The first writes may be older than the archive, and than the first time that the member knows.
     let is_archived_with_time = async || {
@@ -104,7 +102,7 @@ pub(crate) async fn from_the_archive(tools: &Tools) -> TrialResult {
     };
     eventually("a change is archived with its time", is_archived_with_time).await?;
     run_all(tools, &server, &[&["del", "/a"]]).await?;
-    let put = etcdctl(tools, server.address(), &["put", "other", "1", "-w=json"]).await?;
+    let put = server.etcdctl(tools, &["put", "other", "1", "-w=json"]).await?;
     let put: serde_json::Value = serde_json::from_str(&put)?;
     let revision = put["header"]["revision"].to_string();
     local.wait_for("state", &format!(r#""last_revision":{revision},"#)).await?;
@@ -124,7 +122,7 @@ pub(crate) async fn from_the_archive(tools: &Tools) -> TrialResult {
 }
 
 pub(crate) async fn guards(tools: &Tools) -> TrialResult {
-    let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4"]).await?;
     enable_auth(tools, &server).await?;
     let start = async |flags: &[&str]| LocalConsole::start(tools, server.address(), flags).await;
     let root = start(&["--user=root:rootpw"]).await?;
@@ -176,12 +174,9 @@ pub(crate) async fn time_zone(tools: &Tools) -> TrialResult {
     let has_exact_times = async || {
         for value in ["live", "oops"] {
             run_all(tools, &server, &[&["put", "/mode", value]]).await?;
-            let last = etcdctl(
-                &tools.with_our_tools(),
-                server.address(),
-                &["history", "/mode", "--limit=1", "-w=json"],
-            )
-            .await?;
+            let last = server
+                .etcdctl(&tools.with_our_tools(), &["history", "/mode", "--limit=1", "-w=json"])
+                .await?;
             ensure(last.contains(r#""time":"#), &last)?;
         }
         Ok::<_, String>(())

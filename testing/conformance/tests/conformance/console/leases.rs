@@ -5,15 +5,11 @@ use std::net::SocketAddr;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use conformance::browser::Browser;
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::command::etcdctl;
-use conformance::observe::get;
 use conformance::trial::TrialResult;
 use serde_json::{Value, json};
-use testkit::server::Server;
+use testkit::command::etcdctl;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{Cluster, Server, eventually, http};
 use tokio::net::TcpStream;
 
 use super::local::LocalConsole;
@@ -42,7 +38,7 @@ impl Patroni {
         let (path, body) = (format!("/v3/{method}"), request.to_string());
         let response = http::exchange(stream, self.address, "POST", &path, &self.headers, &body).await;
         let response = response.map_err(|error| error.to_string())?;
-        let text = String::from_utf8_lossy(&response.body).into_owned();
+        let text = response.text();
         serde_json::from_str(&text).ok().filter(|_| response.status.starts_with("200")).ok_or(text)
     }
 
@@ -87,8 +83,7 @@ fn logged(server: &Server, message: &str) -> Vec<Value> {
 /// The client calls a follower, so the leader does not know it. Another follower serves the tools.
 pub(crate) async fn holder_and_expiry(tools: &Tools) -> TrialResult {
     let browser = Browser::start().await?;
-    let flags = ["--bcrypt-cost=4".to_owned()];
-    let cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    let cluster = Cluster::start(&tools.member_binaries(3), &["--bcrypt-cost=4"]).await?;
     let leader = cluster.leader().await?;
     let (called, asked) = ((leader + 1) % 3, (leader + 2) % 3);
     for command in [
@@ -100,22 +95,22 @@ pub(crate) async fn holder_and_expiry(tools: &Tools) -> TrialResult {
         "user grant-role patroni patroni",
         "auth enable",
     ] {
-        etcdctl(tools, cluster.address(called), &Vec::from_iter(command.split(' '))).await?;
+        cluster[called].etcdctl(tools, &Vec::from_iter(command.split(' '))).await?;
     }
-    let patroni = Patroni::log_in(cluster.address(called)).await?;
+    let patroni = Patroni::log_in(cluster[called].address()).await?;
     patroni.renew(patroni.lead(7, 600, "pg").await?).await?;
     patroni.call("lease/grant", json!({"ID": 8, "TTL": 900})).await?;
 
     let keys = "/service/pg/leader /service/pg/members/pg1";
     let idle = "0000000000000008 900s _ - - - -";
-    let for_root = listed(tools, cluster.address(asked), &[ROOT]).await?;
+    let for_root = listed(tools, cluster[asked].address(), &[ROOT]).await?;
     let address = for_root[0].split(' ').nth(6).unwrap_or_default();
     assert!(address.starts_with("127."), "{for_root:?}");
     assert_eq!(for_root, [&format!("0000000000000007 600s _ _ ago patroni {address} {keys}"), idle]);
-    let for_user = listed(tools, cluster.address(asked), &[PATRONI]).await?;
+    let for_user = listed(tools, cluster[asked].address(), &[PATRONI]).await?;
     assert_eq!(for_user, [&format!("0000000000000007 600s _ - - - {keys}"), idle]);
 
-    let local = LocalConsole::start(tools, cluster.address(asked), &[ROOT]).await?;
+    let local = LocalConsole::start(tools, cluster[asked].address(), &[ROOT]).await?;
     browser.open(&format!("{}#keys?key=/service/pg/leader", local.url)).await?;
     click(&browser, ".detail a", "lease 7").await?;
     for text in ["2 leases", "/service/pg/members/pg1", "of 600 s", &format!("patroni {address}")] {
@@ -124,7 +119,7 @@ pub(crate) async fn holder_and_expiry(tools: &Tools) -> TrialResult {
 
     patroni.lead_briefly("lost").await?;
     let expiry = async || {
-        let lines = cluster.running().into_iter().flat_map(|member| logged(cluster.server(member), EXPIRED));
+        let lines = cluster.running().into_iter().flat_map(|member| logged(&cluster[member], EXPIRED));
         lines.last().ok_or_else(String::new)
     };
     let line = eventually("the leader logs the expiry", expiry).await?;
@@ -134,7 +129,7 @@ pub(crate) async fn holder_and_expiry(tools: &Tools) -> TrialResult {
     browser.wait_for(&shows("(TTL 2 s) expired")).await?;
 
     // A member's own console shows names only to root.
-    browser.open(&url(console(cluster.server(called)))).await?;
+    browser.open(&url(console(&cluster[called]))).await?;
     browser.wait_for(&shows("A lease (TTL 2 s) expired")).await?;
     click(&browser, ".views a", "Leases").await?;
     browser.wait_for("document.querySelector('#leases').innerText.includes('Log in as')").await?;
@@ -156,14 +151,14 @@ pub(crate) async fn without_users(tools: &Tools) -> TrialResult {
     browser.open(&url(console(&server))).await?;
     click(&browser, ".views a", "Leases").await?;
     browser.wait_for("document.querySelector('#leases').innerText.includes('2 keys')").await?;
-    let page: Value = serde_json::from_str(&get(&server, "/console/leases").await?)?;
+    let page: Value = serde_json::from_str(&server.page("/console/leases").await?)?;
     assert_eq!(page["leases"][0]["keys"], json!([]), "{page}");
     Ok(())
 }
 
 pub(crate) async fn mass_expiry(tools: &Tools) -> TrialResult {
     const CLUSTERS: u64 = 30;
-    let mut server = Server::start(&tools.ours, &["--unsafe-no-fsync".to_owned()]).await?;
+    let mut server = Server::start(&tools.ours, &["--unsafe-no-fsync"]).await?;
     let patroni = Patroni { address: server.address(), headers: String::new() };
     eventually("a lease that is only a timer", async || patroni.lead(0, 2, "timer").await).await?;
     for number in 0..CLUSTERS {

@@ -4,15 +4,12 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 
 use conformance::browser::Browser;
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::command::etcdctl;
 use conformance::trial::{TrialResult, assert_contains};
 use testkit::certificates::{self, Authority, Template};
-use testkit::http;
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
+use testkit::{Cluster, Server, http};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
@@ -97,7 +94,7 @@ pub(crate) async fn certificate(tools: &Tools) -> TrialResult {
     ];
     let mut server = Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))?;
     server.launch().await?;
-    etcdctl(tools, server.address(), &["put", "/registry/pods/shop/web", "a pod"]).await?;
+    server.etcdctl(tools, &["put", "/registry/pods/shop/web", "a pod"]).await?;
     let start = async |name: &str| {
         let (cert, key) = (file("cert", &format!("{name}.pem")), file("key", &format!("{name}.key")));
         LocalConsole::start(tools, secure, &[&cert, &key, &file("cacert", "ca.pem")]).await
@@ -122,7 +119,7 @@ pub(crate) async fn certificate(tools: &Tools) -> TrialResult {
 
 pub(crate) async fn permissions(tools: &Tools) -> TrialResult {
     let browser = Browser::start().await?;
-    let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4"]).await?;
     enable_auth(tools, &server).await?;
     let wrong = LocalConsole::start(tools, server.address(), &["--user=ann:wrong"]).await;
     assert_contains(&wrong.err().unwrap_or_default(), "authentication failed");
@@ -133,7 +130,7 @@ pub(crate) async fn permissions(tools: &Tools) -> TrialResult {
     click(&browser, ".views a", "Keys").await?;
     browser.wait_for("document.querySelector('.entries').innerText === '/app/'").await?;
     for key in ["/other/2", "/app/2"] {
-        etcdctl(tools, server.address(), &["--user=root:rootpw", "put", key, "new"]).await?;
+        server.etcdctl(tools, &["--user=root:rootpw", "put", key, "new"]).await?;
     }
     browser.wait_for(&shows("written /app/2")).await?;
     browser.wait_for(&format!("!{}", shows("/other/"))).await?;
@@ -186,24 +183,24 @@ pub(crate) async fn other_callers(tools: &Tools) -> TrialResult {
 /// A migration: first one member runs Keelson, then only those in Go are left.
 pub(crate) async fn members_in_go(tools: &Tools) -> TrialResult {
     let browser = Browser::start().await?;
-    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(1), &[]).await?;
-    etcdctl(tools, cluster.address(1), &["put", "key", "first-value"]).await?;
+    let mut cluster = Cluster::start(&tools.member_binaries(1), &[]).await?;
+    cluster[1].etcdctl(tools, &["put", "key", "first-value"]).await?;
     browser.resize(1200, 900).await?;
-    browser.open(&url(console(cluster.server(0)))).await?;
+    browser.open(&url(console(&cluster[0]))).await?;
     let row = |name: &str, text: &str| {
         format!("document.querySelector('[data-member={name}]')?.innerText.includes({text:?})")
     };
     browser.wait_for(&row("m1", "Keelson 0.")).await?;
     browser.wait_for(&row("m2", "etcd member")).await?;
-    cluster.kill(0);
+    cluster[0].kill();
     cluster.leader().await?;
-    let local = LocalConsole::start(tools, cluster.address(1), &[]).await?;
+    let local = LocalConsole::start(tools, cluster[1].address(), &[]).await?;
     browser.open(&local.url).await?;
     browser.wait_for(&shows("need a member that runs Keelson")).await?;
     browser.wait_for(&row("m1", "Not reachable")).await?;
     browser.run("location.hash = '#keys?key=key'").await?;
     browser.wait_for(&shows("first-value")).await?;
-    etcdctl(tools, cluster.address(1), &["put", "key", "second-value"]).await?;
+    cluster[1].etcdctl(tools, &["put", "key", "second-value"]).await?;
     browser.wait_for(&shows("second-value")).await?;
     Ok(())
 }

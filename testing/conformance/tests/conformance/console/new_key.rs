@@ -1,9 +1,8 @@
 //! New keys in the console.
 
 use conformance::browser::{Browser, ENTER, TAB};
-use conformance::command::etcdctl;
 use conformance::trial::TrialResult;
-use testkit::server::Server;
+use testkit::Server;
 use testkit::tools::Tools;
 
 use super::{click, console, enable_auth, log_in, shows, url};
@@ -11,8 +10,7 @@ use super::{click, console, enable_auth, log_in, shows, url};
 /// Creates a key without a pointer. An existing key is not overwritten.
 pub(crate) async fn created_by_keyboard(tools: &Tools) -> TrialResult {
     let browser = Browser::start().await?;
-    let flags = ["--bcrypt-cost=4", "--console-writes"].map(str::to_owned);
-    let server = Server::start(&tools.ours, &flags).await?;
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4", "--console-writes"]).await?;
     enable_auth(tools, &server).await?;
     browser.open(&format!("{}#keys", url(console(&server)))).await?;
     log_in(&browser, "root", "rootpw").await?;
@@ -34,7 +32,7 @@ pub(crate) async fn created_by_keyboard(tools: &Tools) -> TrialResult {
         click(&browser, ".path button", "/app/").await?;
     }
     let get = ["--user=root:rootpw", "get", "/app/", "--prefix", "--print-value-only"];
-    let values = etcdctl(tools, server.address(), &get).await?;
+    let values = server.etcdctl(tools, &get).await?;
     assert_eq!(values, "permitted-value\na value\n");
     Ok(())
 }

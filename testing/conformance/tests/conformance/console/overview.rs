@@ -1,31 +1,27 @@
 //! Events, members, charts and the archive in the overview, and the ways to the console.
 
 use conformance::browser::Browser;
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::command::etcdctl;
 use conformance::trial::{TrialResult, assert_contains};
-use testkit::server::Server;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{Cluster, Server, http};
 
 use super::local::LocalConsole;
 use super::{click, console, has_role, shows, url};
 
 pub(crate) async fn events(tools: &Tools) -> TrialResult {
     let browser = Browser::start().await?;
-    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
+    let mut cluster = Cluster::start(&tools.member_binaries(3), &[]).await?;
     let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
-    let [lost, own] = [leader, follower].map(|number| cluster.server(number).name().to_owned());
+    let [lost, own] = [leader, follower].map(|number| cluster[number].name().to_owned());
     browser.resize(1200, 900).await?;
-    browser.open(&url(console(cluster.server(leader)))).await?;
+    browser.open(&url(console(&cluster[leader]))).await?;
     click(&browser, "#members a", &own).await?;
-    let (id, address) = (format!("{:x}", cluster.id(leader)), cluster.address(leader).to_string());
+    let (id, address) = (format!("{:x}", cluster[leader].id()), cluster[leader].address().to_string());
     for text in [&format!("Last hour on {own}"), &format!("{own} has started"), &id, &address, "% of 2.1 GB"]
     {
         browser.wait_for(&shows(text)).await?;
     }
-    cluster.kill(leader);
+    cluster[leader].kill();
     for text in [&format!("{lost} is down"), "was elected leader"] {
         browser.wait_for(&shows(text)).await?;
     }
@@ -33,14 +29,14 @@ pub(crate) async fn events(tools: &Tools) -> TrialResult {
     browser.wait_for(&format!(r"/since .*\d\d:\d\d:\d\d/.test({row}?.innerText)")).await?;
     browser.wait_for("document.querySelector('#status.bad')?.textContent === 'Member down'").await?;
     browser.wait_for("document.querySelector('.plot .mark.bad')").await?;
-    cluster.spawn(leader).await?;
+    cluster[leader].spawn()?;
     browser.wait_for(&shows(&format!("{lost} is back after"))).await?;
     for command in [&["put", "a", "1"][..], &["compact", "2"]] {
-        etcdctl(tools, cluster.address(follower), command).await?;
+        cluster[follower].etcdctl(tools, command).await?;
     }
     browser.wait_for(&shows("before revision 2 was compacted")).await?;
 
-    let local = LocalConsole::start(tools, cluster.address(follower), &[]).await?;
+    let local = LocalConsole::start(tools, cluster[follower].address(), &[]).await?;
     browser.open(&local.url).await?;
     browser.wait_for(&shows(&format!("{lost} is back after"))).await?;
     click(&browser, "#members a", &lost).await?;
@@ -86,10 +82,9 @@ pub(crate) async fn found(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &[]).await?;
     let response = http::request(console(&server), "GET", "/", "").await?;
     assert_contains(response.header("location").unwrap_or_default(), "/console/");
-    let without = Server::start(&tools.ours, &["--console=false".to_owned()]).await?;
+    let without = Server::start(&tools.ours, &["--console=false"]).await?;
     for (server, text) in [(&server, url(console(&server))), (&without, "etcdctl console".into())] {
-        let has_logged = async || server.has_logged(&text).then_some(()).ok_or_else(|| server.log_end());
-        eventually("the log leads to the console", has_logged).await?;
+        server.wait_for_log(&[&text]).await?;
     }
     Ok(())
 }

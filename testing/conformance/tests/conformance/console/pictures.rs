@@ -5,13 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use conformance::browser::Browser;
-use conformance::cluster::Cluster;
-use conformance::cluster::network::Network;
-use conformance::command::etcdctl;
 use conformance::trial::{TrialError, TrialResult};
 use proto::etcdserverpb::{PutRequest, RangeRequest};
-use testkit::server::Server;
 use testkit::tools::Tools;
+use testkit::{Cluster, Server};
 
 use super::local::LocalConsole;
 use super::{click, console, shows, url};
@@ -30,15 +27,14 @@ fn directory() -> TrialResult<PathBuf> {
 pub(crate) async fn of_the_overview(tools: &Tools) -> TrialResult {
     let directory = directory()?;
     let browser = Browser::start().await?;
-    let flags = ["--unsafe-no-fsync".to_owned()];
-    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    let mut cluster = Cluster::start(&tools.member_binaries(3), &["--unsafe-no-fsync"]).await?;
     let leader = cluster.leader().await?;
-    browser.open(&url(console(cluster.server(leader)))).await?;
+    browser.open(&url(console(&cluster[leader]))).await?;
     let follower = cluster.follower().await?;
     load_until(&browser, &cluster, leader, PICTURE_POINTS).await?;
-    cluster.kill(follower);
+    cluster[follower].kill();
     load_until(&browser, &cluster, leader, PICTURE_POINTS + 2).await?;
-    cluster.spawn(follower).await?;
+    cluster[follower].spawn()?;
     load_until(&browser, &cluster, leader, 2 * PICTURE_POINTS).await?;
     for (name, width, height, theme, language) in
         [("console.png", 1200, 1090, "dark", "en"), ("console-phone.png", 390, 844, "light", "zh-Hant")]
@@ -74,7 +70,7 @@ pub(crate) async fn of_the_history(tools: &Tools) -> TrialResult {
     for (number, command) in (0..).zip(commands) {
         // The pauses only spread the changes over the chart.
         tokio::time::sleep(Duration::from_secs(number % 4)).await;
-        etcdctl(tools, server.address(), command).await?;
+        server.etcdctl(tools, command).await?;
     }
     let local = LocalConsole::start(tools, server.address(), &[]).await?;
     browser.resize(1200, 820).await?;
@@ -110,9 +106,9 @@ async fn load(cluster: &Cluster, leader: usize) -> TrialResult {
                 let key = format!("/registry/{kind}/default/{:04}", round * 31 % 700);
                 let put =
                     PutRequest { key: key.clone().into(), value: value.clone().into(), ..Default::default() };
-                cluster.put(leader, put).await?;
+                cluster[leader].put_with(put).await?;
                 let range = RangeRequest { key: key.into(), ..Default::default() };
-                cluster.range(leader, range).await?;
+                cluster[leader].range(range).await?;
             }
         }
     }

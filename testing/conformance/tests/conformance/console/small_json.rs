@@ -3,12 +3,10 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use conformance::browser::{Browser, ENTER};
-use conformance::command::etcdctl;
 use conformance::trial::TrialResult;
 use serde_json::{Value, json};
-use testkit::server::Server;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{Server, eventually, http};
 
 use super::local::LocalConsole;
 use super::{click, console, enable_auth, log_in, shows, url};
@@ -32,7 +30,7 @@ fn put(key: &str, value: &str, lease: i64) -> Value {
 /// A hundred idle directories are larger than the one that gets all writes.
 pub(crate) async fn load_and_history(tools: &Tools) -> TrialResult {
     let browser = Browser::start().await?;
-    let server = Server::start(&tools.ours, &["--unsafe-no-fsync".to_owned()]).await?;
+    let server = Server::start(&tools.ours, &["--unsafe-no-fsync"]).await?;
     let settings = "x".repeat(2000);
     let tenant = |number| json!({"request_put": put(&format!("/tenants/t{number:03}/a"), &settings, 0)});
     call(&server, "kv/txn", json!({"success": Vec::from_iter((0..100).map(tenant))})).await?;
@@ -91,17 +89,16 @@ async fn answer(browser: &Browser, question: &str, button: &str) -> Result<(), S
 
 pub(crate) async fn search_and_editor(tools: &Tools) -> TrialResult {
     let browser = Browser::start().await?;
-    let flags = ["--bcrypt-cost=4", "--console-writes", "--unsafe-no-fsync"].map(str::to_owned);
-    let server = Server::start(&tools.ours, &flags).await?;
+    let server =
+        Server::start(&tools.ours, &["--bcrypt-cost=4", "--console-writes", "--unsafe-no-fsync"]).await?;
     call(&server, "lease/grant", json!({"ID": 7, "TTL": 600})).await?;
     let stored = [("/app/pg/config", CONFIG), ("/app/pg/pg1", RUNNING), ("/other/pg2", RUNNING)];
     for (key, value) in stored {
         call(&server, "kv/put", put(key, value, 7)).await?;
     }
     enable_auth(tools, &server).await?;
-    let as_root = async |words: &[&str]| {
-        etcdctl(tools, server.address(), &[&["--user=root:rootpw"], words].concat()).await
-    };
+    let as_root =
+        async |words: &[&str]| server.etcdctl(tools, &[&["--user=root:rootpw"], words].concat()).await;
 
     // Ann may read only `/app/`. The text is `REPLICA`, and the key `/app/pg/pg1`.
     let ann = LocalConsole::start(tools, server.address(), &["--user=ann:annpw"]).await?;
@@ -168,7 +165,7 @@ pub(crate) async fn search_and_editor(tools: &Tools) -> TrialResult {
 /// What others write while the editor is open is shown once it closes.
 pub(crate) async fn closed_editor(tools: &Tools) -> TrialResult {
     let browser = Browser::start().await?;
-    let server = Server::start(&tools.ours, &["--unsafe-no-fsync".to_owned()]).await?;
+    let server = Server::start(&tools.ours, &["--unsafe-no-fsync"]).await?;
     call(&server, "kv/put", put("mode", "first mode", 0)).await?;
     let local = LocalConsole::start(tools, server.address(), &[]).await?;
 

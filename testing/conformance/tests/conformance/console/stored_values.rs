@@ -3,20 +3,18 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use conformance::browser::Browser;
-use conformance::command::etcdctl;
 use conformance::trial::TrialResult;
 use serde_json::json;
-use testkit::http;
-use testkit::server::Server;
 use testkit::tools::Tools;
+use testkit::{Server, http};
 
 use super::{click, console, enable_auth, log_in, shows, url};
 
 /// Starts a server with these keys and values, and shows its keys to root.
 async fn open(tools: &Tools, keys: &[(&str, &str)]) -> TrialResult<(Browser, Server)> {
     let browser = Browser::start().await?;
-    let flags = ["--bcrypt-cost=4", "--console-writes", "--unsafe-no-fsync"].map(str::to_owned);
-    let server = Server::start(&tools.ours, &flags).await?;
+    let server =
+        Server::start(&tools.ours, &["--bcrypt-cost=4", "--console-writes", "--unsafe-no-fsync"]).await?;
     for (key, value) in keys {
         let put = json!({"key": STANDARD.encode(key), "value": STANDARD.encode(value)}).to_string();
         http::request(server.address(), "POST", "/v3/kv/put", &put).await?;
@@ -28,7 +26,7 @@ async fn open(tools: &Tools, keys: &[(&str, &str)]) -> TrialResult<(Browser, Ser
 }
 
 async fn as_root(tools: &Tools, server: &Server, words: &[&str]) -> TrialResult<String> {
-    Ok(etcdctl(tools, server.address(), &[&["--user=root:rootpw"], words].concat()).await?)
+    Ok(server.etcdctl(tools, &[&["--user=root:rootpw"], words].concat()).await?)
 }
 
 /// Selects a key at the top, and waits for its value.

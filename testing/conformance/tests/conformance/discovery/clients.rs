@@ -9,10 +9,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use conformance::trial::TrialResult;
+use testkit::Server;
 use testkit::certificates::{self, Template};
 use testkit::dns::{DnsServer, Record, host, service};
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, Command};

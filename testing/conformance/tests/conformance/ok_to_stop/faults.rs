@@ -1,23 +1,21 @@
 //! Gives clusters random faults, asks for each member whether it may stop, and stops it after each yes.
 //!
-//! `KEELSON_STOP_SEEDS` selects the seeds, as in `7,100..200`. Even seeds have three voters, odd ones five.
+//! Even seeds have three voters, odd ones five.
 
 use std::time::Duration;
 
-use conformance::cluster::relays::LinkState;
-use conformance::mistakes::parse_seeds;
 use conformance::trial::TrialResult;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use serde_json::Value;
-use testkit::eventually;
 use testkit::tools::Tools;
+use testkit::{eventually, seeds};
 
 use super::members::{Members, SECRETS};
 
 /// These have a learner, a frozen member, a cut link and a wrong secret.
-const SEEDS: &str = "2,15";
+const SEEDS: [u64; 2] = [2, 15];
 /// One delay is harmless, one is near the election timeout, and one is beyond it.
 const DELAYS_MS: [u64; 3] = [100, 700, 3000];
 
@@ -109,8 +107,7 @@ impl Plan {
 }
 
 pub(super) async fn run_seeds(tools: &Tools) -> TrialResult {
-    let seeds = std::env::var("KEELSON_STOP_SEEDS").unwrap_or(SEEDS.into());
-    for seed in parse_seeds(&seeds).ok_or(format!("not a list of seeds: {seeds:?}"))? {
+    for seed in seeds::each(SEEDS) {
         let plan = Plan::new(seed);
         eprintln!("seed {seed}: {plan:?}");
         let mut members = start_with_faults(tools, &plan).await?;
@@ -127,29 +124,24 @@ async fn start_with_faults<'a>(tools: &'a Tools, plan: &Plan) -> TrialResult<Mem
             members.set_secrets(number, secret);
         }
     }
-    members.start().await?;
+    members.servers.launch().await?;
     if plan.has_learner {
-        members.add_learner().await?;
+        members.add_learner(&[]).await?;
     }
     members.list_https().await?;
 
     for &(number, fault) in &plan.faults {
         let others = (0..members.servers.len()).filter(|other| *other != number);
         match fault {
-            Fault::Stopped => members.kill(number),
+            Fault::Stopped => members.servers[number].kill(),
             Fault::Frozen => members.servers[number].freeze()?,
             Fault::Lagging(delay) => {
                 for other in others.filter(|other| plan.fault_of(*other).is_none()) {
-                    members.relays.set(other, number, LinkState { cut: false, delay });
+                    members.servers.delay(other, number, delay)?;
                 }
             }
-            Fault::CutFrom(other) => members.cut(number, other),
-            Fault::Partitioned => {
-                for other in others {
-                    members.cut(number, other);
-                    members.cut(other, number);
-                }
-            }
+            Fault::CutFrom(other) => members.servers.cut(number, other)?,
+            Fault::Partitioned => members.servers.isolate(number)?,
             Fault::WrongSecret => {}
         }
     }
@@ -179,14 +171,14 @@ async fn stop_each(members: &mut Members<'_>, plan: &Plan) -> TrialResult<usize>
 
         let is_running = !matches!(plan.fault_of(number), Some(Fault::Stopped | Fault::Frozen));
         if is_running && is_killed {
-            members.kill(number);
+            members.servers[number].kill();
         } else if is_running {
-            members.stop(number).await?;
+            members.servers[number].stop().await?;
         }
         // One of them is enough, because a leader outside this group may reach only some of it.
         members.repeat(&remaining, &["put", "stopped", &number.to_string()]).await?;
         if is_running {
-            members.spawn(number).await?;
+            members.servers[number].spawn()?;
         }
     }
     Ok(consents)

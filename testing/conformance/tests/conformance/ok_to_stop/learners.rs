@@ -1,10 +1,10 @@
 //! The checks and tools in a cluster of one voter, m0, and one learner, m1.
 
 use conformance::load::Load;
-use conformance::trial::{TrialError, TrialResult, assert_contains, text};
+use conformance::trial::{TrialError, TrialResult, assert_contains};
 use serde_json::json;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{eventually, http, text};
 
 use super::members::{Members, WAIT};
 
@@ -12,8 +12,8 @@ const LONG_TIMEOUT: &str = "--command-timeout=60s";
 
 pub(super) async fn equal_data(tools: &Tools) -> TrialResult {
     let mut members = Members::new(tools, 1, "http", &[])?;
-    members.start().await?;
-    members.add_learner().await?;
+    members.servers.launch().await?;
+    members.add_learner(&[]).await?;
     let load = Load::start(&[members.servers[0].address()], 1);
 
     for _ in 0..5 {
@@ -36,9 +36,9 @@ pub(super) async fn equal_data(tools: &Tools) -> TrialResult {
 /// During alarm NOSPACE, etcd 3.5 applies a put in a nested transaction. etcd 3.7 and Keelson skip it.
 pub(super) async fn different_data(tools: &Tools) -> TrialResult {
     let mut members = Members::new(tools, 1, "http", &[])?;
-    members.use_etcd(0)?;
-    members.start().await?;
-    members.add_learner().await?;
+    members.use_etcd(0);
+    members.servers.launch().await?;
+    members.add_learner(&[]).await?;
 
     let alarm = |action| json!({ "action": action, "memberID": 1, "alarm": "NOSPACE" });
     let put = json!({ "request_put": { "key": "YQ==", "value": "YQ==" } });
@@ -70,8 +70,8 @@ pub(super) async fn tools_with_login(tools: &Tools) -> TrialResult {
     const ROOT: &str = "--user=root:secret";
     let archive = tempfile::tempdir()?;
     let mut members = Members::new(tools, 1, "http", &["--bcrypt-cost=4"])?;
-    members.start().await?;
-    members.add_learner_with(&[format!("--archive-url=file://{}", archive.path().display())]).await?;
+    members.servers.launch().await?;
+    members.add_learner(&[&format!("--archive-url=file://{}", archive.path().display())]).await?;
     members.repeat(&[0], &["put", "a", "first"]).await?;
     members.repeat(&[0], &["user", "add", "root:secret"]).await?;
     members.repeat(&[0], &["auth", "enable"]).await?;

@@ -3,13 +3,10 @@
 use std::net::SocketAddr;
 use std::process::Command;
 
-use conformance::cluster::relays::{LinkState, Relays};
 use conformance::trial::{TrialError, TrialResult};
 use serde_json::Value;
-use testkit::eventually;
-use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
+use testkit::{Cluster, Network, Server, eventually};
 use tls::SECRET_VARIABLE;
 
 /// Members have the first one unless a trial gives them another.
@@ -25,9 +22,7 @@ pub(super) const WAIT: &str = "--wait=2m";
 /// Member number N has the name `mN`.
 pub(super) struct Members<'a> {
     tools: &'a Tools,
-    flags: Vec<String>,
-    pub servers: Vec<Server>,
-    pub relays: Relays,
+    pub servers: Cluster,
 }
 
 #[derive(Debug)]
@@ -51,39 +46,26 @@ pub(super) async fn run_at(tools: &Tools, endpoints: &str, arguments: &[&str]) -
     Ok(Output { status: output.status.code(), text })
 }
 
-fn peer_url(scheme: &str, port: u16) -> String {
-    format!("{scheme}://127.0.0.1:{port}")
+/// Makes a member accept peers with and without TLS, and names it after its number.
+fn prepare(server: &mut Server, number: usize) {
+    server.member.name = format!("m{number}");
+    server.set_variable(SECRET_VARIABLE, SECRETS[0]);
+    server.add_flag(format!("--listen-peer-urls=http://{0},https://{0}", server.ports.at(server.ports.peer)));
 }
 
 impl<'a> Members<'a> {
     /// Returns voters that have not started yet, and whose listed URLs have `scheme`.
     pub(super) fn new(tools: &'a Tools, count: usize, scheme: &str, flags: &[&str]) -> TrialResult<Self> {
-        Relays::check_support().map_err(TrialError::Unsupported)?;
-        let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let mut members = Members { tools, flags, servers: Vec::new(), relays: Relays::default() };
-
-        let ports = Vec::from_iter((0..count).map(|_| Ports::next()));
-        for &port in &ports {
-            members.push(scheme, port, &ports, false)?;
+        let network = Network::relayed().map_err(TrialError::Unsupported)?;
+        let mut servers = Cluster::new_in(network, &vec![tools.ours.as_path(); count], flags)?;
+        for (number, server) in servers.iter_mut().enumerate() {
+            prepare(server, number);
+            if scheme == "https" {
+                server.use_tls_for_peers();
+            }
         }
-        Ok(members)
-    }
-
-    /// `all` has the advertised ports of all members, including this one.
-    fn push(&mut self, scheme: &str, advertised_port: u16, all: &[u16], joins: bool) -> TrialResult {
-        let entries =
-            all.iter().enumerate().map(|(number, port)| format!("m{number}={}", peer_url(scheme, *port)));
-        let initial_cluster = Vec::from_iter(entries).join(",");
-        let name = format!("m{}", self.servers.len());
-        let config = MemberConfig { name, advertised_port, initial_cluster, joins };
-
-        let ports = Ports::free();
-        let mut server = Server::new(&self.tools.ours, &self.flags, ports, config)?;
-        server.set_variable(SECRET_VARIABLE, SECRETS[0]);
-        server.add_flag(format!("--listen-peer-urls=http://{0},https://{0}", ports.at(ports.peer)));
-        server.add_flag(format!("--initial-advertise-peer-urls={}", peer_url(scheme, advertised_port)));
-        self.servers.push(server);
-        Ok(())
+        servers.update_initial_cluster();
+        Ok(Members { tools, servers })
     }
 
     pub(super) fn set_secrets(&mut self, number: usize, secrets: &str) {
@@ -91,76 +73,18 @@ impl<'a> Members<'a> {
     }
 
     /// Makes a member that has not started yet run the real etcd, without TLS.
-    pub(super) fn use_etcd(&mut self, number: usize) -> TrialResult {
-        let ours = &self.servers[number];
-        let entries = self.servers.iter().map(|server| format!("{}={}", server.name(), server.peer_url()));
-        let config = MemberConfig {
-            name: ours.name().to_owned(),
-            advertised_port: ours.advertised_port(),
-            initial_cluster: Vec::from_iter(entries).join(","),
-            joins: false,
-        };
-        self.servers[number] = Server::new(&self.tools.reference, &self.flags, ours.ports, config)?;
-        Ok(())
-    }
-
-    pub(super) async fn start(&mut self) -> TrialResult {
-        for number in 0..self.servers.len() {
-            self.spawn(number).await?;
-        }
-        for server in &mut self.servers {
-            server.ready().await?;
-        }
-        Ok(())
-    }
-
-    /// Starts a member, but does not wait until it is ready.
-    pub(super) async fn spawn(&mut self, number: usize) -> TrialResult {
+    pub(super) fn use_etcd(&mut self, number: usize) {
         let server = &mut self.servers[number];
-        server.spawn()?;
-        let pid = server.pid().ok_or("the process is gone")?;
-        Ok(self.relays.open(number, pid, server.advertised_port(), server.ports.peer).await?)
+        server.set_binary(&self.tools.reference);
+        server.remove_flag("--listen-peer-urls");
     }
 
-    pub(super) async fn launch(&mut self, number: usize) -> TrialResult {
-        self.spawn(number).await?;
-        Ok(self.servers[number].ready().await?)
-    }
-
-    pub(super) async fn stop(&mut self, number: usize) -> TrialResult {
-        self.servers[number].stop().await?;
-        self.relays.close(number);
-        Ok(())
-    }
-
-    pub(super) fn kill(&mut self, number: usize) {
-        self.servers[number].kill();
-        self.relays.close(number);
-    }
-
-    pub(super) fn cut(&self, from: usize, to: usize) {
-        self.relays.set(from, to, LinkState::CUT);
-    }
-
-    /// Adds a learner to a cluster whose listed URLs have `http`, and starts it.
-    pub(super) async fn add_learner(&mut self) -> TrialResult {
-        self.add_learner_with(&[]).await
-    }
-
-    /// Like [`add_learner`](Self::add_learner), with flags that only the learner gets.
-    pub(super) async fn add_learner_with(&mut self, flags: &[String]) -> TrialResult {
-        let number = self.servers.len();
-        let port = Ports::next();
-        let all = Vec::from_iter(self.servers.iter().map(Server::advertised_port).chain([port]));
-        let urls = format!("--peer-urls={}", peer_url("http", port));
-        // After a timeout, a repetition would fail for good if the first attempt has added the member.
-        let name = format!("m{number}");
-        self.repeat(&[0], &["member", "add", &name, "--learner", &urls, "--command-timeout=60s"]).await?;
-        self.push("http", port, &all, true)?;
-        for flag in flags {
-            self.servers[number].add_flag(flag.clone());
-        }
-        self.launch(number).await
+    /// Adds a learner with these further flags to a cluster whose listed URLs have `http`, and starts it.
+    pub(super) async fn add_learner(&mut self, flags: &[&str]) -> TrialResult {
+        let number = self.servers.push_new(&self.tools.ours)?;
+        prepare(&mut self.servers[number], number);
+        self.servers[number].add_flags(flags);
+        Ok(self.servers.join(number, true).await?)
     }
 
     pub(super) async fn list_url(&self, number: usize, url: &str) -> TrialResult {
@@ -170,20 +94,10 @@ impl<'a> Members<'a> {
     /// Changes all listed URLs to `https`. The members keep their open streams, which have no TLS.
     pub(super) async fn list_https(&mut self) -> TrialResult {
         for number in 0..self.servers.len() {
-            let url = peer_url("https", self.servers[number].advertised_port());
-            self.list_url(number, &url).await?;
-            self.servers[number].add_flag(format!("--initial-advertise-peer-urls={url}"));
+            self.servers[number].use_tls_for_peers();
+            self.list_url(number, &self.servers[number].peer_url()).await?;
         }
         Ok(())
-    }
-
-    pub(super) async fn lead(&self, number: usize) -> TrialResult {
-        let name = format!("m{number}");
-        let moved = async || match self.run(&["move-leader", &name]).await? {
-            Output { status: Some(0), .. } => Ok(()),
-            Output { text, .. } => Err(text),
-        };
-        Ok(eventually("the leadership moves", moved).await?)
     }
 
     /// Repeats a command until it succeeds at one of these members.
@@ -208,8 +122,7 @@ impl<'a> Members<'a> {
 
     /// Runs etcdctl with the endpoints of all members.
     pub(super) async fn run(&self, arguments: &[&str]) -> Result<Output, String> {
-        let endpoints = Vec::from_iter(self.servers.iter().map(|server| server.address().to_string()));
-        run_at(self.tools, &endpoints.join(","), arguments).await
+        run_at(self.tools, &self.servers.endpoints().join(","), arguments).await
     }
 
     /// Returns the JSON of `member ok-to-stop`, after checking that the exit status agrees with it.

@@ -8,7 +8,7 @@ use std::process::Stdio;
 
 use conformance::trial::TrialResult;
 use regex::Regex;
-use testkit::server::Server;
+use testkit::Server;
 use testkit::tools::Tools;
 use tokio::process::Command;
 

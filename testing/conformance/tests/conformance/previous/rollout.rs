@@ -5,18 +5,15 @@
 
 use std::path::Path;
 
+use conformance::cluster::faults;
 use conformance::cluster::kept_data::KeptData;
 use conformance::cluster::lease_holder::LeaseHolder;
-use conformance::cluster::network::Network;
-use conformance::cluster::{Cluster, faults};
-use conformance::command::{etcdctl, member_flags, run_on_thread};
 use conformance::load::Load;
 use conformance::trial::TrialResult;
 use serde_json::Value;
-use testkit::eventually;
-use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::command::{member_flags, run_on_thread};
 use testkit::tools::Tools;
+use testkit::{Cluster, Server, eventually};
 
 const WRITES_PER_STEP: usize = 100;
 
@@ -27,7 +24,7 @@ pub(super) async fn upgrade_and_go_back(old: &Tools, new: &Tools, members: usize
     let directory = tempfile::tempdir()?;
     let archive = Archive::create(old, directory.path()).await?;
     let flags = [faults::flags(), archive.server_flags()].concat();
-    let mut cluster = Cluster::start(Network::relayed()?, &vec![&*old.ours; members], &flags).await?;
+    let mut cluster = Cluster::start(&vec![&*old.ours; members], &flags).await?;
     let mut kept_data = KeptData::create(old, &cluster).await?;
     archive.wait_for(old, 1).await?;
 
@@ -39,9 +36,9 @@ pub(super) async fn upgrade_and_go_back(old: &Tools, new: &Tools, members: usize
     for (direction, release) in [("is upgraded", new), ("goes back", old)] {
         for number in 0..members {
             let step = async {
-                cluster.stop(number).await?;
-                cluster.server_mut(number).set_binary(&release.ours);
-                cluster.launch(number).await?;
+                cluster[number].stop().await?;
+                cluster[number].set_binary(&release.ours);
+                cluster[number].launch().await?;
 
                 load.wait_for_writes(WRITES_PER_STEP).await?;
                 cluster.wait_for_equal_hashes_under_load().await?;
@@ -65,7 +62,7 @@ pub(super) async fn upgrade_and_go_back(old: &Tools, new: &Tools, members: usize
             let restored = archive.restore(tools, server, revision).await?;
             assert_eq!(
                 keys(new, &restored, 0).await?,
-                keys(new, cluster.server(0), revision).await?,
+                keys(new, &cluster[0], revision).await?,
                 "{} restores other keys at revision {revision}",
                 tools.etcdutl.display()
             );
@@ -77,8 +74,7 @@ pub(super) async fn upgrade_and_go_back(old: &Tools, new: &Tools, members: usize
 /// All keys with their values, revisions and leases. Revision 0 is the latest.
 async fn keys(tools: &Tools, server: &Server, revision: i64) -> TrialResult<Vec<Value>> {
     let words = [AS_ROOT, "get", "--prefix", "", "--write-out=json", &format!("--rev={revision}")];
-    let output =
-        eventually("the keys are read", async || etcdctl(tools, server.address(), &words).await).await?;
+    let output = eventually("the keys are read", async || server.etcdctl(tools, &words).await).await?;
 
     let response: Value = serde_json::from_str(&output)?;
     Ok(response["kvs"].as_array().cloned().ok_or(format!("there are no keys: {output}"))?)
@@ -123,8 +119,7 @@ impl Archive {
 
     /// Restores a revision with these tools, and starts this server on the result.
     async fn restore(&self, tools: &Tools, binary: &Path, revision: i64) -> TrialResult<Server> {
-        let ports = Ports::free();
-        let mut server = Server::new(binary, &[], ports, MemberConfig::alone(ports))?;
+        let mut server = Server::alone(binary, &[])?;
 
         let mut words = Vec::from(member_flags(&server));
         words.push(format!("--revision={revision}"));

@@ -2,10 +2,10 @@
 
 use conformance::trial::TrialResult;
 use testkit::tools::Tools;
-use testkit::{ensure, eventually};
+use testkit::{Server, ensure, eventually};
 use tonic::Code;
 
-use super::{logged, put, put_eventually, run, start, start_cluster};
+use super::{put, put_eventually, run, start_cluster};
 
 const FLAG: &str = "--compact-when-full=1s";
 const QUOTA: &str = "--quota-backend-bytes=4000000";
@@ -26,18 +26,18 @@ pub(super) async fn compact_when_full_acts_for_an_etcd_member(tools: &Tools) -> 
 async fn fill_follower(tools: &Tools, ours: usize) -> TrialResult {
     let cluster = start_cluster(tools, ours, &[(0, FLAG), (2, QUOTA)]).await?;
     for _ in 0..73 {
-        put_eventually(cluster.address(0), "k", VALUE_BYTES).await?;
+        put_eventually(cluster[0].address(), "k", VALUE_BYTES).await?;
     }
 
     // A busy machine may have elected another leader.
     eventually("the leader compacts", async || {
         cluster.move_leader(0).await?;
-        ensure(cluster.server(0).has_logged(COMPACTED), &cluster.server(0).log_end())
+        ensure(cluster[0].has_logged(COMPACTED), &cluster[0].log_end())
     })
     .await?;
-    let line = logged(cluster.server(0), &[COMPACTED]).await?;
+    let line = cluster[0].wait_for_log_fields(&[COMPACTED]).await?;
     assert_eq!(line["reason"], "a store nears its quota");
-    assert_eq!(line["member-id"], format!("{:x}", cluster.id(2)));
+    assert_eq!(line["member-id"], format!("{:x}", cluster[2].id()));
     cluster.wait_for_equal_hashes().await?;
     Ok(())
 }
@@ -45,7 +45,7 @@ async fn fill_follower(tools: &Tools, ours: usize) -> TrialResult {
 pub(super) async fn compact_when_full_ends_the_alarm_although_most_of_each_file_is_live(
     tools: &Tools,
 ) -> TrialResult {
-    let mut server = start(tools, &[QUOTA, "--nospace-clear-delay=1s"]).await?;
+    let mut server = Server::start(&tools.ours, &[QUOTA, "--nospace-clear-delay=1s"]).await?;
     for number in 0..110 {
         let key = if number % 3 == 0 { "k".to_owned() } else { format!("/live/{number}") };
         if let Err(status) = put(server.address(), &key, VALUE_BYTES).await {
@@ -55,28 +55,28 @@ pub(super) async fn compact_when_full_ends_the_alarm_although_most_of_each_file_
     assert!(run(tools, server.address(), "alarm list").await?.contains("NOSPACE"));
 
     server.stop().await?;
-    server.add_flag(FLAG.to_owned());
+    server.add_flag(FLAG);
     server.spawn()?;
     put_eventually(server.address(), "k", VALUE_BYTES).await?;
-    assert_eq!(logged(&server, &[COMPACTED]).await?["reason"], "alarm NOSPACE is active");
+    assert_eq!(server.wait_for_log_fields(&[COMPACTED]).await?["reason"], "alarm NOSPACE is active");
     Ok(())
 }
 
 pub(super) async fn compact_when_full_pauses_for_live_keys_and_names_their_prefix(
     tools: &Tools,
 ) -> TrialResult {
-    let server = start(tools, &[QUOTA, FLAG]).await?;
+    let server = Server::start(&tools.ours, &[QUOTA, FLAG]).await?;
     let at = server.address();
     put(at, "/app/small/k", 10).await?;
     for number in 0..70 {
         put(at, &format!("/app/large/{number}"), VALUE_BYTES).await?;
     }
-    let line = logged(&server, &[PAUSES, "live keys fill the store"]).await?;
+    let line = server.wait_for_log_fields(&[PAUSES, "live keys fill the store"]).await?;
     assert_eq!(line["largest-prefix"], "/app/large/");
     run(tools, at, "get /app/small/k --rev=2").await?;
 
     run(tools, at, "del /app/large/ --prefix").await?;
-    logged(&server, &[COMPACTED]).await?;
+    server.wait_for_log_fields(&[COMPACTED]).await?;
     Ok(())
 }
 
@@ -85,7 +85,7 @@ pub(super) async fn compact_when_full_does_not_take_compacted_records_for_histor
 ) -> TrialResult {
     // The compacted records take 6 % of the quota. That is too little for a rewrite, but as much history
     // would be worth a compaction.
-    let mut server = start(tools, &[QUOTA]).await?;
+    let mut server = Server::start(&tools.ours, &[QUOTA]).await?;
     let at = server.address();
     for number in 0..80 {
         let key = if number % 12 == 0 { "k".to_owned() } else { format!("/live/{number}") };
@@ -95,9 +95,9 @@ pub(super) async fn compact_when_full_does_not_take_compacted_records_for_histor
     put(at, "heartbeat", 1).await?;
 
     server.stop().await?;
-    server.add_flag(FLAG.to_owned());
+    server.add_flag(FLAG);
     server.launch().await?;
-    logged(&server, &[PAUSES, "live keys fill the store"]).await?;
+    server.wait_for_log_fields(&[PAUSES, "live keys fill the store"]).await?;
     run(tools, at, "get heartbeat --rev=81").await?;
     Ok(())
 }
@@ -106,7 +106,8 @@ pub(super) async fn compact_when_full_waits_for_the_archive(tools: &Tools) -> Tr
     let archive = tempfile::tempdir()?;
     let url = format!("--archive-url=file://{}", archive.path().display());
     let mut server =
-        start(tools, &[QUOTA, FLAG, &url, "--archive-unencrypted", "--archive-interval=1h"]).await?;
+        Server::start(&tools.ours, &[QUOTA, FLAG, &url, "--archive-unencrypted", "--archive-interval=1h"])
+            .await?;
     let at = server.address();
     eventually("the archive has begun", async || run(tools, at, "archive status").await).await?;
 
@@ -118,8 +119,8 @@ pub(super) async fn compact_when_full_waits_for_the_archive(tools: &Tools) -> Tr
     .await?;
 
     server.stop().await?;
-    server.add_flag("--archive-interval=50ms".to_owned());
+    server.add_flag("--archive-interval=50ms");
     server.spawn()?;
-    logged(&server, &[COMPACTED]).await?;
+    server.wait_for_log_fields(&[COMPACTED]).await?;
     Ok(())
 }

@@ -3,18 +3,17 @@
 use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
-use conformance::grpc_client::channel;
 use conformance::trial::TrialResult;
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{RequestOp, TxnRequest};
-use testkit::server::Server;
+use testkit::grpc::channel;
 use testkit::tools::Tools;
-use testkit::{ensure, eventually, http};
+use testkit::{Server, ensure, eventually, http};
 use tokio::time::timeout;
 use tonic::Code;
 
-use super::{enable_auth, put, put_eventually, put_request, run, start, start_cluster};
+use super::{enable_auth, put, put_eventually, put_request, run, start_cluster};
 
 const FLAG: &str = "--prefix-quota=/r/*/=100kB";
 const EXCEEDED: &str = "prefix quota exceeded";
@@ -34,7 +33,7 @@ async fn nested(at: SocketAddr, success: Vec<RequestOp>, failure: Vec<RequestOp>
 
 async fn get_text(at: SocketAddr, path: &str) -> Result<String, String> {
     let response = http::request(at, "GET", path, "").await.map_err(|error| error.to_string())?;
-    Ok(String::from_utf8_lossy(&response.body).into_owned())
+    Ok(response.text())
 }
 
 /// Waits until the metrics show that a prefix is full, and has less than twice its quota.
@@ -48,7 +47,7 @@ async fn wait_until_full(at: SocketAddr) -> TrialResult {
 }
 
 pub(super) async fn prefix_quota_refuses_only_new_keys_of_the_full_directory(tools: &Tools) -> TrialResult {
-    let server = start(tools, &[FLAG, "--prefix-quota=/r/a/own/=1MB"]).await?;
+    let server = Server::start(&tools.ours, &[FLAG, "--prefix-quota=/r/a/own/=1MB"]).await?;
     let at = server.address();
 
     // Neither keys with a quota of their own nor history count.
@@ -82,7 +81,7 @@ pub(super) async fn prefix_quota_refuses_only_new_keys_of_the_full_directory(too
 pub(super) async fn prefix_quota_of_many_keys_follows_restarts_deletions_and_an_undo(
     tools: &Tools,
 ) -> TrialResult {
-    let mut server = start(tools, &[]).await?;
+    let mut server = Server::start(&tools.ours, &[]).await?;
     let at = server.address();
     for batch in 0..10 {
         let puts = (0..100).map(|number| put_op(&format!("/r/a/{batch}/{number}")));
@@ -91,7 +90,7 @@ pub(super) async fn prefix_quota_of_many_keys_follows_restarts_deletions_and_an_
     run(tools, at, "del /r/a/0/ --prefix").await?;
 
     server.stop().await?;
-    server.add_flag(FLAG.to_owned());
+    server.add_flag(FLAG);
     server.launch().await?;
     wait_until_full(at).await?;
 
@@ -108,7 +107,7 @@ pub(super) async fn prefix_quota_of_many_keys_follows_restarts_deletions_and_an_
 }
 
 pub(super) async fn prefix_quota_is_shown_only_to_those_with_permission(tools: &Tools) -> TrialResult {
-    let server = start(tools, &[FLAG, "--bcrypt-cost=4"]).await?;
+    let server = Server::start(&tools.ours, &[FLAG, "--bcrypt-cost=4"]).await?;
     let at = server.address();
     put(at, "/r/secret/1", 120_000).await?;
     enable_auth(tools, at).await?;
@@ -129,11 +128,11 @@ pub(super) async fn prefix_quota_is_shown_only_to_those_with_permission(tools: &
 pub(super) async fn prefix_quota_counts_the_writes_that_etcd_members_let_pass(tools: &Tools) -> TrialResult {
     let cluster = start_cluster(tools, 1, &[(0, FLAG)]).await?;
     for key in ["/r/a/1", "/r/a/2", "/r/a/3"] {
-        put_eventually(cluster.address(1), key, 60_000).await?;
+        put_eventually(cluster[1].address(), key, 60_000).await?;
     }
     cluster.wait_for_equal_hashes().await?;
-    assert!(put(cluster.address(0), "/r/a/4", 1).await.unwrap_err().message().contains(EXCEEDED));
-    Ok(put(cluster.address(0), "/r/a/3", 1).await?)
+    assert!(put(cluster[0].address(), "/r/a/4", 1).await.unwrap_err().message().contains(EXCEEDED));
+    Ok(put(cluster[0].address(), "/r/a/3", 1).await?)
 }
 
 pub(super) async fn du_does_not_wait_for_the_quotas_of_a_silent_endpoint(tools: &Tools) -> TrialResult {

@@ -7,9 +7,8 @@
 use std::fs;
 use std::time::Duration;
 
-use conformance::observe::count;
 use conformance::trial::TrialResult;
-use testkit::server::Server;
+use testkit::Server;
 
 const SAMPLES: u32 = 400;
 
@@ -24,8 +23,8 @@ struct Figure {
 
 const FIGURES: [Figure; 4] = [
     Figure { name: "anonymous memory, KiB", slack: 16 << 10, read: memory_kib },
-    Figure { name: "threads", slack: 6, read: |member| Ok(count(member, "task")?) },
-    Figure { name: "open files", slack: 15, read: |member| Ok(count(member, "fd")?) },
+    Figure { name: "threads", slack: 6, read: |member| Ok(member.count("task")?) },
+    Figure { name: "open files", slack: 15, read: |member| Ok(member.count("fd")?) },
     Figure { name: "store, KiB", slack: 8 << 10, read: store_kib },
 ];
 

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use conformance::callers::Connector;
-use conformance::login::User;
 use conformance::trial::TrialResult;
 use futures_util::stream;
 use grpc::etcdserverpb::kv_client::KvClient;
@@ -17,7 +16,8 @@ use proto::etcdserverpb::{
     LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
     WatchResponse,
 };
-use testkit::server::Server;
+use testkit::Server;
+use testkit::login::User;
 use tls::{Settings, Trust};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tonic::transport::{Channel, Endpoint};

@@ -1,21 +1,18 @@
 //! A member announces the end of a certificate in its log, its metrics and for `doctor`, and stays healthy.
 
-use conformance::trial::{TrialResult, text};
+use conformance::trial::TrialResult;
 use testkit::certificates::{Authority, Template, self_signed, write};
-use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{Server, eventually, http, text};
 
-use super::{shows_finding, wait_for_line};
+use super::shows_finding;
 
 /// The first seconds of 2021 and 2120, as metrics show them.
 const ENDED: &str = "1.6094592e+09";
 const RENEWED: &str = "4.7335104e+09";
 
 pub(super) async fn check(tools: &Tools) -> TrialResult {
-    let ports = Ports::free();
-    let mut member = Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))?;
+    let mut member = Server::alone(&tools.ours, &[])?;
     let directory = member.directory().join("pki");
     std::fs::create_dir(&directory)?;
     let authority = Authority::new("ours")?;
@@ -31,7 +28,7 @@ pub(super) async fn check(tools: &Tools) -> TrialResult {
     member.launch().await?;
 
     for flag in ["cert-file", "trusted-ca-file"] {
-        wait_for_line(&member, &["a certificate has expired", flag, "2021-01-01T00:00:00Z"]).await?;
+        member.wait_for_log(&["a certificate has expired", flag, "2021-01-01T00:00:00Z"]).await?;
         wait_for_end(&member, flag, ENDED).await?;
         shows_finding(tools, &member, &format!("A certificate in --{flag}")).await?;
     }

@@ -10,9 +10,10 @@ use std::process::{Command, Output, Stdio};
 
 use conformance::trial::{TrialError, TrialResult};
 use rcgen::ExtendedKeyUsagePurpose;
+use testkit::Server;
 use testkit::certificates::{Authority, Template, self_signed, write};
 use testkit::ports::{MEMBER_NAME, Ports};
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
 
 /// A port of the server.

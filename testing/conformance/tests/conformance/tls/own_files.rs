@@ -5,17 +5,17 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use conformance::command::run;
-use conformance::grpc_client::{channel, with_timeout};
-use conformance::trial::{TrialError, TrialResult, text};
+use conformance::trial::{TrialError, TrialResult};
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{CompactionRequest, PutRequest};
 use testkit::binaries::write_script;
 use testkit::certificates::{self, Authority, Template};
-use testkit::eventually;
+use testkit::command::run;
+use testkit::grpc::{channel, with_timeout};
 use testkit::ports::{MEMBER_NAME, Ports};
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
+use testkit::{Server, eventually, text};
 use tls::{Settings, Trust};
 
 use crate::tls::client::TlsClient;

@@ -1,9 +1,10 @@
 //! Clients keep the CA that a release has printed for a secret, so it has to verify every later member.
 
-use conformance::command::run_on_thread;
 use conformance::trial::{Trial, TrialResult};
+use testkit::Server;
+use testkit::command::run_on_thread;
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
 use tls::SECRET_VARIABLE;
 

@@ -11,17 +11,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use conformance::grpc_client::{channel, with_timeout};
 use conformance::load::{Load, OPERATION_TIMEOUT};
-use conformance::trial::{TrialResult, text};
-use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
-use proto::etcdserverpb::HashKvRequest;
+use conformance::trial::TrialResult;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use testkit::certificates::{self, Authority, Pair, Template, replace, write};
-use testkit::ports::{MEMBER_NAME, Ports};
-use testkit::server::{MemberConfig, Server};
+use testkit::ports::Ports;
+use testkit::server::MemberConfig;
 use testkit::tools::Tools;
-use testkit::{eventually, http};
+use testkit::{Cluster, Server, eventually, http, text};
 use tls::{Identity, Settings, Trust};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -124,9 +121,6 @@ async fn start_server(tools: &Tools, dir: &Path) -> TrialResult<(Server, [Socket
     let mut flags = vec![
         format!("--listen-client-urls=http://{plain},https://{client}"),
         format!("--advertise-client-urls=https://{client}"),
-        format!("--listen-peer-urls=https://{peer}"),
-        format!("--initial-advertise-peer-urls=https://{peer}"),
-        format!("--initial-cluster={MEMBER_NAME}=https://{peer}"),
     ];
     for (flag, file) in
         [("cert-file", "server.pem"), ("key-file", "server.key"), ("trusted-ca-file", "ca.pem")]
@@ -137,6 +131,7 @@ async fn start_server(tools: &Tools, dir: &Path) -> TrialResult<(Server, [Socket
     let list = dir.join("crl");
     flags.extend(["client", "peer"].map(|kind| format!("--{kind}-crl-file={}", list.display())));
     let mut server = Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))?;
+    server.use_tls_for_peers();
     server.launch().await?;
     Ok((server, [client, peer]))
 }
@@ -304,7 +299,7 @@ pub(crate) async fn check_cluster_rotation(tools: &Tools, seed: u64) -> TrialRes
         member.launch().await?;
     }
     load.wait_for_writes(WRITES).await?;
-    for member in &members {
+    for member in members.iter() {
         for (name, is_valid) in [("client", true), ("server", false), ("old-client", false)] {
             let result = TlsClient::new(&settings(dir, "both.pem", name))?
                 .request_version(member.ports.at(member.ports.peer))
@@ -313,56 +308,23 @@ pub(crate) async fn check_cluster_rotation(tools: &Tools, seed: u64) -> TrialRes
         }
     }
     load.finish().await?;
-    wait_for_equal_hashes(&addresses).await
-}
-
-/// Waits until all members have the same hash.
-async fn wait_for_equal_hashes(members: &[SocketAddr]) -> TrialResult {
-    eventually("all members have the same hash", async || {
-        let mut hashes = Vec::new();
-        for at in members {
-            let request = HashKvRequest { revision: 0 };
-            let response =
-                with_timeout(MaintenanceClient::new(channel(*at)).hash_kv(request)).await.map_err(text)?;
-            hashes.push((response.header.unwrap_or_default().revision, response.hash));
-        }
-        if hashes.iter().all(|hash| *hash == hashes[0]) { Ok(()) } else { Err(format!("{hashes:?}")) }
-    })
-    .await?;
+    members.wait_for_equal_hashes().await?;
     Ok(())
 }
 
-async fn members(tools: &Tools, dir: &Path) -> TrialResult<Vec<Server>> {
-    let ports = [Ports::free(), Ports::free(), Ports::free()];
-    let url = |ports: &Ports| format!("https://{}", ports.at(ports.peer));
-    let cluster: Vec<_> =
-        ports.iter().enumerate().map(|(number, ports)| format!("m{number}={}", url(ports))).collect();
-    let mut members = Vec::new();
-    for (number, ports) in ports.into_iter().enumerate() {
-        let mut flags = vec![
-            format!("--listen-peer-urls={}", url(&ports)),
-            format!("--initial-advertise-peer-urls={}", url(&ports)),
-            "--peer-cert-allowed-cn=member".into(),
-        ];
-        let files = [
-            ("cert-file", "server.pem"),
-            ("key-file", "server.key"),
-            ("client-cert-file", "client.pem"),
-            ("client-key-file", "client.key"),
-            ("trusted-ca-file", "ca.pem"),
-        ];
-        flags.extend(files.map(|(flag, file)| format!("--peer-{flag}={}", dir.join(file).display())));
-        let config = MemberConfig {
-            initial_cluster: cluster.join(","),
-            ..MemberConfig::discovered(&format!("m{number}"), ports)
-        };
-        let mut member = Server::new(&tools.ours, &flags, ports, config)?;
-        member.spawn()?;
-        members.push(member);
-    }
-    for member in &mut members {
-        member.ready().await?;
-    }
+async fn members(tools: &Tools, dir: &Path) -> TrialResult<Cluster> {
+    let files = [
+        ("cert-file", "server.pem"),
+        ("key-file", "server.key"),
+        ("client-cert-file", "client.pem"),
+        ("client-key-file", "client.key"),
+        ("trusted-ca-file", "ca.pem"),
+    ];
+    let mut flags = vec!["--peer-cert-allowed-cn=member".to_owned()];
+    flags.extend(files.map(|(flag, file)| format!("--peer-{flag}={}", dir.join(file).display())));
+    let mut members = Cluster::new(&tools.member_binaries(3), &flags)?;
+    members.use_tls_for_peers();
+    members.launch().await?;
     Ok(members)
 }
 

@@ -2,18 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use conformance::command;
 use conformance::load::Load;
 use conformance::trial::{Trial, TrialResult};
 use testkit::certificates::write;
-use testkit::eventually;
-use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
+use testkit::{Cluster, Server, command, eventually};
 use tls::{Identity, SECRET_VARIABLE, Settings, Trust};
 
 use super::client::TlsClient;
-use super::{shows_finding, wait_for_line};
+use super::shows_finding;
 
 const OLD: &str = "6f1c0e5b9a7d43c2b8e0f4a19d3c7b52";
 const NEW: &str = "d94b27e80c6f41a5937be1d0286ac4f3";
@@ -30,7 +27,7 @@ pub(super) fn trials() -> Vec<Trial> {
 
 async fn turn_on_and_change(tools: &Tools) -> TrialResult {
     let mut members = new_cluster(tools, 3, "http")?;
-    start(&mut members).await?;
+    members.launch().await?;
     let load = Load::start(&Vec::from_iter(members.iter().map(Server::address)), 1);
 
     restart_each(&mut members, &load, |member| {
@@ -38,13 +35,13 @@ async fn turn_on_and_change(tools: &Tools) -> TrialResult {
         member.add_flag(format!("--listen-peer-urls={},{}", url("http", member), url("https", member)));
     })
     .await?;
-    for member in &members {
+    for member in members.iter() {
         let urls = format!("--peer-urls={}", url("https", member));
         let id = id_of(tools, member).await?;
         let update = async || etcdctl(tools, member, &["member", "update", &id, &urls]).await;
         eventually("the URL is updated", update).await?;
     }
-    restart_each(&mut members, &load, |member| use_only("https", member)).await?;
+    restart_each(&mut members, &load, use_only_tls).await?;
 
     for secrets in [format!("{OLD},{NEW}"), format!("{NEW},{OLD}"), NEW.to_owned()] {
         restart_each(&mut members, &load, |member| member.set_variable(SECRET_VARIABLE, &secrets)).await?;
@@ -60,8 +57,8 @@ async fn turn_on_and_change(tools: &Tools) -> TrialResult {
 async fn admit_only_members(tools: &Tools) -> TrialResult {
     let mut members = new_cluster(tools, 1, "https")?;
     let client_port = members[0].address();
-    members[0].add_flag(format!("--listen-client-urls=http://{client_port},https://{client_port}"));
-    start(&mut members).await?;
+    members[0].accept_tls_from_clients();
+    members.launch().await?;
     let member = &members[0];
     let peer_port = member.ports.at(member.ports.peer);
 
@@ -85,8 +82,7 @@ async fn admit_only_members(tools: &Tools) -> TrialResult {
     assert!(!is_served(client_port, None, wrong.join("ca.crt")).await?);
     assert!(!is_served(client_port, None, right.join("peer-ca.crt")).await?);
 
-    let line = wait_for_line(member, &["clients verify this member with this CA"]).await?;
-    let line: serde_json::Value = serde_json::from_str(&line).map_err(super::text)?;
+    let line = member.wait_for_log_fields(&["clients verify this member with this CA"]).await?;
     let logged = member.directory().join("logged.crt");
     write(&logged, line["ca"].as_str().unwrap_or_default())?;
     assert!(is_served(client_port, None, logged).await?);
@@ -96,9 +92,10 @@ async fn admit_only_members(tools: &Tools) -> TrialResult {
 async fn name_other_secret(tools: &Tools) -> TrialResult {
     let mut members = new_cluster(tools, 3, "https")?;
     members[2].set_variable(SECRET_VARIABLE, NEW);
-    members[2].spawn()?;
-    start(&mut members[..2]).await?;
-    conformance::observe::wait_for_health(&members[2], &["secrets or CAs differ"]).await?;
+    members.spawn()?;
+    members[0].ready().await?;
+    members[1].ready().await?;
+    members[2].wait_for_health(&["secrets or CAs differ"]).await?;
 
     members[2].kill();
     members[2].set_variable(SECRET_VARIABLE, OLD);
@@ -107,24 +104,24 @@ async fn name_other_secret(tools: &Tools) -> TrialResult {
     members[2].set_variable(SECRET_VARIABLE, NEW);
     members[2].spawn()?;
 
-    for member in &members {
-        wait_for_line(member, &["TLS fails between", "secrets or CAs differ"]).await?;
+    for member in members.iter() {
+        member.wait_for_log(&["TLS fails between", "secrets or CAs differ"]).await?;
     }
     shows_finding(tools, &members[0], "secrets or CAs differ").await
 }
 
 async fn skip_member_update(tools: &Tools) -> TrialResult {
     let mut members = new_cluster(tools, 3, "http")?;
-    start(&mut members).await?;
+    members.launch().await?;
     let member = &mut members[0];
     let id = id_of(tools, member).await?;
     member.stop().await?;
     member.set_variable(SECRET_VARIABLE, OLD);
-    use_only("https", member);
+    use_only_tls(member);
     member.launch().await?;
 
     let command = format!("etcdctl member update {id} --peer-urls={}", url("https", member));
-    wait_for_line(member, &[&command]).await?;
+    member.wait_for_log(&[&command]).await?;
     shows_finding(tools, member, &command).await
 }
 
@@ -137,44 +134,24 @@ async fn mix_with_etcd(tools: &Tools) -> TrialResult {
         // This is the flag's name in etcd 3.5, which `Server` translates for later releases.
         members[1].add_flag(flag.replace("--peer-skip", "--experimental-peer-skip"));
     }
-    start(&mut members).await?;
+    members.launch().await?;
 
     // One direction would be enough for raft.
-    for member in &members {
-        wait_for_line(member, &["established TCP streaming connection", "stream-reader-type"]).await?;
+    for member in members.iter() {
+        member.wait_for_log(&["established TCP streaming connection", "stream-reader-type"]).await?;
     }
     assert!(!members[1].has_logged(OLD));
     Ok(())
 }
 
 /// Returns members that have not started yet. With `https`, they have the secret [`OLD`].
-fn new_cluster(tools: &Tools, count: usize, scheme: &str) -> TrialResult<Vec<Server>> {
-    let all: Vec<_> = (0..count).map(|number| (format!("m{number}"), Ports::free())).collect();
-    let entries = all.iter().map(|(name, ports)| format!("{name}={scheme}://{}", ports.at(ports.peer)));
-    let initial_cluster = Vec::from_iter(entries).join(",");
-
-    let mut members = Vec::new();
-    for (name, ports) in all {
-        let config = MemberConfig {
-            initial_cluster: initial_cluster.clone(),
-            ..MemberConfig::discovered(&name, ports)
-        };
-        let mut member = Server::new(&tools.ours, &[], ports, config)?;
-        use_only(scheme, &mut member);
-        if scheme == "https" {
-            member.set_variable(SECRET_VARIABLE, OLD);
-        }
-        members.push(member);
+fn new_cluster(tools: &Tools, count: usize, scheme: &str) -> TrialResult<Cluster> {
+    let mut members = Cluster::new(&vec![tools.ours.as_path(); count], &[])?;
+    if scheme == "https" {
+        members.use_tls_for_peers();
+        members.set_variable(SECRET_VARIABLE, OLD);
     }
     Ok(members)
-}
-
-async fn start(members: &mut [Server]) -> TrialResult {
-    members.iter_mut().try_for_each(Server::spawn)?;
-    for member in members {
-        member.ready().await?;
-    }
-    Ok(())
 }
 
 /// While a member is down, the other two must take writes, whatever settings each has by then.
@@ -192,10 +169,9 @@ fn url(scheme: &str, member: &Server) -> String {
     format!("{scheme}://{}", member.ports.at(member.ports.peer))
 }
 
-fn use_only(scheme: &str, member: &mut Server) {
-    for flag in ["listen-peer-urls", "initial-advertise-peer-urls"] {
-        member.add_flag(format!("--{flag}={}", url(scheme, member)));
-    }
+fn use_only_tls(member: &mut Server) {
+    member.use_tls_for_peers();
+    member.add_flag(format!("--listen-peer-urls={}", member.peer_url()));
 }
 
 async fn etcdctl(tools: &Tools, member: &Server, arguments: &[&str]) -> Result<String, String> {

@@ -6,13 +6,11 @@
 use std::fs;
 
 use aws_lc_rs::digest::{self, SHA256};
-use conformance::command::{member_flags, run_on_thread};
-use conformance::trial::{TrialResult, text};
+use conformance::trial::TrialResult;
 use serde_json::Value;
-use testkit::eventually;
-use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::command::{member_flags, run_on_thread};
 use testkit::tools::Tools;
+use testkit::{Server, eventually, text};
 
 use super::{as_root, release_dir, sorted, unpack};
 
@@ -64,14 +62,9 @@ pub(crate) async fn continue_archive(tools: &Tools, commit: &str) -> TrialResult
 
 /// A stopped member with the files of a sample.
 fn server_with(tools: &Tools, commit: &str) -> TrialResult<Server> {
-    let server = new_server(tools)?;
+    let server = Server::alone(&tools.ours, &[])?;
     unpack(&release_dir(commit), &server)?;
     Ok(server)
-}
-
-fn new_server(tools: &Tools) -> TrialResult<Server> {
-    let ports = Ports::free();
-    Ok(Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))?)
 }
 
 /// The URL of a sample's archive, and the flag for its key.
@@ -82,7 +75,7 @@ fn archive_of(sample: &Server) -> [String; 2] {
 
 /// Starts a new member from a sample's archive.
 async fn restore(tools: &Tools, sample: &Server, flags: &[&str]) -> TrialResult<Server> {
-    let (mut server, [url, key]) = (new_server(tools)?, archive_of(sample));
+    let (mut server, [url, key]) = (Server::alone(&tools.ours, &[])?, archive_of(sample));
     let member = member_flags(&server);
     let member = member.each_ref().map(String::as_str);
     let words = [&["archive", "restore", &url, &key], &member[..], flags].concat();

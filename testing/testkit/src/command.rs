@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-use testkit::server::Server;
-use testkit::tools::Tools;
+use crate::server::Server;
+use crate::tools::Tools;
 
 /// Runs a command to its end. Returns its standard output, or an error with its standard error output.
 pub fn run(binary: &Path, arguments: &[&str]) -> Result<String, String> {

@@ -12,7 +12,7 @@
 //! The relay of a stopped member does not listen, so connections to it are refused, as they would be without
 //! a relay.
 //!
-//! Not every machine supports network namespaces (see [`crate::cluster::namespaces`]). Relays need only
+//! Not every machine supports network namespaces (see [`super::namespaces`]). Relays need only
 //! `/proc` and sock_diag(7).
 
 use std::collections::HashMap;
@@ -46,8 +46,16 @@ impl LinkState {
 #[derive(Debug, Default)]
 pub struct Relays {
     shared: Arc<Shared>,
-    /// The tasks that accept connections, including those of stopped members.
-    relays: HashMap<usize, JoinHandle<()>>,
+}
+
+/// The relay in front of one member. It runs on the runtime of the test, so a test that blocks its thread
+/// also stops the traffic between its members.
+#[derive(Debug)]
+pub(crate) struct MemberRelay {
+    shared: Arc<Shared>,
+    number: usize,
+    /// The task that accepts connections.
+    task: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug, Default)]
@@ -68,9 +76,9 @@ const CHUNK_BYTES_MAX: usize = 64 * 1024;
 /// The time within which the process that has opened a new connection has to be found.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time for which a port may be in use. Another test may have it for a moment, to find out whether it is
-/// free.
-const BIND_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause between attempts to listen. The aborted task of the member's last run may still have the port,
+/// and another test may have it for a moment, to find out whether it is free.
+const BIND_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Relays {
     /// Checks whether this machine shows which process has a connection.
@@ -85,41 +93,9 @@ impl Relays {
         find_own().map(drop).ok_or_else(|| unsupported.into())
     }
 
-    /// Starts the relay of a member, which runs as process `pid`. The relay listens on `advertised_port` and
-    /// forwards to `listen_port`.
-    pub async fn open(
-        &mut self,
-        number: usize,
-        pid: u32,
-        advertised_port: u16,
-        listen_port: u16,
-    ) -> Result<(), String> {
-        lock(&self.shared.processes).insert(number, pid);
-        if let Some(closed) = self.relays.remove(&number) {
-            // The old listener is closed when its task has ended. The result only says that it was aborted.
-            let _ = closed.await;
-        }
-        let listener = timeout(BIND_TIMEOUT, async {
-            loop {
-                match TcpListener::bind(("127.0.0.1", advertised_port)).await {
-                    Ok(listener) => return listener,
-                    Err(_) => sleep(BIND_TIMEOUT / 100).await,
-                }
-            }
-        });
-        let listener = listener.await.map_err(|_| format!("port {advertised_port} is taken"))?;
-        let relay = tokio::spawn(relay(self.shared.clone(), listener, number, listen_port));
-        self.relays.insert(number, relay);
-        Ok(())
-    }
-
-    /// Stops the relay of a member whose process has ended, so that its address refuses connections. Existing
-    /// connections have ended with the process.
-    pub fn close(&mut self, number: usize) {
-        lock(&self.shared.processes).remove(&number);
-        if let Some(relay) = self.relays.get(&number) {
-            relay.abort();
-        }
+    /// A relay for a member, which does not listen yet.
+    pub(crate) fn for_member(&self, number: usize) -> MemberRelay {
+        MemberRelay { shared: self.shared.clone(), number, task: None }
     }
 
     /// Changes the direction from one member to another.
@@ -135,10 +111,21 @@ impl Relays {
     }
 }
 
-impl Drop for Relays {
-    fn drop(&mut self) {
-        for relay in self.relays.values() {
-            relay.abort();
+impl MemberRelay {
+    /// Starts to forward connections from `port` to the member, which runs as process `pid` and listens on
+    /// `listen_port`.
+    pub(crate) fn open(&mut self, pid: u32, port: u16, listen_port: u16) {
+        self.close();
+        lock(&self.shared.processes).insert(self.number, pid);
+        self.task = Some(tokio::spawn(relay(self.shared.clone(), port, self.number, listen_port)));
+    }
+
+    /// Stops the relay of a member whose process has ended, so that its address refuses connections. Existing
+    /// connections have ended with the process.
+    pub(crate) fn close(&self) {
+        lock(&self.shared.processes).remove(&self.number);
+        if let Some(task) = &self.task {
+            task.abort();
         }
     }
 }
@@ -217,13 +204,19 @@ fn open_files(pid: u32) -> Vec<PathBuf> {
 }
 
 /// Accepts connections to a member until the task is aborted. Accepted connections have tasks of their own.
-async fn relay(shared: Arc<Shared>, listener: TcpListener, number: usize, listen_port: u16) {
+async fn relay(shared: Arc<Shared>, port: u16, number: usize, listen_port: u16) {
+    let listener = loop {
+        match TcpListener::bind(("127.0.0.1", port)).await {
+            Ok(listener) => break listener,
+            Err(_) => sleep(BIND_INTERVAL).await,
+        }
+    };
     while let Ok((stream, source)) = listener.accept().await {
-        let (shared, target) = (shared.clone(), listener.local_addr().map_or(0, |a| a.port()));
+        let shared = shared.clone();
         tokio::spawn(async move {
             let known = async {
                 loop {
-                    match shared.opener(source.port(), target) {
+                    match shared.opener(source.port(), port) {
                         Some(opener) => return opener,
                         None => sleep(LOOKUP_TIMEOUT / 50).await,
                     }
@@ -303,7 +296,7 @@ mod tests {
 
     /// An echo server with a relay, and a connection to it. This process is member 0, the echo server is
     /// member 1.
-    async fn echo() -> (Relays, TcpStream) {
+    async fn echo() -> (Relays, MemberRelay, TcpStream) {
         let echo = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let listen_port = echo.local_addr().unwrap().port();
         tokio::spawn(async move {
@@ -314,13 +307,14 @@ mod tests {
                 });
             }
         });
-        let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let advertised_port = free.local_addr().unwrap().port();
-        drop(free);
-        let mut relays = Relays::default();
+        let relays = Relays::default();
         lock(&relays.shared.processes).insert(0, std::process::id());
-        relays.open(1, 0, advertised_port, listen_port).await.unwrap();
-        (relays, TcpStream::connect(("127.0.0.1", advertised_port)).await.unwrap())
+        let mut relay = relays.for_member(1);
+        let port = crate::ports::Ports::next();
+        relay.open(0, port, listen_port);
+        let connect = async || TcpStream::connect(("127.0.0.1", port)).await.map_err(crate::text);
+        let stream = crate::eventually("the relay listens", connect).await.unwrap();
+        (relays, relay, stream)
     }
 
     async fn echoes(stream: &mut TcpStream, word: &[u8]) -> bool {
@@ -332,7 +326,7 @@ mod tests {
 
     #[tokio::test]
     async fn cut_link_delivers_data_after_it_is_restored() {
-        let (relays, mut stream) = echo().await;
+        let (relays, _relay, mut stream) = echo().await;
         assert!(echoes(&mut stream, b"before").await);
         for (from, to) in [(0, 1), (1, 0)] {
             relays.set(from, to, LinkState::CUT);
@@ -346,9 +340,9 @@ mod tests {
 
     #[tokio::test]
     async fn relay_of_a_stopped_member_refuses_connections() {
-        let (mut relays, stream) = echo().await;
+        let (_relays, relay, stream) = echo().await;
         let address = stream.peer_addr().unwrap();
-        relays.close(1);
+        relay.close();
         // The listener is closed after its task was dropped.
         while TcpStream::connect(address).await.is_ok() {
             tokio::task::yield_now().await;

@@ -11,7 +11,7 @@ pub fn check_unchanged(directory: &Path, before: &BTreeMap<PathBuf, Vec<u8>>) ->
     let added = after.keys().filter(|path| !before.contains_key(*path));
     let changed = before.keys().filter(|path| before.get(*path) != after.get(*path));
     let paths = Vec::from_iter(added.chain(changed));
-    testkit::ensure(paths.is_empty(), &format!("these files have changed: {paths:?}"))
+    crate::ensure(paths.is_empty(), &format!("these files have changed: {paths:?}"))
 }
 
 /// The content of all files in a directory.

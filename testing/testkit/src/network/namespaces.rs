@@ -8,7 +8,7 @@
 //!
 //! * To *cut* one direction between two members, a rule of the router drops its packets silently. This also
 //!   drops the acknowledgements of TCP for the other direction, which therefore stops as well after a while.
-//!   A broken route has this effect on real clusters; the relays of [`crate::cluster::relays`] don't.
+//!   A broken route has this effect on real clusters; the relays of [`super::relays`] don't.
 //! * To *unplug* a member, its link is set down at the router. Then clients don't reach it either.
 //!
 //! Namespaces have no names. Each exists as long as a process holds it. That process ends when its standard
@@ -26,9 +26,9 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-use testkit::ports::Host;
 
-use crate::cluster::relays::LinkState;
+use crate::network::relays::LinkState;
+use crate::ports::Host;
 
 /// The network of a cluster. Members are identified by their numbers.
 #[derive(Debug)]

@@ -6,8 +6,9 @@ use std::path::PathBuf;
 
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use tempfile::TempDir;
-use testkit::binaries::write_script;
-use testkit::tools::Tools;
+
+use crate::binaries::write_script;
+use crate::tools::Tools;
 
 /// A command that starts our server as `etcd demo` does: it reads the delay of syncs from a pipe.
 pub struct AdjustableDisk {

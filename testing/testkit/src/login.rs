@@ -7,11 +7,12 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use grpc::etcdserverpb::auth_client::AuthClient;
-use proto::etcdserverpb::AuthenticateRequest;
+use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
+
+use crate::grpc::unary;
 
 /// The number of new tokens for one call. The second one is for a member that restarts in the meantime. If a
 /// member refuses its own new token again, the error is returned.
@@ -64,8 +65,9 @@ impl User {
     /// Requests a new token from a member.
     pub async fn log_in(&self, member: Channel) -> Result<(), Status> {
         let (name, password) = self.credentials.clone().unwrap_or_default();
-        let request = AuthenticateRequest { name, password };
-        let response = AuthClient::new(member).authenticate(request).await?;
+        let request = Request::new(AuthenticateRequest { name, password });
+        let response: Response<AuthenticateResponse> =
+            unary(member, "/etcdserverpb.Auth/Authenticate", request).await?;
         let token = response.into_inner().token.parse();
         let token = token.map_err(|_| Status::data_loss("a token that is not text"))?;
         *self.token() = Some(token);
