@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use testkit::{Cluster, Server, tools};
 use tokio::runtime::Runtime;
@@ -23,7 +24,12 @@ fn run(endpoints: &str, words: &[&str]) -> (String, String) {
 fn write_keys(endpoints: &str, is_done: &Arc<AtomicBool>) -> Vec<String> {
     let goes_on = |_: &u32| !is_done.load(Ordering::Relaxed) && Arc::strong_count(is_done) > 1;
     let keys = (0..u32::MAX).take_while(goes_on).map(|number| format!("key{number}"));
-    keys.filter(|key| output(endpoints, &["put", key, "1"]).status.success()).collect()
+    let is_written = |key: &String| {
+        // Without a pause, starting `etcdctl` again and again would occupy a core for the whole test.
+        std::thread::sleep(Duration::from_millis(100));
+        output(endpoints, &["put", key, "1"]).status.success()
+    };
+    keys.filter(is_written).collect()
 }
 
 #[test]
