@@ -1,14 +1,31 @@
-//! Which member leads after the leader's process has ended.
+//! Which member leads after the leader has hung, or its process has ended.
 
 use conformance::trial::{Trial, TrialResult};
 use testkit::tools::Tools;
-use testkit::{Cluster, ensure, eventually};
+use testkit::{Cluster, ensure, eventually, text};
 
-pub(crate) fn trials() -> [Trial; 1] {
-    [Trial::new(
-        "member_with_a_longer_election_timeout_does_not_succeed_the_leader",
-        kill_leader_beside_distant_member,
-    )]
+pub(crate) fn trials() -> Vec<Trial> {
+    vec![
+        Trial::new("frozen_leader_is_replaced_and_catches_up", freeze_leader),
+        Trial::new(
+            "member_with_a_longer_election_timeout_does_not_succeed_the_leader",
+            kill_leader_beside_distant_member,
+        ),
+    ]
+}
+
+async fn freeze_leader(tools: &Tools) -> TrialResult {
+    let cluster = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    let old_leader = cluster.leader().await?;
+
+    cluster[old_leader].freeze()?;
+    let new_leader = cluster.leader().await?;
+    cluster[new_leader].put_eventually("key", "value").await?;
+
+    cluster[old_leader].thaw()?;
+    let read = async || cluster[old_leader].get("key").await.map_err(text);
+    assert_eq!(eventually("the old leader reads", read).await?.as_deref(), Some("value"));
+    Ok(())
 }
 
 async fn kill_leader_beside_distant_member(tools: &Tools) -> TrialResult {
@@ -26,7 +43,7 @@ async fn kill_leader_beside_distant_member(tools: &Tools) -> TrialResult {
     let both = format!(r#""voters":"{:x},{:x}""#, cluster[near].id(), cluster[leader].id());
     eventually("the timeouts are known, and the near member could win", async || {
         ensure(cluster[distant].has_logged(&both), &cluster[distant].log_end())?;
-        let status = async |number: usize| cluster[number].status().await.map_err(|status| status.to_string());
+        let status = async |number: usize| cluster[number].status().await.map_err(text);
         ensure(status(near).await?.raft_applied_index == status(leader).await?.raft_index, "it lags")
     })
     .await?;
