@@ -4,7 +4,7 @@
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,8 @@ use aws_lc_rs::digest::{self, SHA256};
 use cli::progress::{Progress, Unit};
 use client::Client;
 use disk::{IfTaken, TempFile};
+use rustix::fs::{fstat, stat};
+use rustix::io::Errno;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::context::{self, Context, one_argument};
@@ -101,13 +103,15 @@ enum Target {
 
 impl Target {
     fn of(path: &Path) -> Result<Self, Failure> {
-        let stdout = stdout().and_then(|stdout| stdout.metadata());
+        // Do not duplicate the descriptor here: closing the duplicate would end an upload to `rclone mount`.
+        let is_same_as_stdout = match (stat(path), fstat(io::stdout())) {
+            (Ok(named), Ok(stdout)) => (named.st_dev, named.st_ino) == (stdout.st_dev, stdout.st_ino),
+            _ => false,
+        };
         // A path counts as standard output only if it is a symbolic link or a FIFO. A regular file is
         // replaced as usual, even if standard output is redirected to that file.
-        let is_stdout = |found: &Metadata| {
-            let is_same = stdout.as_ref().is_ok_and(|it| (it.dev(), it.ino()) == (found.dev(), found.ino()));
-            is_same && (path.is_symlink() || found.file_type().is_fifo())
-        };
+        let is_stdout =
+            |found: &Metadata| is_same_as_stdout && (path.is_symlink() || found.file_type().is_fifo());
         let target = match path.metadata() {
             _ if path == Path::new("-") => Target::Stdout,
             Ok(found) if is_stdout(&found) => Target::Stdout,
@@ -170,6 +174,11 @@ fn write_failure(path: &Path, error: &io::Error, bytes: Option<u64>) -> Failure 
             "The incomplete file was deleted. The backup needs {}.",
             types::print::size(bytes)
         )),
+        // FUSE and network file systems report most failures of their storage with these two errors.
+        _ if matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::SPIPE)) => failure.advice(
+            "If this is mounted remote storage, check that it has room, and look for the cause in the \
+             mount's log.",
+        ),
         _ => failure,
     }
 }
