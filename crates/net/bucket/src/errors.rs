@@ -130,6 +130,10 @@ fn cure(location: &Location, text: &str) -> String {
              member started, restart the member, because --confine-files blocks access until then"
         } else if text.contains("No such file") {
             "the directory does not exist; mount its volume, or create it for a new archive"
+        } else if text.contains("Unable to rename file") {
+            // `object_store` describes a failed hard link with these words.
+            "use a file system that has room and supports hard links. For object storage, use an s3://, \
+             gs:// or az:// URL instead of a mount"
         } else {
             "check the directory, and that its volume has room"
         };
