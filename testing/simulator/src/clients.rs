@@ -292,7 +292,7 @@ impl Cluster {
             Request::Transfer(to) => {
                 let to = MemberId(*to);
                 self.note("leadership transfer requested", id, [to.0, 0, 0]);
-                self.step(process, Input::TransferLeader { id: TransferId(op), to });
+                self.step(process, Input::TransferLeader { id: TransferId(op), to, by_operator: true });
             }
             Request::Change(change) => {
                 let payload = Payload::ConfChange(ConfChange::V1(change.clone()));

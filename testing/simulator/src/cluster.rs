@@ -63,6 +63,10 @@ pub(crate) struct Host {
     pub paused: Option<Vec<(u64, Task)>>,
     /// The disk is slow until this time.
     pub slow_until: u64,
+    /// The time that each write of the log takes longer, because of an impairment.
+    pub disk_delay_us: u64,
+    /// While the process is starved: the percentage of the time in which it runs.
+    pub runs_percent: Option<u64>,
     /// Whether it is one of the first members of the cluster.
     pub is_first: bool,
     /// Whether the disk is lost. Its member never starts again.
@@ -113,6 +117,10 @@ impl Cluster {
     pub(crate) fn new(seed: u64, mutant: Option<Mutant>, trace: Trace) -> Self {
         let mut rng = Rng::new(seed);
         let plan = Plan::new(&mut rng.fork());
+        Self::with_plan(plan, rng, mutant, trace)
+    }
+
+    pub(crate) fn with_plan(plan: Plan, mut rng: Rng, mutant: Option<Mutant>, trace: Trace) -> Self {
         let clients = Clients::new(&plan, &mut rng);
         let bootstrap_member =
             |id| state_machine::Member { name: "m".repeat(plan.name_bytes), ..description(id) };
@@ -195,6 +203,8 @@ impl Cluster {
             unsynced: Vec::new(),
             paused: None,
             slow_until: 0,
+            disk_delay_us: 0,
+            runs_percent: None,
             is_first,
             is_lost: false,
             context: None,
@@ -519,8 +529,9 @@ impl Cluster {
                 }
             }
             if let Some(handover) = effects.handover {
-                self.note("hands over because of its disk", id, [handover.to.0, 0, 0]);
-                self.counts.slow_disks += 1;
+                self.note("hands over", id, [handover.to.0, handover.local_ms, handover.successor_ms]);
+                self.counts.handovers += 1;
+                self.counts.stepped_down += u64::from(handover.steps_down);
             }
             let now_ms = process.now_ms(self.now);
             match effects.lessor {

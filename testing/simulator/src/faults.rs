@@ -23,6 +23,8 @@ pub(crate) enum End {
     Restart(u64),
     /// A paused process continues.
     Resume(u64),
+    /// A starved process has used up its share of the time.
+    Share(u64),
     /// A full disk has space again.
     Full(u64),
     /// Links work again.
@@ -182,6 +184,7 @@ impl Cluster {
                 }
                 self.after(lasts, Event::End(End::Links(links)));
             }
+            Fault::Impairment => self.impair_at_random(id),
             Fault::Membership => self.change_members(id),
             Fault::Transfer => {
                 let to = self.rng.pick(&ids);
@@ -223,6 +226,7 @@ impl Cluster {
         match end {
             End::Restart(id) => self.start(id),
             End::Resume(id) => self.resume(id),
+            End::Share(id) => self.starve(id),
             End::Replacement => self.continue_replacement(),
             End::Full(id) => self.host(id).disk.set_capacity(None),
             End::Links(links) => {
@@ -325,8 +329,8 @@ impl Cluster {
     /// Ends all faults.
     pub(crate) fn heal(&mut self) {
         self.note("all faults ended", 0, [0; 3]);
-        self.network.cuts.clear();
         self.network.slow.clear();
+        self.end_impairments();
         let ids: Vec<u64> = self.hosts.keys().copied().collect();
         for id in ids {
             self.host(id).slow_until = 0;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use raft_node::DiskComparisonConfig;
+use raft_node::HandoverConfig;
 
 use crate::rng::Rng;
 
@@ -35,6 +35,8 @@ pub enum Fault {
     OneWay,
     /// The links of a member are slow.
     SlowLink,
+    /// A member works badly until the end of the round.
+    Impairment,
     /// The membership is changed.
     Membership,
     /// The leadership is transferred.
@@ -49,7 +51,7 @@ pub enum Fault {
     LogBit,
 }
 
-pub const FAULTS: [Fault; 18] = [
+pub const FAULTS: [Fault; 19] = [
     Fault::Kill,
     Fault::PowerLoss,
     Fault::TornWrite,
@@ -62,6 +64,7 @@ pub const FAULTS: [Fault; 18] = [
     Fault::Split,
     Fault::OneWay,
     Fault::SlowLink,
+    Fault::Impairment,
     Fault::Membership,
     Fault::Transfer,
     Fault::FalseAlarm,
@@ -157,8 +160,8 @@ pub struct Plan {
     pub requests: Vec<(u64, RequestKind)>,
     /// Mean time that a write of the log takes.
     pub sync_us: u64,
-    /// Settings for comparing the leader's disk with others.
-    pub disk_comparison: Option<DiskComparisonConfig>,
+    /// Settings for comparing the leader with the other voters.
+    pub handover: HandoverConfig,
     /// Size of a store that raises alarm NOSPACE.
     pub quota_bytes: Option<u64>,
 }
@@ -211,7 +214,13 @@ impl Plan {
             }),
             requests: Vec::from(REQUESTS.map(|(weight, kind)| (weight * rng.pick(&[1, 1, 1, 8]), kind))),
             sync_us: rng.pick(&[200, 1_000, 4_000]),
-            disk_comparison: rng.one_in(2).then_some(DiskComparisonConfig { period_ms: 20, samples_min: 2 }),
+            // The period and the margin are short, so that leaders hand over within a round.
+            handover: HandoverConfig {
+                is_enabled: rng.one_in(2),
+                compares_disks: true,
+                period_ms: 40,
+                margin_ms: 3,
+            },
             quota_bytes: rng.pick(&[None, None, None, Some(32 << 10), Some(128 << 10)]),
         };
         if rng.one_in(8) { plan.with_many_writes(rng) } else { plan }

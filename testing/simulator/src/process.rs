@@ -292,9 +292,9 @@ impl Process {
         let data = Data::new(store, recovered.mvcc, state);
         let raft = consensus::Config::new(MemberId(start.id), 10, start.seed);
         let config = raft_node::Config {
-            request_timeout_ms: REQUEST_TIMEOUT_MS,
+            request_timeout_ms: REQUEST_TIMEOUT_MS.max(50 * start.plan.tick_ms),
             snapshot_catchup_entries: start.plan.catch_up,
-            disk_comparison: start.plan.disk_comparison,
+            handover: start.plan.handover,
             removed: data.removed.iter().copied().collect(),
             ..raft_node::Config::new(raft, start.plan.tick_ms)
         };

@@ -57,6 +57,8 @@ pub struct Consensus {
     succession: Option<Succession>,
     /// The voters to which this member leaves that election.
     preferred: Vec<MemberId>,
+    /// The ticks for which this member does not campaign, because it has stepped down.
+    abstaining_ticks: usize,
     /// The leader's request to campaign at once (`MsgTimeoutNow`), kept until the disk has caught up.
     timeout_now: Option<eraftpb::Message>,
     batching: Batching,
@@ -147,6 +149,7 @@ impl Consensus {
             waiting_changes: VecDeque::new(),
             succession: None,
             preferred: Vec::new(),
+            abstaining_ticks: 0,
             timeout_now: None,
             batching: Batching::Off,
             forwarded: Vec::new(),
@@ -387,6 +390,7 @@ impl Consensus {
 
             if now.leader.is_some() {
                 self.succession = None;
+                self.abstaining_ticks = 0;
             }
             if (now.term, now.role) != (before.term, before.role) {
                 self.draw_election_timeout();

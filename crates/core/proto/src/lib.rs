@@ -13,3 +13,8 @@ include!("generated/rpcs.rs");
 /// The definitions of the messages and services as an encoded `FileDescriptorSet`, for code that accesses
 /// fields by name.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
+
+/// The type of a [`raftpb::Message`] with which Keelson members measure their links. Raft does not use it.
+pub const PROBE_TYPE: i32 = 100;
+/// Like [`PROBE_TYPE`], for a probe that imitates an append, and is therefore sent on the stream for appends.
+pub const PADDED_PROBE_TYPE: i32 = 101;

@@ -5,7 +5,7 @@ use consensus::{Append, ConfChange, Role, StepError};
 use proto::raftpb::{ConfChangeV2, Entry, Message, Snapshot, SnapshotMetadata};
 use types::{ErrorKind, Index, MemberId, Term};
 
-use crate::disk_comparison::Handover;
+use crate::handover::Handover;
 use crate::lost_proposals::LostProposals;
 use crate::stall::Stall;
 
@@ -52,7 +52,7 @@ pub enum Payload {
 pub enum Input {
     /// A heartbeat interval has passed.
     Tick,
-    /// A raft message from another member.
+    /// A raft message or a probe from another member.
     Message(Message),
     /// Puts proposals into the log. Refused proposals are returned in [`Effects::refused`]. Accepted
     /// proposals get no confirmation: their result is known only when they are applied.
@@ -87,8 +87,12 @@ pub enum Input {
     SnapshotReplacesLog(SnapshotMetadata),
     /// The present size of the store, which bounds the entries that are kept for lagging followers.
     StoreBytes(u64),
-    /// Transfers the leadership. The result is returned in [`Effects::transfers`].
-    TransferLeader { id: TransferId, to: MemberId },
+    /// Transfers the leadership. The result is returned in [`Effects::transfers`]. A leader that was chosen
+    /// `by_operator` hands over only if it has become clearly slower since.
+    TransferLeader { id: TransferId, to: MemberId, by_operator: bool },
+    /// This member has read a part of a backup, or a large list. Sending the data may slow it down for a
+    /// while, which is no reason to hand over.
+    ServedLargeRead,
     /// A message to the given peer was lost.
     Unreachable(MemberId),
     /// The given peer's process has ended: its machine refuses connections. If that peer was the leader, an
@@ -130,8 +134,7 @@ pub struct Effects {
     /// Identifies the proposals that may have been lost with an earlier leader. The driver should fail those
     /// that still have no result, with an error that means an unknown outcome.
     pub lost: Option<LostProposals>,
-    /// Set if this member transfers its leadership because its disk is slow or hangs. The driver logs the
-    /// transfer.
+    /// Set if this member gives up its leadership because it serves badly. The driver logs the reason.
     pub handover: Option<Handover>,
     /// Results of leadership transfers.
     pub transfers: Vec<(TransferId, Result<(), ErrorKind>)>,
@@ -172,6 +175,8 @@ pub struct Status {
     pub leader_since_ms: Option<u64>,
     /// Set while writes do not complete because a disk hangs.
     pub stall: Option<Stall>,
+    /// The mean time for which a message recently had to wait until this process ran.
+    pub starved_ms: u64,
 }
 
 impl Status {

@@ -15,8 +15,8 @@
 //! * **Leases** expire only on a leader that has applied an entry of its own term: [`Effects::lessor`].
 //! * **Proposals that were lost** with an earlier leader are reported as soon as the loss is known:
 //!   [`Effects::lost`].
-//! * **A leader whose disk hangs**, or is slower than those of others, transfers its leadership to a follower
-//!   that can write.
+//! * **A leader hands over** if its disk hangs, or if another voter would serve clearly better:
+//!   [`Effects::handover`].
 //! * **Removed members** get no more messages.
 //!
 //! # A driver
@@ -65,15 +65,15 @@
 //! `step`, and then takes the effects. The log loop writes and syncs all queued appends at once, sends each
 //! `send_after` itself, and reports the last number. The apply loop applies entries to the state machine.
 
-mod disk_comparison;
 mod effects;
+mod handover;
 mod lost_proposals;
 mod node;
 mod reads;
 mod stall;
 
-pub use disk_comparison::{DiskComparisonConfig, Handover};
 pub use effects::{Effects, Input, Lessor, Payload, Proposal, ReadId, ReadOutcome, Status, TransferId};
+pub use handover::{Handover, HandoverCause, HandoverConfig};
 pub use lost_proposals::LostProposals;
 pub use node::{BACKLOG_MAX, Config, RaftNode, URGENT_BACKLOG_MAX};
 pub use stall::Stall;

@@ -5,11 +5,11 @@ use std::mem;
 
 use bytes::Bytes;
 use consensus::{Batching, Consensus, Leadership, RestoreError, Restored, Role};
-use proto::raftpb::{ConfChangeType, ConfChangeV2, ConfState, Entry, Message, MessageType};
+use proto::raftpb::{ConfChangeType, ConfChangeV2, ConfState, Entry, Message};
 use types::{ErrorKind, Index, MemberId, Term};
 
-use crate::disk_comparison::{DiskComparison, DiskComparisonConfig, Handover};
 use crate::effects::{Effects, Input, Lessor, Payload, Proposal, ReadId, Status, TransferId};
+use crate::handover::{Handover, HandoverCause, HandoverConfig, HandoverMonitor, Replication, is_probe};
 use crate::lost_proposals::LeaderProposals;
 use crate::reads::Reads;
 use crate::stall::{StallDetector, Waits};
@@ -34,14 +34,16 @@ const BATCH_WAIT_MS: u64 = 2;
 #[derive(Clone, Debug)]
 pub struct Config {
     pub raft: consensus::Config,
+    /// The heartbeat interval.
+    pub tick_ms: u64,
     /// Timeout for a request that waits for a leader or a response.
     pub request_timeout_ms: u64,
     /// The number of applied entries that are kept in memory for lagging followers.
     pub snapshot_catchup_entries: u64,
     /// Time that a leader waits for its own disk before it transfers its leadership.
     pub disk_timeout_ms: u64,
-    /// Settings for comparing the leader's disk with those of others. `None` disables it.
-    pub disk_comparison: Option<DiskComparisonConfig>,
+    /// Settings for comparing the leader with the other voters.
+    pub handover: HandoverConfig,
     /// Former members, which get no messages.
     pub removed: BTreeSet<MemberId>,
 }
@@ -56,13 +58,11 @@ impl Config {
         let election_timeout_ms = raft.election_tick as u64 * tick_ms;
         Config {
             raft,
+            tick_ms,
             request_timeout_ms: 5000 + 2 * election_timeout_ms,
             snapshot_catchup_entries: 5000,
             disk_timeout_ms: election_timeout_ms,
-            disk_comparison: Some(DiskComparisonConfig {
-                period_ms: 5 * election_timeout_ms,
-                samples_min: 10,
-            }),
+            handover: HandoverConfig::new(election_timeout_ms),
             removed: BTreeSet::new(),
         }
     }
@@ -104,7 +104,7 @@ pub struct RaftNode {
     reads: Reads,
     transfers: Vec<Transfer>,
     appending: VecDeque<PendingAppend>,
-    disk_comparison: Option<DiskComparison>,
+    monitor: HandoverMonitor,
     stalls: StallDetector,
     /// The applied index, and since when this leader has been stuck at that index although later entries are
     /// committed. Used to detect a hanging store.
@@ -127,7 +127,7 @@ impl RaftNode {
         let raft = Consensus::new(config.raft.clone(), restored)?;
         let leadership = raft.status().leadership;
         Ok(RaftNode {
-            disk_comparison: config.disk_comparison.map(DiskComparison::new),
+            monitor: HandoverMonitor::new(config.raft.id, config.handover, config.tick_ms),
             stalls: StallDetector::default(),
             applying: (0, 0),
             leader_proposals: LeaderProposals::default(),
@@ -156,13 +156,14 @@ impl RaftNode {
 
         match input {
             Input::Tick => self.tick(),
+            Input::Message(message) if is_probe(&message) => {
+                self.monitor.receive_probe(self.now_ms, self.leadership.leader, &message);
+            }
             Input::Message(message) => {
                 let from = MemberId(message.from);
-                let acknowledged = acknowledged_index(&message);
-                match (self.raft.step(message), acknowledged, &mut self.disk_comparison) {
-                    (Err(error), ..) => self.pending_effects.ignored.push((from, error)),
-                    (Ok(()), Some(index), Some(disks)) => disks.acknowledged(from, index, self.now_ms),
-                    _ => {}
+                self.monitor.receiving(self.now_ms, self.leadership.term, &message);
+                if let Err(error) = self.raft.step(message) {
+                    self.pending_effects.ignored.push((from, error));
                 }
             }
             Input::Propose(proposals) => proposals.into_iter().for_each(|it| self.queue_proposal(it)),
@@ -172,9 +173,7 @@ impl RaftNode {
             Input::Persisted(number) => {
                 let durable = self.appending.partition_point(|append| append.number <= number);
                 self.appending.drain(..durable);
-                if let Some(disks) = &mut self.disk_comparison {
-                    disks.persisted(number, self.now_ms);
-                }
+                self.monitor.persisted(self.now_ms, number);
                 self.raft.persisted(number);
             }
             Input::Applied { index, conf_changes } => self.applied(index, &conf_changes),
@@ -187,7 +186,8 @@ impl RaftNode {
             }
             Input::SnapshotReplacesLog(metadata) => self.raft.compact(metadata, 0),
             Input::StoreBytes(bytes) => self.raft.set_state_bytes(bytes),
-            Input::TransferLeader { id, to } => self.transfer_leader(id, to),
+            Input::TransferLeader { id, to, by_operator } => self.transfer_leader(id, to, by_operator),
+            Input::ServedLargeRead => self.monitor.served_large_read(self.now_ms),
             Input::Unreachable(id) => self.raft.report_unreachable(id),
             Input::ProcessEnded(id) => self.raft.leader_lost(id),
             Input::Prefer(voters) => self.raft.prefer(voters),
@@ -207,6 +207,7 @@ impl RaftNode {
     pub fn has_effects(&self) -> bool {
         self.raft.has_effects()
             || self.has_due_proposals()
+            || self.monitor.has_messages()
             || self.reads.can_send_request() && self.raft.status().leadership.leader.is_some()
             || self.awaits_promotion()
             || self.status().lone_leader != self.published.lone_leader
@@ -216,6 +217,7 @@ impl RaftNode {
             || !self.pending_effects.transfers.is_empty()
             || !self.pending_effects.ignored.is_empty()
             || self.pending_effects.lost.is_some()
+            || self.pending_effects.handover.is_some()
     }
 
     /// Returns the actions that the driver must carry out now. The driver may pass more inputs before it has
@@ -259,15 +261,15 @@ impl RaftNode {
                 last: self.published.last,
             });
             self.raft.set_batching(Batching::RequestsAndCommits);
-            if let (Some(disks), Some(last), Role::Leader) =
-                (&mut self.disk_comparison, append.entries.last(), self.leadership.role)
-            {
-                disks.appending(append.number, last.index, self.now_ms);
-            }
+            self.monitor.appending(self.now_ms, append);
         }
 
         effects.append = raft.append;
         effects.send = raft.send;
+        for message in &mut effects.send {
+            self.monitor.sending(self.now_ms, message);
+        }
+        effects.send.extend(self.monitor.take_messages());
         effects.send_snapshots = raft.send_snapshots;
         effects.restore = raft.restore;
         effects.committed = raft.committed;
@@ -288,6 +290,7 @@ impl RaftNode {
             lone_leader: leads && self.raft.is_lone_voter() && self.raft.has_applied_in_term(),
             leader_since_ms: self.leader_since_ms,
             stall: self.stalls.stall(),
+            starved_ms: self.monitor.starved_ms(),
         }
     }
 
@@ -320,7 +323,8 @@ impl RaftNode {
 
     fn tick(&mut self) {
         self.raft.tick();
-        self.hand_over_if_disk_is_slow();
+        self.monitor.tick(self.now_ms);
+        self.hand_over_if_due();
         self.detect_stall();
         let now_ms = self.now_ms;
         self.reads.tick(&mut self.raft, now_ms, &mut self.pending_effects.reads);
@@ -439,16 +443,18 @@ impl RaftNode {
         }
     }
 
-    fn transfer_leader(&mut self, id: TransferId, to: MemberId) {
+    fn transfer_leader(&mut self, id: TransferId, to: MemberId, by_operator: bool) {
         let outcome = if self.stopped {
             Err(ErrorKind::Stopped)
         } else if self.raft.status().leadership.role != Role::Leader {
             Err(ErrorKind::NotLeader)
         } else if to == self.config.raft.id {
+            self.monitor.transferring(self.now_ms, to, by_operator);
             Ok(())
         } else if !self.raft.conf_state().voters.contains(&to.0) {
             Err(ErrorKind::BadLeaderTransferee)
         } else {
+            self.monitor.transferring(self.now_ms, to, by_operator);
             self.raft.transfer_leader(to);
             let deadline_ms = self.deadline_ms();
             self.transfers.push(Transfer { id, to, deadline_ms });
@@ -457,53 +463,62 @@ impl RaftNode {
         self.pending_effects.transfers.push((id, outcome));
     }
 
-    /// Transfers the leadership if this member's disk hangs, or is slower than other voters' disks. A leader
-    /// that can't write its log or store still commits what the followers have written, but applies nothing,
-    /// so no lease expires.
-    fn hand_over_if_disk_is_slow(&mut self) {
-        let raft = self.raft.status();
-        let leads = self.leadership.role == Role::Leader;
-        if !leads || raft.applied != self.applying.0 || raft.applied == raft.committed {
-            self.applying = (raft.applied, self.now_ms);
+    /// Gives up the leadership if this member's disk hangs, or if another voter would serve clearly better.
+    fn hand_over_if_due(&mut self) {
+        let status = self.raft.status();
+        let leads = status.leadership.role == Role::Leader;
+        if !leads || status.applied != self.applying.0 || status.applied == status.committed {
+            self.applying = (status.applied, self.now_ms);
         }
-        if !leads || raft.transferring_to.is_some() {
+        if !leads {
             return;
         }
 
-        let own = self.config.raft.id;
         let progress = self.raft.progress();
-        let candidates = progress.iter().filter(|(id, progress)| {
-            **id != own && !progress.learner && progress.recently_active && !progress.awaits_snapshot
-        });
-
-        let (appends, now_ms) = (&self.appending, self.now_ms);
-        let older_than = |age_ms| appends.iter().take_while(move |it| now_ms - it.since_ms >= age_ms);
-        let store_hangs = now_ms - self.applying.1 >= self.config.request_timeout_ms;
-        let hangs = store_hangs || older_than(self.config.disk_timeout_ms).next().is_some();
-
-        // The successor must have acknowledged the overdue entries. A member whose disk also hangs still
-        // responds to heartbeats, but acknowledges no entries.
-        let overdue = older_than(self.config.disk_timeout_ms / 2).last();
-        let overdue = overdue.map_or(raft.applied + 1, |append| append.last);
-
-        let handover = match &mut self.disk_comparison {
-            _ if hangs => candidates
-                .filter(|(_, progress)| progress.matched >= overdue)
-                // Choose the next lower ID, wrapping around, so that the leadership visits every member if
-                // the successor's store hangs too.
-                .max_by_key(|(id, _)| id.0.wrapping_sub(own.0))
-                .map(|(successor, _)| Handover { to: *successor, medians_ms: None }),
-            Some(disks) => {
-                let candidates: Vec<_> = candidates.map(|(id, _)| *id).collect();
-                disks.decide(self.now_ms, &candidates)
-            }
-            None => None,
+        let replication = Replication { status, progress: &progress };
+        let handover = self.monitor.decide(self.now_ms, &replication);
+        let Some(handover) = handover.or_else(|| self.handover_for_hanging_disk(&replication)) else {
+            return;
         };
 
-        if let Some(handover) = handover {
+        self.monitor.transferring(self.now_ms, handover.to, false);
+        if handover.steps_down {
+            self.raft.step_down(handover.to);
+        } else {
             self.raft.transfer_leader(handover.to);
-            self.pending_effects.handover = Some(handover);
         }
+        self.pending_effects.handover = Some(handover);
+    }
+
+    /// A leader that can't write its log or store still commits what the followers have written, but applies
+    /// nothing, so no lease expires. This handover is therefore neither optional nor limited.
+    fn handover_for_hanging_disk(&self, replication: &Replication<'_>) -> Option<Handover> {
+        let now_ms = self.now_ms;
+        let older_than = |age_ms| self.appending.iter().take_while(move |it| now_ms - it.since_ms >= age_ms);
+        let store_hangs = now_ms - self.applying.1 >= self.config.request_timeout_ms;
+        let waiting_ms = self.appending.front().map_or(0, |append| now_ms - append.since_ms);
+        let hangs = store_hangs || waiting_ms >= self.config.disk_timeout_ms;
+        if !hangs || replication.status.transferring_to.is_some() {
+            return None;
+        }
+
+        // The successor must have acknowledged the overdue entries. A member whose disk also hangs still
+        // responds to heartbeats, but acknowledges no entries. One whose disk is just as slow may have
+        // finished a moment earlier.
+        let overdue = older_than(self.config.disk_timeout_ms / 2).last();
+        let overdue = overdue.map_or(replication.status.applied + 1, |append| append.last);
+        let own = self.config.raft.id;
+        let candidates = replication.progress.iter().filter(|(id, progress)| {
+            let could_lead = !progress.learner && progress.recently_active && !progress.awaits_snapshot;
+            let is_faster = store_hangs || self.monitor.writes_faster(**id, waiting_ms);
+            **id != own && could_lead && is_faster && progress.matched >= overdue
+        });
+
+        // Choose the next lower ID, wrapping around, so that the leadership visits every member if the
+        // successor's store hangs too.
+        let (to, _) = candidates.max_by_key(|(id, _)| id.0.wrapping_sub(own.0))?;
+        let cause = HandoverCause::DiskHangs;
+        Some(Handover { to: *to, cause, steps_down: false, local_ms: 0, successor_ms: 0 })
     }
 
     fn stop(&mut self) {
@@ -521,9 +536,7 @@ impl RaftNode {
 
     fn leadership_changed(&mut self, now: Leadership) {
         let before = mem::replace(&mut self.leadership, now);
-        if let Some(disks) = &mut self.disk_comparison {
-            disks.reset();
-        }
+        self.monitor.leadership_changed(self.now_ms, now);
         if now.leader.is_some() && now.leader != before.leader {
             self.leader_since_ms = Some(self.now_ms);
         }
@@ -560,11 +573,6 @@ impl RaftNode {
             append.send_after.retain(is_member);
         }
     }
-}
-
-/// If `message` acknowledges an append, returns the index up to which its sender's log is durable.
-fn acknowledged_index(message: &Message) -> Option<Index> {
-    (message.r#type() == MessageType::MsgAppResp && !message.reject).then_some(message.index)
 }
 
 impl Proposal {

@@ -234,7 +234,7 @@ impl maintenance_server::Maintenance for Maintenance {
         let (head, request) = audit::split(request);
         self.access.admit_root(&head).await?;
         let target = MemberId(request.target_id);
-        self.replica.raft_group().transfer_leader(target).await.map_err(status)?;
+        self.replica.raft_group().move_leader(target).await.map_err(status)?;
         Ok(Response::new(MoveLeaderResponse::default()))
     }
 

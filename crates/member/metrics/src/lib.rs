@@ -73,6 +73,8 @@ macro_rules! metrics {
             pub store_damaged: Gauge,
             /// `keelson_contents_differ`, which etcd lacks.
             pub contents_differ: Gauge,
+            /// `keelson_leader_handovers_total` by cause, which etcd lacks.
+            pub leader_handovers: Family<Counter>,
         }
 
         impl Metrics {
@@ -90,6 +92,7 @@ macro_rules! metrics {
                     memory_limit: Gauge::default(),
                     contents_differ: Gauge::default(),
                     store_damaged: Gauge::default(),
+                    leader_handovers: Family::new(&Spec { labels: &["cause"], buckets: Buckets::NONE }),
                 }
             }
 
@@ -438,6 +441,9 @@ impl Metrics {
                 gauge.write(&mut text);
             }
         }
+        let help = "Times that this member gave up its leadership because it served badly.";
+        text.family("keelson_leader_handovers_total", Counter::KIND, help);
+        self.leader_handovers.write(&mut text);
         self.grpc.write(&mut text);
         text.add_process();
         text.finish()

@@ -182,7 +182,11 @@ impl Replica {
         let snapshot = if has_lost_files { self.store.rescue_snapshot() } else { self.store.snapshot()? };
 
         let pacer = Pacer::new(&self.status);
-        Ok(snapshot.with_pauses(move || pacer.pause()))
+        let status = self.status.clone();
+        Ok(snapshot.with_pauses(move || {
+            status.record_large_read();
+            pacer.pause();
+        }))
     }
 
     /// Milliseconds since the process started. Leases use this clock.

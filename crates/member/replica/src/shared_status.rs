@@ -34,6 +34,8 @@ pub struct SharedStatus {
     logged_bytes: AtomicU64,
     is_disk_full: AtomicBool,
     is_halted: AtomicBool,
+    /// Whether a part of a backup or a large list was read since the last tick of raft.
+    has_served_large_read: AtomicBool,
     replicated: RwLock<Arc<Replicated>>,
     has_alarms: AtomicBool,
     auth: RwLock<Arc<Auth>>,
@@ -85,6 +87,8 @@ pub struct RaftStatus {
     pub leader_since_ms: Option<u64>,
     /// The cause, if writes do not complete because a disk hangs.
     pub stall: Option<Stall>,
+    /// The mean time for which a message recently had to wait until this process ran.
+    pub starved_ms: u64,
 }
 
 impl SharedStatus {
@@ -101,6 +105,15 @@ impl SharedStatus {
     /// Returns the state of raft. All fields come from the same round of the raft loop.
     pub fn raft(&self) -> RaftStatus {
         *self.raft.read()
+    }
+
+    /// Records that this member sends much data to a client, so that raft does not take it for a slow leader.
+    pub fn record_large_read(&self) {
+        self.has_served_large_read.store(true, Release);
+    }
+
+    pub(crate) fn take_large_read(&self) -> bool {
+        self.has_served_large_read.swap(false, Acquire)
     }
 
     /// Only the thread that applies entries may call this. The index must never decrease.

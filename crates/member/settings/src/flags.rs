@@ -272,8 +272,11 @@ flags! {
         members. 0 means no limit. There is also no limit if you omit this flag and explicitly set \
         --auto-replace-delay to 30s or less. (Keelson)";
     pre_vote: bool = "true", Served, "Enable raft pre-vote, which avoids disruptive elections.";
-    slow_disk_handover: bool = "true", Served, "Transfer the leadership to a follower if the leader's disk \
-        is much slower than that follower's disk. (Keelson)";
+    slow_leader_handover: bool = "true", Served, "Hand over the leadership if another voting member would \
+        serve clearly better, because the leader's links, process or disk are slow. If you omit this flag, \
+        --slow-disk-handover=false turns it off. (Keelson)";
+    slow_disk_handover: bool = "true", Served, "Count a slow disk of the leader as a reason to hand over the \
+        leadership. (Keelson)";
     fail_lost_writes_early: bool = "true", Served, "If a pending write is lost in a leader change, return \
         the error immediately instead of waiting for the request timeout. (Keelson)";
     auto_compaction_retention: String = "0", Served, "How much key history to keep. In periodic mode, give a \

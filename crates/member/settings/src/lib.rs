@@ -147,7 +147,9 @@ pub struct Config {
     /// Whether to use raft's pre-vote: a member checks that it could win before it starts an election that
     /// would disrupt the cluster.
     pub pre_vote: bool,
-    /// Whether a leader with a slow disk transfers its leadership to a member with a faster one.
+    /// Whether a leader hands over its leadership to a voter that would serve clearly better.
+    pub slow_leader_handover: bool,
+    /// Whether a slow disk counts as a reason for that.
     pub slow_disk_handover: bool,
     /// Whether a write that a leader change has lost fails as soon as the loss is known, instead of after the
     /// request timeout.

@@ -38,7 +38,7 @@ const MESSAGE: u8 = 2;
 pub enum Codec {
     /// The stream that carries messages of any type.
     Message,
-    /// The msgappv2 stream, which carries only MsgApp.
+    /// The msgappv2 stream, which carries only MsgApp and padded probes.
     MsgApp,
 }
 
@@ -76,7 +76,8 @@ impl Position {
     }
 
     fn is_continued_by(self, message: &Message) -> bool {
-        message.index == self.index && message.log_term == self.term && message.term == self.term
+        let is_append = message.r#type == MessageType::MsgApp as i32;
+        is_append && message.index == self.index && message.log_term == self.term && message.term == self.term
     }
 }
 

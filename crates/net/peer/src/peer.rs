@@ -11,6 +11,7 @@ use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use parking_lot::Mutex;
 use prost::Message as _;
 use proto::raftpb::{Message, MessageType};
+use proto::{PADDED_PROBE_TYPE, PROBE_TYPE};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 use tracing::{info, warn};
@@ -294,6 +295,10 @@ impl Peer {
             self.shared.report_snapshot_failed(self.id);
             return false;
         }
+        if matches!(message.r#type, PROBE_TYPE | PADDED_PROBE_TYPE) {
+            self.send_probe(message, wakers);
+            return true;
+        }
         let kind = message.r#type();
         let pushed = match kind {
             MessageType::MsgApp => match self.msgapp.push(message) {
@@ -312,6 +317,14 @@ impl Peer {
                 false
             }
             Pushed::NoStream(message) => self.post(*message),
+        }
+    }
+
+    /// A probe measures a stream. Without that stream it is dropped, which its sender sees as a timeout.
+    fn send_probe(&self, message: Message, wakers: &mut Vec<Waker>) {
+        let outbox = if message.r#type == PADDED_PROBE_TYPE { &self.msgapp } else { &self.message };
+        if let Pushed::Queued(waker) = outbox.push(message) {
+            wakers.extend(waker);
         }
     }
 

@@ -105,6 +105,11 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         max_learners: usize::try_from(flags.max_learners)
             .map_err(|_| Invalid::MaxLearnersNegative(flags.max_learners))?,
         auto_replace_interval: auto_replace_interval(settings),
+        slow_leader_handover: if settings.is_given("slow_leader_handover") {
+            flags.slow_leader_handover
+        } else {
+            flags.slow_disk_handover
+        },
         raft_read_timeout: peer_timeout("read", flags.raft_read_timeout),
         raft_write_timeout: peer_timeout("write", flags.raft_write_timeout),
         keepalive: Keepalive {

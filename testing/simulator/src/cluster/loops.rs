@@ -30,6 +30,7 @@ impl Cluster {
             }
             process.writing = Some(writes);
             let mut took = self.rng.within(self.plan.sync_us / 4, 2 * self.plan.sync_us);
+            took += self.host(id).disk_delay_us;
             if self.host(id).slow_until > self.now {
                 took += self.rng.below(20 * self.plan.tick_ms * 1000);
             }

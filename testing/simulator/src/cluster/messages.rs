@@ -39,10 +39,7 @@ impl Cluster {
             self.reuse_context(&mut message);
         }
         self.counts.messages += 1;
-        // A proposal that arrived twice would be applied twice, in etcd too. The real connections do not
-        // duplicate messages.
-        let once = message.r#type() == MessageType::MsgProp;
-        let arrivals = self.network.carry(&mut self.rng, &self.plan, self.now, (from, to), once);
+        let arrivals = self.network.carry(&mut self.rng, &self.plan, self.now, &message);
         if arrivals.is_empty() {
             self.counts.lost += 1;
             return self.lost(from, to);

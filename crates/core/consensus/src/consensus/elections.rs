@@ -1,9 +1,14 @@
 //! Time, elections and transfers of the leadership.
 
+use proto::raftpb::{Message, MessageType};
 use raft::StateRole;
 use types::MemberId;
 
 use super::Consensus;
+
+/// A leader that has stepped down leaves the elections to the others for this many election timeouts. That is
+/// enough for two attempts of theirs. If they fail, any leader is better than none.
+const ABSTAINING_TIMEOUTS: usize = 5;
 
 /// The schedule for campaigning after the leader's process has exited. The remaining voters take turns, at
 /// different ticks, so that they do not split the vote.
@@ -24,6 +29,7 @@ impl Consensus {
     pub fn tick(&mut self) {
         self.write_commit();
         self.served.tick();
+        self.abstaining_ticks = self.abstaining_ticks.saturating_sub(1);
         self.ticks_since_repeated = self.ticks_since_repeated.saturating_add(1);
         let raft = &self.node.raft;
         let election_due =
@@ -45,6 +51,28 @@ impl Consensus {
         // Append the forwarded proposals first, because raft-rs refuses proposals during a transfer.
         self.append_forwarded();
         self.node.transfer_leader(to.0);
+        self.finish_input();
+    }
+
+    /// Gives up the leadership at once, and asks the voter `successor` to campaign. Unlike a transfer, this
+    /// does not need the successor to have the whole log. The election follows the usual rules, so only
+    /// uncommitted entries can be lost.
+    ///
+    /// This member has the longest log, and would win again. So it abstains until another leader is known.
+    pub fn step_down(&mut self, successor: MemberId) {
+        if !self.is_leader() {
+            return;
+        }
+        let term = self.node.raft.term;
+        self.node.raft.become_follower(term, raft::INVALID_ID);
+        self.abstaining_ticks = ABSTAINING_TIMEOUTS * self.config.election_tick;
+        self.pending_effects.send.push(Message {
+            r#type: MessageType::MsgTimeoutNow as i32,
+            from: self.config.id.0,
+            to: successor.0,
+            term,
+            ..Message::default()
+        });
         self.finish_input();
     }
 
@@ -103,11 +131,12 @@ impl Consensus {
         self.campaign();
     }
 
-    /// Whether this member may start an election: its log is intact and fully durable, and any snapshot is
-    /// installed.
+    /// Whether this member may start an election: its log is intact and fully durable, any snapshot is
+    /// installed, and it has not just stepped down.
     pub(super) fn may_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
-        !self.has_lost_entries()
+        self.abstaining_ticks == 0
+            && !self.has_lost_entries()
             && !self.has_split_log()
             && self.appending.is_empty()
             && log.unstable_entries().is_empty()

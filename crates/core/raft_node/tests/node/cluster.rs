@@ -167,7 +167,7 @@ impl Cluster {
     pub(crate) fn transfer(&mut self, at: u64, to: u64) -> TransferId {
         self.last_id += 1;
         let id = TransferId(self.last_id);
-        self.step(at, Input::TransferLeader { id, to: MemberId(to) });
+        self.step(at, Input::TransferLeader { id, to: MemberId(to), by_operator: true });
         id
     }
 

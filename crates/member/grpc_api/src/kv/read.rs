@@ -114,6 +114,7 @@ impl KvCall<'_> {
                 measure(range.is_ok());
                 access.check_auth_revision(&identity).map_err(status)?;
                 let range = Box::new(range?);
+                replica.status.record_large_read();
                 replica.metrics.mvcc_range_total.inc();
                 return Ok(RangeReply::Long(range));
             }
@@ -189,7 +190,10 @@ impl KvCall<'_> {
         let began = Instant::now();
         let large = reservation.as_ref().filter(|reservation| reservation.is_large());
         let inline_response = match large {
-            Some(_) => None,
+            Some(_) => {
+                replica.status.record_large_read();
+                None
+            }
             None => Some(state_machine::read::txn(&replica.mvcc, &request, Wait::No)),
         };
         let response = match inline_response {
@@ -293,6 +297,9 @@ async fn read_store(
         }
     }
 
+    if is_large {
+        replica.status.record_large_read();
+    }
     let large = if is_large { reservation.as_ref() } else { None };
     let (mvcc, options) = (replica.mvcc.clone(), options.clone());
     read_elsewhere(admission, large, move || mvcc.range(&options, Wait::Yes).map(with_size)).await

@@ -52,8 +52,18 @@ impl RaftGroup {
 
     /// Transfers the leadership to voter `to`, and waits until that voter leads.
     pub async fn transfer_leader(&self, to: MemberId) -> Result<(), ErrorKind> {
+        self.transfer(to, false).await
+    }
+
+    /// Like [`transfer_leader`](Self::transfer_leader), for an operator's request. The new leader then stays
+    /// even if another voter would serve better, unless it becomes clearly slower.
+    pub async fn move_leader(&self, to: MemberId) -> Result<(), ErrorKind> {
+        self.transfer(to, true).await
+    }
+
+    async fn transfer(&self, to: MemberId, by_operator: bool) -> Result<(), ErrorKind> {
         let (reply, outcome) = oneshot::channel();
-        submit(&self.raft, Command::Transfer { to, reply })?;
+        submit(&self.raft, Command::Transfer { to, by_operator, reply })?;
         outcome.await.map_err(|_| ErrorKind::Stopped)?
     }
 

@@ -69,6 +69,7 @@ fn flag_table_has_etcds_flags_and_ours() {
         "public-member-list",
         "public-prefix-metrics",
         "slow-disk-handover",
+        "slow-leader-handover",
         "strict-flags",
         "tls-extra-names",
         "tls-secret-file",

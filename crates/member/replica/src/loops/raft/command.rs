@@ -16,7 +16,7 @@ pub(crate) enum Command {
     /// The deadline of the group commit has passed. This command only triggers a round.
     GatheringEnded,
     /// Transfer the leadership to another member.
-    Transfer { to: MemberId, reply: oneshot::Sender<Result<(), ErrorKind>> },
+    Transfer { to: MemberId, by_operator: bool, reply: oneshot::Sender<Result<(), ErrorKind>> },
     /// Return the state of raft and, on the leader, the replication progress of every member.
     Status { reply: oneshot::Sender<(consensus::Status, BTreeMap<MemberId, FollowerProgress>)> },
     /// Return the read index for a linearizable read.

@@ -10,8 +10,7 @@ use metrics::Metrics;
 use parking_lot::Mutex;
 use proto::raftpb::{Message, MessageType};
 use raft_node::{
-    Effects, Handover, Input, Lessor as LessorRole, LostProposals, RaftNode, ReadId, Stall, Status,
-    TransferId,
+    Effects, Input, Lessor as LessorRole, LostProposals, RaftNode, ReadId, Stall, Status, TransferId,
 };
 use settings::Config;
 use tokio::sync::oneshot;
@@ -23,6 +22,7 @@ use super::Command;
 use super::apply_queue::ApplyQueue;
 use super::contradictions::Contradictions;
 use super::group_commit::GroupCommit;
+use super::handovers;
 use crate::loops::watch::{Request, WatchHandle};
 use crate::loops::work::{Committed, LogWrite};
 use crate::peers::Peers;
@@ -94,17 +94,16 @@ impl Driver {
             served_bytes_max: config.memory_limit.transfer_log_bytes(),
             ..consensus::Config::new(id, election_ticks, seed)
         };
-        let settings = raft_node::Config {
+        let mut settings = raft_node::Config {
             request_timeout_ms: config.request_timeout().as_millis() as u64,
             snapshot_catchup_entries: config.snapshot_catchup_entries,
             removed,
             ..raft_node::Config::new(raft, config.heartbeat_interval.as_millis() as u64)
         };
-        let settings = raft_node::Config {
-            disk_comparison: settings.disk_comparison.filter(|_| config.slow_disk_handover),
-            ..settings
-        };
+        settings.handover.is_enabled = config.slow_leader_handover;
+        settings.handover.compares_disks = config.slow_disk_handover;
 
+        handovers::export_counters(&outputs.metrics);
         outputs.status.record_entries(&restored.entries);
         let mut node = RaftNode::new(settings, restored)?;
         if config.initial_election_tick_advance {
@@ -174,10 +173,10 @@ impl Driver {
                         if waits_for_apply { Input::ReadIndex { id } } else { Input::ConfirmLeader { id } };
                     self.node.step(now_ms, input);
                 }
-                Command::Transfer { to, reply } => {
+                Command::Transfer { to, by_operator, reply } => {
                     let id = TransferId(self.next_id());
                     self.pending_transfers.insert(id, reply);
-                    self.node.step(now_ms, Input::TransferLeader { id, to });
+                    self.node.step(now_ms, Input::TransferLeader { id, to, by_operator });
                 }
                 Command::Input(input) => {
                     match &*input {
@@ -227,6 +226,9 @@ impl Driver {
     }
 
     fn tick(&mut self, now_ms: u64) {
+        if self.outputs.status.take_large_read() {
+            self.node.step(now_ms, Input::ServedLargeRead);
+        }
         self.node.step(now_ms, Input::Tick);
         self.next_tick += self.tick;
         let now = Instant::now();
@@ -295,7 +297,7 @@ impl Driver {
         }
 
         if let Some(handover) = effects.handover {
-            log_handover(self.id, handover);
+            handovers::record(&self.outputs.metrics, self.id, handover);
         }
 
         match effects.lessor {
@@ -385,6 +387,7 @@ impl Driver {
             contradicted: status.leader.is_some_and(contradicts),
             leader_since_ms: status.leader_since_ms,
             stall: status.stall,
+            starved_ms: status.starved_ms,
         });
         if status.stall != self.status.stall {
             log_stall(self.id, status.stall);
@@ -428,22 +431,5 @@ fn log_stall(id: MemberId, stall: Option<Stall>) {
             "the other members respond, but no quorum writes the raft log; check their disks"
         ),
         None => info!("local-member-id" = %id, "this member no longer waits for a disk"),
-    }
-}
-
-fn log_handover(id: MemberId, handover: Handover) {
-    match handover.medians_ms {
-        Some((own_ms, successor_ms)) => warn!(
-            "local-member-id" = %id,
-            "new-leader-member-id" = %handover.to,
-            "local-sync-ms" = own_ms,
-            "new-leader-sync-ms" = successor_ms,
-            "the disk of this member is slow; transferring the leadership"
-        ),
-        None => warn!(
-            "local-member-id" = %id,
-            "new-leader-member-id" = %handover.to,
-            "the disk of this member hangs; transferring the leadership"
-        ),
     }
 }

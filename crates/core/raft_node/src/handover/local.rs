@@ -1,0 +1,76 @@
+//! What each member measures about itself: its disk, and how promptly its process runs.
+
+use super::HandoverConfig;
+use super::samples::{Samples, median};
+
+/// At most this many appends are timed in a period.
+pub(super) const TIMED_APPENDS_PER_PERIOD: u64 = 16;
+
+pub(super) struct LocalTimes {
+    period_ms: u64,
+    tick_ms: u64,
+    appends: Samples,
+    /// The number of the append that is being timed, and when it began.
+    timed_append: Option<(u64, u64)>,
+    next_timing_ms: u64,
+    last_tick_ms: Option<u64>,
+    /// By how much each late tick was late.
+    pauses: Samples,
+    starved_ms: u64,
+}
+
+impl LocalTimes {
+    pub(super) fn new(config: HandoverConfig, tick_ms: u64) -> Self {
+        LocalTimes {
+            period_ms: config.period_ms,
+            tick_ms,
+            appends: Samples::default(),
+            timed_append: None,
+            next_timing_ms: 0,
+            last_tick_ms: None,
+            pauses: Samples::default(),
+            starved_ms: 0,
+        }
+    }
+
+    pub(super) fn appending(&mut self, now_ms: u64, number: u64) {
+        if self.timed_append.is_none() && now_ms >= self.next_timing_ms {
+            self.next_timing_ms = now_ms + self.period_ms / TIMED_APPENDS_PER_PERIOD;
+            self.timed_append = Some((number, now_ms));
+        }
+    }
+
+    pub(super) fn persisted(&mut self, now_ms: u64, number: u64) {
+        if let Some((_, began_ms)) = self.timed_append.take_if(|(timed, _)| *timed <= number) {
+            self.appends.push(now_ms, now_ms - began_ms);
+        }
+    }
+
+    pub(super) fn tick(&mut self, now_ms: u64) {
+        let due_ms = self.last_tick_ms.replace(now_ms).map_or(now_ms, |last_ms| last_ms + self.tick_ms);
+        if now_ms > due_ms {
+            self.pauses.push(now_ms, (now_ms - due_ms).min(self.period_ms));
+        }
+
+        // A message arrives during a pause with a probability that is proportional to the pause's length, and
+        // then waits for half of the pause on average.
+        let pauses = self.pauses.within(now_ms, self.period_ms);
+        self.starved_ms = pauses.map(|pause_ms| pause_ms * pause_ms / 2).sum::<u64>() / self.period_ms;
+    }
+
+    /// The time that an append takes. On an idle member, this is the time of its last appends.
+    pub(super) fn disk_ms(&self, now_ms: u64) -> u64 {
+        let waiting_ms = self.timed_append.map_or(0, |(_, began_ms)| now_ms - began_ms);
+        median(self.appends.latest(self.period_ms)).max(waiting_ms)
+    }
+
+    /// Whether [`disk_ms`](Self::disk_ms) is based on an append of the last period.
+    pub(super) fn has_written(&self, now_ms: u64) -> bool {
+        self.timed_append.is_some() || self.appends.within(now_ms, self.period_ms).next().is_some()
+    }
+
+    /// The mean time for which a message had to wait until this process ran, during the last period.
+    pub(super) fn starved_ms(&self) -> u64 {
+        self.starved_ms
+    }
+}
