@@ -6,6 +6,7 @@ mod idle_flags;
 mod listed;
 mod prefixes;
 pub(crate) mod probes;
+mod slow_members;
 pub(crate) mod split;
 mod tls;
 
@@ -93,6 +94,9 @@ pub fn examine(facts: &ClusterFacts) -> Vec<Finding> {
         tls::certificate_files,
         tls::open_peer_ports,
         probes::links,
+        slow_members::large_messages,
+        slow_members::links,
+        slow_members::processes,
         probes::secrets,
         probes::reads_and_writes,
         disks,

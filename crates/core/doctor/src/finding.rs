@@ -167,6 +167,18 @@ pub enum Problem {
         /// The members that can't call this one, and their explanation in English, for each distinct one.
         failures: Vec<(String, String)>,
     },
+    /// The finding is about one member if several of its links are slow, and otherwise about both ends.
+    SlowLinks {
+        /// The fastest of the slow round trips.
+        slow_ms: u64,
+        /// The fastest round trip in the cluster.
+        fastest_ms: u64,
+    },
+    /// The finding names the members in the same way as `SlowLinks`.
+    LargeMessagesLost,
+    StarvedProcess {
+        waits_ms: u64,
+    },
     SecretsDiffer {
         /// Each member, and the names of its CAs.
         authorities: Vec<(String, String)>,
@@ -317,6 +329,9 @@ fn id(problem: &Problem) -> &'static str {
         Problem::PeerTlsFails { .. } => "peer-tls-fails",
         Problem::OpenPeerPort => "open-peer-port",
         Problem::LinkFails { .. } => "link-fails",
+        Problem::SlowLinks { .. } => "slow-links",
+        Problem::LargeMessagesLost => "large-messages-lost",
+        Problem::StarvedProcess { .. } => "starved-process",
         Problem::SecretsDiffer { .. } => "tls-secrets-differ",
         Problem::NotCaughtUp { .. } => "not-caught-up",
         Problem::CannotWrite { .. } => "cannot-write",

@@ -50,6 +50,8 @@ pub struct LinkReport {
     /// member's certificate.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub authorities: Vec<String>,
+    /// The mean time for which a message recently had to wait until the member's process ran.
+    pub starved_ms: u64,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -60,6 +62,12 @@ pub struct Link {
     /// Each listed URL with its error, if none of them works.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// The best round trip of a request that fills several packets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub round_trip_ms: Option<u64>,
+    /// Whether such a request got no response, although a small one did.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub loses_large_messages: bool,
 }
 
 impl Probes {

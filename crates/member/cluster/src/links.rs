@@ -32,6 +32,11 @@ const ROUND_TRIP_ACCEPTED: Duration = Duration::from_millis(500);
 /// The time within which the writes in progress must finish.
 const WRITES_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A request of this size does not fit into one packet of a usual network.
+const LARGE_REQUEST_BYTES: usize = 4 << 10;
+/// The number of large requests of which the fastest counts as the round trip.
+const TIMED_REQUESTS: usize = 2;
+
 /// The file with which a probe tests the disk. Keelson and etcd ignore a file with this extension in the
 /// directory of the raft log, in case a crash leaves it there.
 const PROBE_FILE: &str = "probe.tmp";
@@ -68,7 +73,8 @@ async fn probe_all(replica: &Arc<Replica>) -> LinkReport {
 
     let derived = replica.config.peer_tls.derived.as_ref();
     let authorities = derived.map(|derived| derived.authority_names()).unwrap_or_default();
-    LinkReport { id: replica.id.to_string(), links, write_error, authorities }
+    let starved_ms = replica.status.raft().starved_ms;
+    LinkReport { id: replica.id.to_string(), links, write_error, authorities, starved_ms }
 }
 
 async fn write_error(replica: &Arc<Replica>) -> Option<String> {
@@ -133,12 +139,43 @@ async fn raft_error(replica: &Replica) -> Option<String> {
     }
 }
 
-/// One URL that works is enough, because raft tries them in turn.
 async fn probe_member(replica: &Replica, member: &Member) -> Link {
+    let (error, measured) = tokio::join!(connection_error(replica, member), measure_link(replica, member));
+    Link { error, ..measured }
+}
+
+/// Times large requests. It uses the connections that are already open, because on a link that loses large
+/// packets, a TLS handshake may fail too.
+async fn measure_link(replica: &Replica, member: &Member) -> Link {
+    let mut link = Link { to: member.id.to_string(), ..Link::default() };
+    let client = MemberClient::of(replica);
+    let round_trip = async |path: &str| {
+        let began = Instant::now();
+        client.get_within(&member.peer_urls, path, REQUEST_TIMEOUT).await.ok().map(|_| began.elapsed())
+    };
+    if round_trip("/members").await.is_none() {
+        return link;
+    }
+
+    let large = format!("/members?padding={}", "0".repeat(LARGE_REQUEST_BYTES));
+    for _ in 0..TIMED_REQUESTS {
+        let began = Instant::now();
+        let Some(took) = round_trip(&large).await else {
+            // A quick failure has another cause, such as a member that has just stopped.
+            link.loses_large_messages = link.round_trip_ms.is_none() && began.elapsed() >= REQUEST_TIMEOUT;
+            break;
+        };
+        let took_ms = took.as_millis() as u64;
+        link.round_trip_ms = Some(link.round_trip_ms.map_or(took_ms, |best_ms| best_ms.min(took_ms)));
+    }
+    link
+}
+
+/// One URL that works is enough, because raft tries them in turn.
+async fn connection_error(replica: &Replica, member: &Member) -> Option<String> {
     let results = join_all(member.peer_urls.iter().map(|url| probe_url(replica, member.id, url))).await;
-    let to = member.id.to_string();
     if results.iter().any(Result::is_ok) {
-        return Link { to, error: None };
+        return None;
     }
 
     let mismatch = results.iter().filter_map(|result| result.as_ref().err()?.tls_mismatch).min();
@@ -150,7 +187,7 @@ async fn probe_member(replica: &Replica, member: &Member) -> Link {
     if let Some(mismatch) = mismatch {
         error = format!("{error} ({})", mismatch.cure());
     }
-    Link { to, error: Some(error) }
+    Some(error)
 }
 
 /// Checks that a new connection to `url` leads to member `id`, and is fast enough for an election.

@@ -8,7 +8,7 @@ fn healthy(voters: u64, learners: u64) -> ClusterFacts {
     let ids = 1..=voters + learners;
     let entry =
         |id| ListedMember { id, peer_urls: vec![format!("http://etcd{id}")], is_learner: id > voters };
-    let link = |id| Link { to: format!("{id:x}"), error: None };
+    let link = |id| Link { to: format!("{id:x}"), ..Link::default() };
     let member = |id| MemberFacts {
         id,
         name: format!("etcd{id}"),

@@ -99,7 +99,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::CommitStalled => Text::new(
             format!("領導者 {member} 無法提交寫入"),
             "完成 raft 日誌寫入的成員未達多數，因此寫入會逾時。",
-            "請檢查其他成員的磁碟與日誌，以及通往它們的網路。",
+            "請檢查其他成員的磁碟與日誌。若磁碟正常，領導者送出的大型訊息可能遺失：\
+             請檢查其網路的 MTU，並停止領導者，讓其他成員接手。",
         ),
         Problem::DamagedStore => Text::new(
             format!("{member} 的儲存區已損壞"),
@@ -259,8 +260,27 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
                  但若跟隨者無法將續約轉送給領導者，租約在那之前就可能過期。{}",
                 sentences(failures, |caller, why| format!("{caller} 回報：{why}。"))
             ),
-            "檢查它在成員清單中的 URL、主機名稱的 DNS 紀錄與防火牆。\
+            "檢查它在成員清單中的 URL、主機名稱的 DNS 紀錄、防火牆與 MTU。\
              重新啟動成員之前，先執行：etcdctl member ok-to-stop NAME",
+        ),
+        Problem::SlowLinks { slow_ms, fastest_ms } => Text::new(
+            format!("{member} 的網路緩慢"),
+            format!(
+                "與另一個成員往返至少需要 {slow_ms} 毫秒，而叢集中最快的連線只需 {fastest_ms} 毫秒。\
+                 經過這條連線的每次呼叫都要等待更久。"
+            ),
+            "除非是刻意分散在不同地點，否則請檢查這條連線是否壅塞或遺失封包。",
+        ),
+        Problem::LargeMessagesLost => Text::new(
+            format!("{member} 的大型訊息遺失"),
+            "送往另一個成員的小型請求成功，但數 KB 的請求逾時。因此心跳能送達，大型寫入卻不能。",
+            "請比較成員網路介面與路徑的 MTU，例如執行 ping -M do -s 1472 HOST。\
+             若 ping 失敗，請調低介面的 MTU。",
+        ),
+        Problem::StarvedProcess { waits_ms } => Text::new(
+            format!("{member} 的行程經常等待 CPU"),
+            format!("送往這個成員的訊息平均要等待 {waits_ms} 毫秒，行程才會執行。"),
+            "請檢查成員的 CPU 限制，以及主機的負載與記憶體置換。",
         ),
         Problem::SecretsDiffer { authorities } => Text::new(
             format!("成員的 TLS 密鑰不同。各自的 CA 為：{}", pairs(authorities)),

@@ -123,7 +123,9 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::CommitStalled => Text::new(
             format!("The leader {member} cannot commit writes"),
             "Too few members have written the new log entries to disk to form a quorum, so writes time out.",
-            "Check the disks and logs of the other members, and the network between them and the leader.",
+            "Check the disks and logs of the other members. If their disks work, large messages from the \
+             leader may be lost: check the MTU of its network, and stop the leader so that another member \
+             takes over.",
         ),
         Problem::DamagedStore => Text::new(
             format!("The store of {member} is damaged"),
@@ -337,8 +339,28 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
                  leader.{}",
                 sentences(failures, |callers, why| format!(" From {callers}: {why}."))
             ),
-            "Check the member's peer URL in the member list, the DNS record of its host name, and the \
-             firewall. Before you restart any member, run: etcdctl member ok-to-stop NAME",
+            "Check the member's peer URL in the member list, the DNS record of its host name, the \
+             firewall and the MTU. Before you restart any member, run: etcdctl member ok-to-stop NAME",
+        ),
+        Problem::SlowLinks { slow_ms, fastest_ms } => Text::new(
+            format!("The network of {member} is slow"),
+            format!(
+                "A round trip to another member takes at least {slow_ms} ms, while the fastest link of the \
+                 cluster takes {fastest_ms} ms. Clients that use the slow link wait longer for every call."
+            ),
+            "Unless the distance is intended, check the link for congestion and packet loss.",
+        ),
+        Problem::LargeMessagesLost => Text::new(
+            format!("Large messages of {member} are lost"),
+            "Small requests to another member succeed, but requests of a few kilobytes time out. So \
+             heartbeats arrive, and large writes do not.",
+            "Compare the MTU of the member's network interface with that of the path, for example with \
+             ping -M do -s 1472 HOST. Lower the interface's MTU if that ping fails.",
+        ),
+        Problem::StarvedProcess { waits_ms } => Text::new(
+            format!("The process of {member} often waits for a CPU"),
+            format!("A message to this member waits {waits_ms} ms on average until the process runs."),
+            "Check the member's CPU limit, and the load and the swapping of its host.",
         ),
         Problem::SecretsDiffer { authorities } => Text::new(
             format!("The members' TLS secrets differ. Their CAs are: {}", pairs(authorities)),
