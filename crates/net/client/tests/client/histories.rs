@@ -22,7 +22,7 @@ on_each_server! {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Accident {
+pub(crate) enum Accident {
     Restart,
     Restore,
     EmptyStart,
@@ -136,7 +136,7 @@ async fn holds(lock: &Lock, client: &Client) -> bool {
     client.txn(check).await.unwrap().succeeded
 }
 
-async fn save(client: &Client, server: &Server) -> PathBuf {
+pub(crate) async fn save(client: &Client, server: &Server) -> PathBuf {
     let mut snapshot = client.snapshot();
     let mut bytes = vec![];
     while let Some(part) = snapshot.next().await {
@@ -147,7 +147,7 @@ async fn save(client: &Client, server: &Server) -> PathBuf {
     file
 }
 
-async fn suffer(accident: Accident, server: &mut Server, program: &Path, backup: &Path) {
+pub(crate) async fn suffer(accident: Accident, server: &mut Server, program: &Path, backup: &Path) {
     server.kill();
     if accident != Accident::Restart {
         server.remove_data().unwrap();

@@ -12,6 +12,7 @@ mod leaderless;
 mod leasing;
 mod local_copy;
 mod lock_faults;
+mod logins;
 mod namespace;
 mod progress;
 mod recipes;
