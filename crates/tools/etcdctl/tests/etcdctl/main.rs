@@ -7,6 +7,7 @@ mod key_files;
 mod kubernetes;
 mod member_set;
 mod moments;
+mod passwords;
 mod prompt;
 mod servers;
 mod snapshot;
