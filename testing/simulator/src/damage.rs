@@ -176,7 +176,7 @@ fn respond(donor: &Process, request: Bytes) -> Option<Bytes> {
         ..Message::default()
     };
     let message = (donor.compacted() >= state.commit().compact_revision).then_some(message);
-    let source = TransferSource::new(state, recipient.accepts_compression);
+    let source = TransferSource::new(state, recipient.version);
     source.respond(recipient.position, message).ok()
 }
 

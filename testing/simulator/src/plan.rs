@@ -255,5 +255,6 @@ fn store_options(rng: &mut Rng) -> store::Options {
         disk_reserve: 8 << 10,
         // A member gets the plan's quota.
         quota_bytes: None,
+        staged_keys_bytes: 2 * segment_bytes,
     }
 }

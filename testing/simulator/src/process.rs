@@ -21,7 +21,6 @@ use proto::raftpb::{ConfState, Entry, Snapshot};
 use raft_node::{RaftNode, ReadId};
 use sim_disk::SimDisk;
 use state_machine::Machine;
-use state_transfer::LoadError;
 use store::Store;
 use types::{ClusterId, MemberId};
 use wal::{Preparer, SnapDir, Wal};
@@ -347,7 +346,7 @@ impl Process {
         let index = transfer::metadata(snapshot).index;
         let state = self.installer.install(snapshot, &data.store, &data.mvcc, &data.lessor);
         let state = state.map_err(|error| match error {
-            InstallError::Changes(LoadError::Damaged { .. }) => {
+            InstallError::Changes(error) if error.is_damage() => {
                 ProcessError::DamagedTransfer(format!("{error:?}"))
             }
             error => failed("installing a state")(error),

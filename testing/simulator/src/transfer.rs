@@ -16,7 +16,7 @@ use data_dir::Installer;
 use parking_lot::Mutex;
 use proto::raftpb::{Message, Snapshot, SnapshotMetadata};
 use snapshot_db::{Export, v2store};
-use state_transfer::{Received, TransferRefusal, TransferSource};
+use state_transfer::{Received, TransferRefusal, TransferSource, Version};
 use store::Store;
 
 use crate::process::{ProcessError, failed};
@@ -52,9 +52,13 @@ pub(crate) fn take(store: &Store, finished: i64, part_bytes: usize) -> Result<Im
     let is_compacted = finished == commit.compact_revision;
     let source = (is_compacted && commit.applied_index % 4 > 0).then(|| store.snapshot());
     let source = source.transpose().map_err(failed("freezing the store"))?;
-    let compresses = commit.applied_index % 4 > 1;
+    let version = match commit.applied_index % 7 {
+        0 => Version::Plain,
+        1 => Version::Compressed,
+        _ => Version::Stored,
+    };
     let source =
-        source.map(|state| Mutex::new(TransferSource::new(state, compresses).with_part_bytes(part_bytes)));
+        source.map(|state| Mutex::new(TransferSource::new(state, version).with_part_bytes(part_bytes)));
     let mut pieces = Vec::new();
     let written = Export::new(snapshot, finished).write(|piece| {
         pieces.push(piece);
@@ -105,7 +109,9 @@ fn receive_changes(
         position = received.handle(store, part)?.position;
         parts += 1;
     }
-    let end = source.end_with_contents(message.clone());
-    received.handle(store, end.unwrap_or_else(|_| source.end(message.clone())))?;
+    // Without a comparison of the contents, the follower reads none of its changes again.
+    let compares = source.snapshot().commit().applied_index.is_multiple_of(3);
+    let end = compares.then(|| source.end_with_contents(message.clone()).ok()).flatten();
+    received.handle(store, end.unwrap_or_else(|| source.end(message.clone())))?;
     Ok(Arrival::Changes)
 }

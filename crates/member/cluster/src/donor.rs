@@ -71,7 +71,7 @@ pub async fn state(replica: &Arc<Replica>, headers: &HeaderMap, body: Bytes) -> 
 
         // The message ends the transfer, which must not happen during a compaction.
         let message = (finished >= snapshot.commit().compact_revision).then_some(message);
-        let source = TransferSource::new(snapshot, recipient.accepts_compression)
+        let source = TransferSource::new(snapshot, recipient.version)
             .within_budget(replica.config.memory_limit.transfer_part_bytes());
         source.respond(recipient.position, message).map_err(failed)
     })

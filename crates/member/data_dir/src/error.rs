@@ -149,13 +149,13 @@ impl StorageError {
     /// ends before the log begins, or is missing.
     pub fn needs_another_store(&self) -> bool {
         use store::OpenError::{Damaged, Gap};
-        matches!(
-            self,
+        match self {
             StorageError::Store(Damaged(_) | Gap { .. })
-                | StorageError::SnapshotMissing { .. }
-                | StorageError::StateMissing { .. }
-                | StorageError::Install(InstallError::Changes(state_transfer::LoadError::Damaged { .. }))
-        )
+            | StorageError::SnapshotMissing { .. }
+            | StorageError::StateMissing { .. } => true,
+            StorageError::Install(InstallError::Changes(error)) => error.is_damage(),
+            _ => false,
+        }
     }
 
     /// Returns a function for `map_err`, which wraps an error that occurred while checking that a directory

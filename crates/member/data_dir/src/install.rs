@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use proto::raftpb::{Snapshot, SnapshotMetadata};
 use snapshot_db::{ImportError, LogPosition, v2store};
 use state_transfer::Received;
-use store::{Loaded, Store};
+use store::{Adopted, Store};
 use thiserror::Error;
 use types::advice::DAMAGED_DATA;
 
@@ -40,11 +40,10 @@ pub enum InstallError {
 }
 
 fn advice_for(error: &state_transfer::LoadError) -> String {
-    match error {
-        state_transfer::LoadError::Store(error) if error.is_disk_full() => {
-            "free some disk space or enlarge the volume, and start the member again".to_owned()
-        }
-        _ => format!("start the member again. {DAMAGED_DATA}"),
+    if error.is_disk_full() {
+        "free some disk space or enlarge the volume, and start the member again".to_owned()
+    } else {
+        format!("start the member again. {DAMAGED_DATA}")
     }
 }
 
@@ -68,23 +67,24 @@ pub struct Installer {
     pub options: StateOptions,
 }
 
-/// Loads the leader's state at the index of `snapshot` into new files of the store. The source is the file
-/// `database` if it exists, and otherwise the changes in `received`.
-pub(crate) fn load<'a>(
+/// Durably replaces the store's content by the leader's state at the index of `snapshot`. The source is the
+/// file `database` if it exists, and otherwise the changes in `received`.
+pub(crate) fn replace_content(
     disk: &dyn Disk,
     database: &Path,
     received: &Received,
     snapshot: &Snapshot,
-    store: &'a Store,
+    store: &Store,
     mvcc: &Mvcc,
-) -> Result<Loaded<'a>, InstallError> {
+) -> Result<Adopted, InstallError> {
     let position = log_position(snapshot);
     let index = position.index.unwrap_or_default();
     let has_database = disk.exists(database).unwrap_or(true);
     if !has_database && received.has(index).unwrap_or(true) {
-        Ok(received.load(index, store, mvcc)?)
+        Ok(received.install(index, store, mvcc)?)
     } else {
-        Ok(snapshot_db::load(disk, database, &position, store)?)
+        let loaded = snapshot_db::load(disk, database, &position, store)?;
+        Ok(loaded.adopt(mvcc).map_err(ImportError::from)?)
     }
 }
 
@@ -100,12 +100,10 @@ impl Installer {
     ) -> Result<LoadedState, InstallError> {
         let index = metadata_of(snapshot).index;
         let database = snapshot_db::received(&self.snap_dir, index);
-        let loaded = load(&*self.disk, &database, &self.received, snapshot, store, mvcc)?;
-        let commit = loaded.commit().clone();
-        let known = loaded.kept_revision().map(|revision| KnownLeases { lessor, revision });
+        let Adopted { commit, tables, kept_revision } =
+            replace_content(&*self.disk, &database, &self.received, snapshot, store, mvcc)?;
 
-        // The store switches to the new content here.
-        let tables = loaded.adopt(mvcc).map_err(ImportError::from)?;
+        let known = kept_revision.map(|revision| KnownLeases { lessor, revision });
         raft_group::check(&commit.conf_state.clone().unwrap_or_default(), &tables, &[].into())?;
         let state = load_state_after(known, self.options, store, mvcc, tables, commit)?;
 
@@ -130,7 +128,7 @@ mod tests {
         let (store, _) = Store::open(disk.clone(), Path::new("/kv"), store::Options::default()).unwrap();
         disk.set_capacity(Some(disk.used()));
 
-        let error = store.extend().map(drop).unwrap_err();
+        let error = store.load().map(drop).unwrap_err();
         let message = InstallError::Changes(error.into()).to_string();
         assert!(message.contains("free some disk space") && !message.contains(DAMAGED_DATA), "{message}");
     }

@@ -4,9 +4,9 @@
 //! has changed nothing. Each later step is atomic, so after a crash the next start continues where the
 //! interrupted one stopped.
 //!
-//! A snapshot that the leader has sent (`member/snap/<index>.snap.db`, or changes in `member/kv/received/`)
-//! is valid once the log has a record of it. If the member stopped before installing such a snapshot, the
-//! start installs it.
+//! A snapshot that the leader has sent (`member/snap/<index>.snap.db`, or changes in `member/kv`) is valid
+//! once the log has a record of it. If the member stopped before installing such a snapshot, the start
+//! installs it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use types::{ClusterId, Index, MemberId, print};
 use wal::{SnapDir, Wal};
 
 use crate::force_new_cluster::remove_other_members;
-use crate::install::{self, InstallError};
+use crate::install;
 use crate::judge::{DirectoryFacts, StartPlan, StoredState};
 use crate::removal::{self, IMPORTED};
 use crate::survey::{ReadLog, Survey};
@@ -411,10 +411,9 @@ fn open_store(
     if recovered.commit.applied_index < index {
         tracing::info!("snapshot-index" = index, "installing the snapshot from the leader");
         let file = snapshot_db::received(&snap_dir, index);
-        let loaded = install::load(&**disk, &file, received, snapshot, &store, &recovered.mvcc)?;
-        recovered.commit = loaded.commit().clone();
-        let adopted = loaded.adopt(&recovered.mvcc);
-        recovered.tables = adopted.map_err(|error| InstallError::Import(error.into()))?;
+        let adopted = install::replace_content(&**disk, &file, received, snapshot, &store, &recovered.mvcc)?;
+        recovered.commit = adopted.commit;
+        recovered.tables = adopted.tables;
     }
 
     // The received files are no longer needed. Either their snapshot is installed by now, or the log has no

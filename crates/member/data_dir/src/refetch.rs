@@ -319,9 +319,7 @@ impl Fetching {
     pub fn finish(self, snapshot: &Snapshot, reason: &str, now: SystemTime) -> Result<(), StorageError> {
         // Complete the new store under its temporary name.
         let state = metadata_of(snapshot);
-        let loaded = self.received.load(state.index, &self.store, &self.mvcc);
-        let adopted = loaded.and_then(|loaded| Ok(loaded.adopt(&self.mvcc)?));
-        adopted.map_err(InstallError::from)?;
+        self.received.install(state.index, &self.store, &self.mvcc).map_err(InstallError::from)?;
         self.received.remove_all().map_err(StorageError::Snapshots)?;
         self.store.close()?;
         drop((self.store, self.mvcc));

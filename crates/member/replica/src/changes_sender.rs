@@ -44,14 +44,14 @@ pub(crate) async fn send(
     let ChangeSources { store, compactions, transfers, lineages, part_bytes_max } = sources;
     let to = MemberId(message.to);
     let sender = transport.changes_sender(to).ok_or_else(|| failed("the member is unknown"))?;
-    let Recipient { mut position, accepts_compression } = exchange(&sender, Bytes::new()).await?;
+    let Recipient { mut position, version } = exchange(&sender, Bytes::new()).await?;
     info!("remote-peer-id" = %to, "from-revision" = position.main, "sending changes instead of a database");
     let compares = position.main > Revision::FIRST + 1 && lineages.needs_comparison(to);
     let (transfer, mut bytes) = (transfers.begin(to, Content::Changes), 0);
     loop {
         let finished = compactions.finished();
         let snapshot = blocking(store, Store::snapshot).await?;
-        let source = TransferSource::new(snapshot, accepts_compression).within_budget(*part_bytes_max);
+        let source = TransferSource::new(snapshot, version).within_budget(*part_bytes_max);
         let expires = Instant::now() + SNAPSHOT_AGE_MAX;
         let mut reading = Some(start_reading(source, position));
         while let Some(read) = reading.take().filter(|_| Instant::now() < expires) {

@@ -168,7 +168,7 @@ impl Incoming for PeerReceiver {
         let began = *self.receiving_since.lock().get_or_insert_with(Instant::now);
         let handled = self.received.handle(&self.store, request);
         log_progress(before, progress());
-        let Handled { position, message } = handled.map_err(|refusal| match refusal {
+        let Handled { position, message, dropped } = handled.map_err(|refusal| match refusal {
             TransferRefusal::NeedsDatabase(reason) => {
                 tracing::warn!(error = reason, "cannot use the received changes; requesting a database");
                 ChangesError::NeedsDatabase(reason)
@@ -182,6 +182,9 @@ impl Incoming for PeerReceiver {
                 ChangesError::Failed(reason)
             }
         })?;
+        if let Some(damage) = dropped {
+            info!(reason = %damage, "removed the unusable end of the received changes; it is sent again");
+        }
         let is_complete = message.is_some();
         if let Some(message) = message {
             info!("snapshot-index" = peer::snapshot_index(&message), "received all missing changes");

@@ -35,6 +35,11 @@ impl MemoryLimit {
         self.share(64)
     }
 
+    /// Budget for the keys that a follower has received in a state transfer, until it installs them.
+    pub fn transfer_keys_bytes(self) -> u64 {
+        self.share(16)
+    }
+
     /// Budget for the entries after the last raft snapshot, which a restart may have to replay.
     pub fn replay_bytes(self) -> u64 {
         self.share(8)

@@ -1,5 +1,5 @@
-//! Compresses the records in a part (one request) of a transfer, so that they take about as much space on the
-//! network and the disk as in a store.
+//! Compresses a part (one request) of a transfer whose records are not compressed one by one, so that they
+//! take about as much space on the network as in a store.
 
 use bytes::Bytes;
 use lz4_flex::block;

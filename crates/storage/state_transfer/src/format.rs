@@ -1,8 +1,7 @@
-//! Defines the messages of a transfer. The receiver stores the same bytes in its files.
+//! Defines the messages of a transfer.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use mvcc::record::Content;
-use mvcc::{Change, Table};
+use mvcc::Table;
 use prost::{Message, Oneof};
 use proto::raftpb;
 use proto::storepb::Commit;
@@ -11,11 +10,19 @@ use types::Revision;
 
 use crate::compression::decompress;
 
-/// The newest version of the format.
-const VERSION: u32 = 2;
+/// The versions of the format. A sender uses the newest one that the receiver knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Version {
+    Plain = 1,
+    /// A part may be compressed as a whole.
+    Compressed = 2,
+    /// A part may have the records as they are stored.
+    Stored = 3,
+}
 
-/// The first version whose parts may be compressed.
-const COMPRESSED_VERSION: u32 = 2;
+impl Version {
+    pub const NEWEST: Version = Version::Stored;
+}
 
 const CRC_LEN: usize = 4;
 
@@ -70,6 +77,9 @@ pub(crate) struct Part {
     /// The size of the records before compression, or 0 if they are not compressed.
     #[prost(uint64, tag = "5")]
     pub plain_len: u64,
+    /// Set if the records are as the sender has stored them. Empty for uncompressed segments.
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    pub dictionary: Option<Bytes>,
 }
 
 /// The last request of a transfer. It carries all of the state except the key changes.
@@ -113,7 +123,7 @@ pub(crate) struct TableEntry {
 
 impl From<Revision> for TransferPosition {
     fn from(rev: Revision) -> Self {
-        TransferPosition { version: VERSION, main: rev.main, sub: rev.sub }
+        TransferPosition { version: Version::NEWEST as u32, main: rev.main, sub: rev.sub }
     }
 }
 
@@ -124,25 +134,12 @@ impl TransferPosition {
 }
 
 impl Part {
-    /// Decodes the part's changes. Each record has a checksum of its own.
-    pub(crate) fn changes(&self) -> Result<impl Iterator<Item = Result<Change, FormatError>>, FormatError> {
-        let records = match self.plain_len {
-            0 => self.records.clone(),
-            len => decompress(&self.records, len).ok_or(FormatError::Unknown)?,
-        };
-        let mut at = 0;
-        Ok(std::iter::from_fn(move || {
-            (at < records.len()).then(|| match Content::read(&records, at) {
-                Ok((Content::Change(change), next)) => {
-                    at = next;
-                    Ok(change)
-                }
-                _ => {
-                    at = records.len();
-                    Err(FormatError::Unknown)
-                }
-            })
-        }))
+    /// Returns the part's records, each of which has a checksum of its own.
+    pub(crate) fn records(&self) -> Result<Bytes, FormatError> {
+        match self.plain_len {
+            0 => Ok(self.records.clone()),
+            len => decompress(&self.records, len).ok_or(FormatError::Unknown),
+        }
     }
 }
 
@@ -180,19 +177,20 @@ pub fn encode_position(rev: Revision) -> Bytes {
 pub struct Recipient {
     /// The first revision that the member lacks.
     pub position: Revision,
-    pub accepts_compression: bool,
+    /// The newest version that both members know.
+    pub version: Version,
 }
 
 /// Decodes the response that `encode_position` produces.
 pub fn decode_position(body: Bytes) -> Result<Recipient, FormatError> {
     let position: TransferPosition = decode(body)?;
-    match position.version {
-        0 => Err(FormatError::Unknown),
-        version => Ok(Recipient {
-            position: position.revision(),
-            accepts_compression: version >= COMPRESSED_VERSION,
-        }),
-    }
+    let version = match position.version {
+        0 => return Err(FormatError::Unknown),
+        1 => Version::Plain,
+        2 => Version::Compressed,
+        3.. => Version::Stored,
+    };
+    Ok(Recipient { position: position.revision(), version })
 }
 
 /// Reads the response of [`Source::respond`](crate::TransferSource::respond). Returns the messages for
@@ -227,12 +225,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_with_version_1_get_no_compressed_parts() {
+    fn recipient_gets_the_newest_version_that_both_members_know() {
         let position = Revision::new(7, 2);
-        let old = TransferPosition { version: 1, ..position.into() };
-        for (body, accepts_compression) in [(encode(&old), false), (encode_position(position), true)] {
-            let expected = Recipient { position, accepts_compression };
-            assert_eq!(decode_position(body), Ok(expected));
+        let known =
+            [(1, Version::Plain), (2, Version::Compressed), (3, Version::Stored), (4, Version::Stored)];
+        for (number, version) in known {
+            let body = encode(&TransferPosition { version: number, ..position.into() });
+            assert_eq!(decode_position(body), Ok(Recipient { position, version }));
         }
+        assert_eq!(decode_position(encode_position(position)).unwrap().version, Version::NEWEST);
     }
 }

@@ -2,16 +2,15 @@
 
 use bytes::{Bytes, BytesMut};
 use mvcc::ReadError;
-use mvcc::record::encode_encoded;
 use proto::raftpb::Message;
-use store::{ChangeSize, Snapshot};
+use store::{ChangeSize, Excerpt, Snapshot};
 use types::Revision;
 
 use crate::compression::compress;
-use crate::format::{LastRequest, Part, Request, RequestKind, StateResponse, encode};
+use crate::format::{LastRequest, Part, Request, RequestKind, StateResponse, Version, encode};
 use crate::live::LiveList;
 
-/// A part (one request) ends at this size before compression: large enough to use the connection well, and
+/// A part (one request) ends at this size of its records: large enough to use the connection well, and
 /// small enough that little is lost if the connection breaks.
 const PART_BYTES: usize = 8 << 20;
 
@@ -21,7 +20,7 @@ pub struct TransferSource {
     /// The expected first revision of the next part, and the bytes of the changes from there on.
     rest: Option<(Revision, u64)>,
     part_bytes: usize,
-    compresses: bool,
+    version: Version,
     /// The buffer for the records of a part. It is reused, because growing it copies the records.
     records: BytesMut,
     /// The bytes of the changes in the parts so far, and the bytes that were sent for them after compression.
@@ -30,13 +29,13 @@ pub struct TransferSource {
 }
 
 impl TransferSource {
-    /// `compresses` is whether the receiving member accepts compressed parts.
-    pub fn new(snapshot: Snapshot, compresses: bool) -> TransferSource {
+    /// `version` is the newest one that the receiving member knows.
+    pub fn new(snapshot: Snapshot, version: Version) -> TransferSource {
         TransferSource {
             snapshot,
             rest: None,
             part_bytes: PART_BYTES,
-            compresses,
+            version,
             records: BytesMut::new(),
             read_bytes: 0,
             sent_bytes: 0,
@@ -58,29 +57,28 @@ impl TransferSource {
 
     /// Returns the request with the next changes from revision `position` on, or `None` if there are none.
     pub fn part(&mut self, position: Revision) -> Result<Option<Bytes>, ReadError> {
-        let records = &mut self.records;
-        records.clear();
-        let (mut next, mut bytes) = (position, 0);
-        for change in self.snapshot.changes_from(position) {
-            let change = change?;
-            encode_encoded(records, change.rev, change.tombstone, &change.kv);
-            next = Revision::new(change.rev.main, change.rev.sub + 1);
-            bytes += change.kv.len() as u64;
-            if records.len() >= self.part_bytes {
-                break;
-            }
-        }
-        if records.is_empty() {
+        self.records.clear();
+        let as_stored = self.version >= Version::Stored;
+        let excerpt =
+            self.snapshot.excerpt(position, self.part_bytes as u64, as_stored, &mut self.records)?;
+        let Some(Excerpt { dictionary, next, kv_bytes: bytes }) = excerpt else {
             return Ok(None);
-        }
+        };
+
         let rest = match self.rest {
             Some((from, rest)) if from == position => rest,
             _ => self.bytes_from(position),
         };
         self.rest = Some((next, rest.saturating_sub(bytes)));
-        let (plain_len, records) = match self.compresses.then(|| compress(&self.records)).flatten() {
-            Some(block) => (self.records.len() as u64, block),
-            None => (0, self.records.split().freeze()),
+
+        // An uncompressed segment may only be waiting for its compression. If the records can be compressed,
+        // the part has no dictionary, so that the receiver stores them compressed too.
+        let is_plain = dictionary.as_ref().is_none_or(Bytes::is_empty);
+        let block =
+            if is_plain && self.version >= Version::Compressed { compress(&self.records) } else { None };
+        let (plain_len, records, dictionary) = match block {
+            Some(block) => (self.records.len() as u64, block, None),
+            None => (0, self.records.split().freeze(), dictionary),
         };
         self.read_bytes += bytes;
         self.sent_bytes += records.len() as u64;
@@ -90,6 +88,7 @@ impl TransferSource {
             records,
             bytes_left: self.bytes_left(),
             plain_len,
+            dictionary,
         };
         Ok(Some(request(RequestKind::Part(part))))
     }

@@ -10,7 +10,7 @@
 
 use bytes::{Bytes, BytesMut};
 use lz4_flex::block::decompress_into_with_dict;
-use mvcc::record::{encode_compressed, encode_encoded};
+use mvcc::record::{Frame, encode_compressed, encode_encoded};
 use types::Revision;
 
 use crate::lz4::Compressor;
@@ -37,6 +37,8 @@ pub(crate) const SAMPLE_BYTES: usize = 4 << 20;
 
 /// An LZ4 block expands by at most this factor when it is decompressed.
 const EXPANSION_MAX: usize = 255;
+
+const NOT_LZ4: &str = "the record cannot be decompressed";
 
 /// A record read from a segment, with its decompressed `KeyValue`.
 pub(crate) struct StoredRecord<'a> {
@@ -68,21 +70,46 @@ impl StoredRecord<'_> {
 /// Decompresses the body of a record. The output is split off `room` if `room` is large enough, so that many
 /// records share one allocation.
 pub(crate) fn decompress(body: &[u8], dictionary: &[u8], room: &mut BytesMut) -> Result<Bytes, &'static str> {
-    const UNKNOWN: &str = "the record cannot be decompressed";
-    let (length, block) = body.split_first_chunk::<4>().ok_or(UNKNOWN)?;
-    let length = u32::from_le_bytes(*length) as usize;
-    if length / EXPANSION_MAX > block.len() {
-        return Err(UNKNOWN);
-    }
+    let (length, block) = split_body(body)?;
     let mut out = if length <= room.len() { room.split_to(length) } else { BytesMut::zeroed(length) };
-    match decompress_into_with_dict(block, &mut out, dictionary) {
-        Ok(written) if written == length => Ok(out.freeze()),
-        _ => Err(UNKNOWN),
+    decompress_block(block, dictionary, &mut out)?;
+    Ok(out.freeze())
+}
+
+/// Returns the uncompressed body of a record. A compressed one is written to `buffer`, which the caller can
+/// reuse for the next record.
+pub(crate) fn plain_body<'a>(
+    frame: Frame<'a>,
+    dictionary: &[u8],
+    buffer: &'a mut BytesMut,
+) -> Result<&'a [u8], &'static str> {
+    if !frame.is_compressed {
+        return Ok(frame.body);
+    }
+    let (length, block) = split_body(frame.body)?;
+    if buffer.len() < length {
+        buffer.resize(length, 0);
+    }
+    decompress_block(block, dictionary, &mut buffer[..length])?;
+    Ok(&buffer[..length])
+}
+
+/// Splits a compressed body into its original length and its LZ4 block.
+fn split_body(body: &[u8]) -> Result<(usize, &[u8]), &'static str> {
+    let (length, block) = body.split_first_chunk::<4>().ok_or(NOT_LZ4)?;
+    let length = u32::from_le_bytes(*length) as usize;
+    if length / EXPANSION_MAX > block.len() { Err(NOT_LZ4) } else { Ok((length, block)) }
+}
+
+fn decompress_block(block: &[u8], dictionary: &[u8], out: &mut [u8]) -> Result<(), &'static str> {
+    match decompress_into_with_dict(block, out, dictionary) {
+        Ok(written) if written == out.len() => Ok(()),
+        _ => Err(NOT_LZ4),
     }
 }
 
 /// Builds a dictionary from `samples`, for compressing `bytes` bytes of similar records. Returns an empty
-/// dictionary if compression would save less than a quarter.
+/// dictionary if compression would save less than a quarter. The samples keep their order in the dictionary.
 pub(crate) fn choose_dictionary(samples: &[Bytes], bytes: u64) -> Vec<u8> {
     let len_max = DICTIONARY_MAX.min(usize::try_from(bytes / DICTIONARY_PART).unwrap_or(DICTIONARY_MAX));
 
@@ -110,7 +137,6 @@ pub(crate) fn choose_dictionary(samples: &[Bytes], bytes: u64) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use mvcc::record::Frame;
     use proptest::prelude::*;
 
     use super::*;

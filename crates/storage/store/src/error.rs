@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 use mvcc::ReadError;
+use mvcc::record::DecodeError;
 use types::Revision;
 use types::advice::{DAMAGED_DATA, LOGS_CONTRADICT};
 
@@ -131,6 +132,17 @@ pub enum RewriteError {
     Extending,
 }
 
+/// Why another member's records were not staged.
+#[derive(Debug, thiserror::Error)]
+pub enum StageError {
+    #[error("a received record is invalid: {0}")]
+    Record(#[from] DecodeError),
+    #[error("a received record is invalid: {0}")]
+    Invalid(&'static str),
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+}
+
 /// Why the store's content was not replaced. After any error but [`SyncError::Disk`] the store is unchanged
 /// and still usable.
 #[derive(Debug, thiserror::Error)]
@@ -150,6 +162,9 @@ pub enum LoadError {
     /// store.
     #[error("the change at revision {0} is missing")]
     Missing(Revision),
+    /// A staged record can't be read.
+    #[error(transparent)]
+    Staged(#[from] ReadError),
 }
 
 impl From<DiskError> for LoadError {
@@ -159,6 +174,11 @@ impl From<DiskError> for LoadError {
 }
 
 impl LoadError {
+    /// Whether changes of the new content are damaged or missing, so that another attempt would fail too.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, LoadError::Files(OpenError::Damaged(_)) | LoadError::Missing(_) | LoadError::Staged(_))
+    }
+
     /// Whether the load failed only for lack of disk space.
     pub fn is_disk_full(&self) -> bool {
         match self {

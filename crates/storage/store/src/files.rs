@@ -219,6 +219,18 @@ pub(crate) fn parse_segment_name(name: &str) -> Option<(i64, u64)> {
     i64::from_str_radix(first, 16).ok().zip(u64::from_str_radix(id, 16).ok())
 }
 
+/// Returns the file name of a staged segment. Releases without staged segments remove a file with this
+/// ending.
+pub(crate) fn staged_name(first_revision: i64) -> String {
+    format!("received-{first_revision:016x}.tmp")
+}
+
+/// Parses a staged segment's file name into its first revision.
+pub(crate) fn parse_staged_name(name: &str) -> Option<i64> {
+    let digits = name.strip_prefix("received-")?.strip_suffix(".tmp")?;
+    i64::from_str_radix(digits, 16).ok().filter(|first| staged_name(*first) == name)
+}
+
 /// Returns the file name for a checkpoint. The name includes `id` to be unique, because tables can change
 /// without a new revision.
 pub(crate) fn checkpoint_name(kind: &str, revision: i64, id: u64) -> String {
@@ -226,9 +238,9 @@ pub(crate) fn checkpoint_name(kind: &str, revision: i64, id: u64) -> String {
 }
 
 /// Whether `name` has the extension of a store file. Such a file may be removed if the manifest does not list
-/// it.
+/// it. Staged segments do not count.
 pub(crate) fn is_store_file(name: &str) -> bool {
-    [".seg", ".ckpt", ".tmp"].iter().any(|ending| name.ends_with(ending))
+    [".seg", ".ckpt", ".tmp"].iter().any(|ending| name.ends_with(ending)) && parse_staged_name(name).is_none()
 }
 
 pub(crate) fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, DiskError> {

@@ -66,7 +66,11 @@ impl Drop for NewFiles<'_> {
     }
 }
 
-impl NewFiles<'_> {
+impl<'a> NewFiles<'a> {
+    pub(crate) fn new(store: &'a Store) -> Self {
+        NewFiles { store, names: Vec::new(), verification: store.verification.lock() }
+    }
+
     /// Returns a name for a new checkpoint of this kind, and registers the file for removal if the load is
     /// dropped.
     pub(crate) fn checkpoint(&mut self, kind: &str, revision: i64) -> Result<String, LoadError> {
@@ -91,17 +95,29 @@ pub struct Loaded<'a> {
     pub(crate) manifest: Manifest,
     pub(crate) found: StoreFiles,
     pub(crate) kept_revision: Option<i64>,
+    /// The files of an extension that are needed until the content is adopted.
+    pub(crate) used_up: Vec<String>,
+}
+
+/// The content that a store has adopted.
+pub struct Adopted {
+    pub commit: Commit,
+    /// The small tables (etcd's buckets other than `key`).
+    pub tables: Tables,
+    /// The main revision up to which the store has kept its own changes. `None` if all of them were replaced.
+    pub kept_revision: Option<i64>,
 }
 
 impl Store {
     /// Starts to write content that will replace the store's. Only one load may be in progress.
     pub fn load(&self) -> Result<Load<'_>, LoadError> {
-        self.load_after(Revision::FIRST)
+        Load::after(NewFiles::new(self), Revision::FIRST)
     }
+}
 
-    /// Like [`load`](Self::load), for content whose changes are all after main revision `revision`.
-    pub(crate) fn load_after(&self, revision: i64) -> Result<Load<'_>, LoadError> {
-        let mut files = NewFiles { store: self, names: Vec::new(), verification: self.verification.lock() };
+impl<'a> Load<'a> {
+    /// Starts to write changes that are all after main revision `revision`.
+    pub(crate) fn after(mut files: NewFiles<'a>, revision: i64) -> Result<Self, LoadError> {
         let open = files.segment(revision + 1, vec![])?;
         Ok(Load {
             sealed: Vec::new(),
@@ -114,9 +130,7 @@ impl Store {
             last: Revision::default(),
         })
     }
-}
 
-impl Load<'_> {
     /// Adds a change, which is buffered and written in a batch with others. Revisions must ascend.
     pub fn push_change(&mut self, rev: Revision, tombstone: bool, kv: &[u8]) -> Result<(), LoadError> {
         let is_full = self.pending.len() as u64 >= self.files.store.options.segment_bytes_min
@@ -243,9 +257,7 @@ impl Load<'_> {
         let SegmentFile { path, file, .. } = &*self.open.file;
         file.sync_data().map_err(DiskError::at("syncing", path))
     }
-}
 
-impl<'a> Load<'a> {
     /// Makes the new content durable and reads it back.
     pub fn finish(self) -> Result<Loaded<'a>, LoadError> {
         let (files, segments, _) = self.into_segments()?;
@@ -253,7 +265,17 @@ impl<'a> Load<'a> {
         let mut manifest = Manifest { segments, ..Manifest::default() };
         manifest.set_version();
         let found = StoreFiles::read(&*store.disk, &store.dir, &manifest)?;
-        Ok(Loaded { files, manifest, found, kept_revision: None })
+        Ok(Loaded { files, manifest, found, kept_revision: None, used_up: vec![] })
+    }
+
+    /// Makes everything durable. Returns the new files, and the manifest entries of the segments, which are
+    /// all sealed.
+    pub(crate) fn into_sealed(mut self) -> Result<(NewFiles<'a>, Vec<ManifestSegment>), LoadError> {
+        self.flush()?;
+        self.write_queued()?;
+        self.sync()?;
+        self.sealed.push(self.open.entry());
+        Ok((self.files, self.sealed))
     }
 
     /// Makes everything durable. Returns the new files, the manifest entries of the segments, and the end
@@ -271,25 +293,14 @@ impl<'a> Load<'a> {
 }
 
 impl Loaded<'_> {
-    /// The last commit of the new content.
-    pub fn commit(&self) -> &Commit {
-        &self.found.commit
-    }
-
-    /// The main revision up to which the store keeps its own changes. `None` if all of them are replaced.
-    pub fn kept_revision(&self) -> Option<i64> {
-        self.kept_revision
-    }
-
     /// Replaces the store's content durably, and makes the new content visible to readers of `mvcc`, which
-    /// must belong to this store. Returns the new small tables (etcd's buckets other than `key`). Nothing may
-    /// be appended meanwhile.
+    /// must belong to this store. Nothing may be appended meanwhile.
     ///
     /// # Errors
     /// [`LoadError::Older`] if the store has a newer revision; then nothing has changed. After
     /// [`SyncError::Disk`] the process must exit, as after a failed sync.
-    pub fn adopt(self, mvcc: &Mvcc) -> Result<Tables, LoadError> {
-        let Loaded { mut files, mut manifest, found, kept_revision } = self;
+    pub fn adopt(self, mvcc: &Mvcc) -> Result<Adopted, LoadError> {
+        let Loaded { mut files, mut manifest, found, kept_revision, used_up } = self;
         let store = files.store;
         let commit = found.commit.clone();
         if commit.revision < mvcc.current() || commit.compact_revision < mvcc.compacted() {
@@ -326,11 +337,11 @@ impl Loaded<'_> {
             // The old files go last, when no manifest on disk lists them any more.
             let old = std::mem::replace(writer, next);
             let unused = old.file_names().filter(|name| !writer.manifest.contains(name));
-            for name in unused {
+            for name in unused.chain(used_up) {
                 remove_leftover(store, &name);
             }
             Ok(Tables::clone(&writer.tables))
         });
-        Ok(tables?)
+        Ok(Adopted { commit, tables: tables?, kept_revision })
     }
 }

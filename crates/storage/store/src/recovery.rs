@@ -38,11 +38,12 @@ use crate::index_writer::IndexCoverage;
 use crate::leftovers::unlisted_segments;
 use crate::replay::{Limits, Replay, find_last_batch, to_tables};
 use crate::segment::{SEGMENT_HEADER, Segment, SegmentFile};
+use crate::staged_segment::StagedSegment;
 use crate::state::{StorePosition, StoreState};
 use crate::tail::Tail;
 use crate::verify::Verification;
 use crate::writer::Writer;
-use crate::{Options, Snapshot, Store, SyncError, Tables};
+use crate::{Options, Snapshot, Store, SyncError, Tables, renamed_segments};
 
 /// The content of a store at the time it was opened.
 pub struct Recovered {
@@ -194,6 +195,7 @@ impl UnopenedStore {
         self.recovered.cut = self.settle_end()?;
 
         let manifest = self.store.writer.lock().manifest.clone();
+        renamed_segments::take_back(disk, dir, &manifest)?;
         for name in disk.list(dir).map_err(DiskError::at("listing", dir))? {
             if is_store_file(&name) && !manifest.contains(&name) {
                 let path = dir.join(name);
@@ -296,13 +298,16 @@ pub(crate) struct StoreFiles {
     unusable_checkpoint: Option<OpenError>,
 }
 
-/// The existing part of a store that is being extended with newer changes. Its metadata is already in memory,
-/// so its files are not read again.
+/// The parts of an extended store whose metadata is already in memory, so that their files are not read
+/// again.
 #[derive(Default)]
 pub(crate) struct KeptContent {
+    /// The segments that the store had before.
     pub segments: Vec<Segment>,
     /// The key index of the live changes in `segments`.
     pub index: KeyIndex,
+    /// Those of the added segments that were staged, by their IDs.
+    pub staged: HashMap<u64, StagedSegment>,
 }
 
 impl StoreFiles {
@@ -312,7 +317,7 @@ impl StoreFiles {
 
     /// Like [`read`](Self::read), for a manifest that lists only the segments after `kept`.
     pub(crate) fn read_after(
-        kept: KeptContent,
+        mut kept: KeptContent,
         disk: &dyn Disk,
         dir: &Path,
         manifest: &Manifest,
@@ -383,6 +388,7 @@ impl StoreFiles {
             // Ignore the index checkpoint for the segments from the state checkpoint on. They must be read,
             // because their table records are needed.
             changes: changes.remove(&manifest.segments[number].id).filter(|_| number < start),
+            staged: kept.staged.remove(&manifest.segments[number].id),
         };
         let limits: Vec<Limits> = (0..segments.len()).map(limits).collect();
         let bytes_since_checkpoint = limits.iter().map(Limits::bytes_after_checkpoint).sum();

@@ -1,9 +1,7 @@
 //! Rebuilds the store's in-memory state from its segments.
 //!
 //! Two threads share the work, one segment at a time: the first reads, checks and sorts the changes, the
-//! second adds them to the key index. The changes are sorted by key, so that consecutive inserts are close
-//! together in the index. In the order of the log, each insert would go to a different part of a tree that is
-//! far larger than the processor's caches.
+//! second adds them to the key index.
 
 use std::collections::{HashSet, VecDeque};
 use std::ops::Range;
@@ -12,18 +10,20 @@ use std::sync::mpsc::sync_channel;
 
 use bytes::{Bytes, BytesMut};
 use mvcc::record::{Content, DecodeError, Frame, RecordKind};
-use mvcc::{Cursor, KeyIndex, KvFields, RestoredChange, Table, TableChange};
+use mvcc::{Cursor, KeyIndex, Table, TableChange};
 use prost::Message;
 use proto::storepb::Commit;
 use types::Revision;
 
 use crate::Tables;
-use crate::compression::decompress;
+use crate::compression::plain_body;
 use crate::error::{Damage, DiskError, OpenError};
 use crate::files::{StateFile, TableEntry};
 use crate::index_checkpoint::SegmentChanges;
-use crate::revision_index::{BitSet, NewChange};
+use crate::revision_index::BitSet;
 use crate::segment::{SEGMENT_HEADER, Scanned, Scanner, Segment, SegmentFile};
+use crate::segment_keys::{SegmentKeys, describe};
+use crate::staged_segment::StagedSegment;
 use crate::state::SYNC_BYTES;
 use crate::writer::apply_table_change;
 
@@ -91,6 +91,8 @@ pub(crate) struct Limits {
     pub dead: BitSet,
     /// The segment's changes from the index checkpoint. If present, the segment is not read.
     pub changes: Option<SegmentChanges>,
+    /// The segment as it was received. If that still has its keys, the segment is not read.
+    pub staged: Option<StagedSegment>,
 }
 
 impl Limits {
@@ -163,15 +165,14 @@ impl Replay {
     }
 
     fn add(&mut self, contents: SegmentContents) -> Result<(), OpenError> {
-        let SegmentContents { segment, keys, changes, tables, commit, is_unread, .. } = contents;
+        let SegmentContents { segment, keys, tables, commit, is_unread } = contents;
         if is_unread {
             self.unread.insert(segment.id);
         }
 
         // A change that the index checkpoint covers is not added again. If the index lacks it, it is
         // compacted.
-        for KeyChange { key, change, .. } in changes {
-            let key = &keys[key];
+        for (key, change) in keys.iter() {
             if change.rev.main > self.indexed {
                 self.index.restore(key, change, self.compacted, &mut self.dropped);
             } else if !self.index.retains(key, change.rev, self.compacted) {
@@ -231,22 +232,10 @@ fn follows(commit: &Commit, before: &Commit) -> bool {
     commit.applied_index >= before.applied_index && commit.revision >= before.revision
 }
 
-struct KeyChange {
-    /// The first 8 bytes of the key after the prefix that all keys share. Most comparisons need only these.
-    head: u64,
-    /// Where the key is in [`SegmentContents::keys`].
-    key: Range<usize>,
-    change: RestoredChange,
-}
-
 struct SegmentContents {
     segment: Segment,
-    /// Keys of the changes, back to back.
-    keys: Vec<u8>,
-    /// Length of the prefix that all keys share.
-    shared: usize,
-    /// Changes that may be live. Sorted by key, then by revision, once the segment is read.
-    changes: Vec<KeyChange>,
+    /// The changes that may be live. Sorted once the segment is read.
+    keys: SegmentKeys,
     /// Table changes after the state checkpoint.
     tables: Vec<TableChange>,
     /// The last commit after the state checkpoint.
@@ -259,17 +248,23 @@ impl SegmentContents {
     fn new(segment: Segment) -> SegmentContents {
         SegmentContents {
             segment,
-            keys: vec![],
-            shared: 0,
-            changes: vec![],
+            keys: SegmentKeys::default(),
             tables: vec![],
             commit: None,
             is_unread: false,
         }
     }
 
-    /// Restores the segment from the index checkpoint if possible, and otherwise reads its file.
+    /// Takes the segment's changes from memory or from the index checkpoint if possible, and otherwise reads
+    /// its file.
     fn get(mut segment: Segment, mut limits: Limits) -> Result<SegmentContents, OpenError> {
+        if let Some(StagedSegment { segment: staged, keys: Some(mut keys), .. }) = limits.staged.take() {
+            keys.remove_dead_puts(&limits.dead);
+            keys.sort();
+            let segment = Segment { file: segment.file, ..staged };
+            return Ok(SegmentContents { keys, ..SegmentContents::new(segment) });
+        }
+
         let changes = limits.changes.take();
         let is_restored = changes.is_some_and(|changes| segment.restore(changes, limits.end));
         if !is_restored {
@@ -288,6 +283,7 @@ impl SegmentContents {
     fn read(segment: Segment, limits: &Limits) -> Result<SegmentContents, OpenError> {
         let mut scanner = Scanner::new(Arc::clone(&segment.file), u64::from(SEGMENT_HEADER), limits.end);
         let mut contents = SegmentContents::new(segment);
+        let mut buffer = BytesMut::new();
         let damaged = |segment: &Segment, at, what| Damage::new(&segment.file.path, at, what);
 
         loop {
@@ -297,7 +293,7 @@ impl SegmentContents {
                     return Err(damaged(&contents.segment, at, why.to_string()).into());
                 }
                 Scanned::Record { at, frame, bytes } => {
-                    let added = contents.add(limits, at, frame, bytes);
+                    let added = contents.add(limits, at, frame, bytes, &mut buffer);
                     added.map_err(|what| damaged(&contents.segment, at, what.to_owned()))?;
                 }
             }
@@ -305,32 +301,20 @@ impl SegmentContents {
 
         contents.segment.len = limits.end;
         contents.segment.revisions.shrink();
-        contents.sort();
+        contents.keys.sort();
         Ok(contents)
     }
 
-    fn sort(&mut self) {
-        let SegmentContents { keys, shared, changes, .. } = self;
-        let key = |at: &Range<usize>| &keys[at.clone()];
-        for change in changes.iter_mut() {
-            let rest = &key(&change.key)[*shared..];
-            let mut head = [0; 8];
-            let len = rest.len().min(head.len());
-            head[..len].copy_from_slice(&rest[..len]);
-            change.head = u64::from_be_bytes(head);
-        }
-
-        changes.sort_unstable_by(|a, b| {
-            let by_key = || key(&a.key).cmp(key(&b.key));
-            a.head.cmp(&b.head).then_with(by_key).then(a.change.rev.cmp(&b.change.rev))
-        });
-    }
-
-    fn add(&mut self, limits: &Limits, at: u64, frame: Frame<'_>, bytes: &[u8]) -> Result<(), &'static str> {
+    fn add(
+        &mut self,
+        limits: &Limits,
+        at: u64,
+        frame: Frame<'_>,
+        bytes: &[u8],
+        buffer: &mut BytesMut,
+    ) -> Result<(), &'static str> {
         match frame.kind {
-            RecordKind::Put | RecordKind::Tombstone => {
-                self.add_change(limits, at, frame, bytes.len() as u32)?
-            }
+            RecordKind::Put | RecordKind::Tombstone => self.add_change(limits, at, frame, buffer)?,
             RecordKind::Dictionary => {}
             // The state checkpoint already has the effect of this table record or commit.
             _ if at < limits.checkpoint_end => {}
@@ -351,66 +335,39 @@ impl SegmentContents {
         Ok(())
     }
 
-    /// Adds a put or tombstone, whose record has `len` bytes and begins at offset `at`.
+    /// Adds a put or tombstone, whose record begins at offset `at`.
     fn add_change(
         &mut self,
         limits: &Limits,
         at: u64,
         frame: Frame<'_>,
-        len: u32,
+        buffer: &mut BytesMut,
     ) -> Result<(), &'static str> {
-        let Frame { kind, rev, body, is_compressed } = frame;
-        let decompressed;
-        let body = if is_compressed {
-            decompressed = decompress(body, &self.segment.file.dictionary, &mut BytesMut::new())?;
-            &decompressed
-        } else {
-            body
-        };
-        let kv = KvFields::parse(body).map_err(|_| "the record does not contain a KeyValue")?;
+        let kv = plain_body(frame, &self.segment.file.dictionary, buffer)?;
+        let (change, key, restored) = describe(frame, at, kv)?;
 
         let revisions = &self.segment.revisions;
-        let in_order = revisions.last().is_none_or(|last| last < rev);
-        if !in_order || !(self.segment.first..limits.next_first).contains(&rev.main) {
+        let in_order = revisions.last().is_none_or(|last| last < frame.rev);
+        if !in_order || !(self.segment.first..limits.next_first).contains(&frame.rev.main) {
             return Err("the record's revision is out of order");
         }
 
         // The segment lists dead changes too, because the dead bits refer to changes by their number.
         let number = revisions.len();
-        let tombstone = kind == RecordKind::Tombstone;
-        self.segment.push(NewChange {
-            rev,
-            tombstone,
-            has_lease: kv.lease != 0,
-            start: at,
-            len,
-            kv_len: body.len() as u32,
-        });
+        self.segment.push(change);
         if limits.dead.contains(number) {
             self.segment.mark_dead_at(number);
             // Skip compacted puts, but replay compacted tombstones: the index checkpoint may still
             // contain the deleted key.
-            if !tombstone {
+            if !restored.tombstone {
                 return Ok(());
             }
         }
 
         // Keep the key for the thread that fills the key index.
-        let start = self.keys.len();
-        self.shared = match self.changes.first() {
-            None => kv.key.len(),
-            Some(first) => shared_len(&self.keys[first.key.start..][..self.shared], kv.key),
-        };
-        self.keys.extend_from_slice(kv.key);
-        let change = RestoredChange { rev, create_rev: kv.create_rev, version: kv.version, tombstone };
-        let key = start..self.keys.len();
-        self.changes.push(KeyChange { head: 0, key, change });
+        self.keys.push(key, restored);
         Ok(())
     }
-}
-
-fn shared_len(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
 /// Groups the rows of a state checkpoint by table.

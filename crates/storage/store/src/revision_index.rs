@@ -17,6 +17,7 @@ use std::ops::Range;
 use mvcc::record::HEADER_LEN;
 use types::Revision;
 
+use crate::ChangeSize;
 use crate::index_checkpoint::{Base, SegmentChanges};
 use crate::offsets::Offsets;
 
@@ -279,6 +280,10 @@ impl RevisionIndex {
     pub(crate) fn kv_len(&self, i: usize) -> u32 {
         let stored = || self.record_len(i) as u32 - HEADER_LEN as u32;
         self.lengths.get(i).copied().unwrap_or_else(stored)
+    }
+
+    pub(crate) fn size(&self, i: usize) -> ChangeSize {
+        ChangeSize { rev: self.revision(i), tombstone: self.tombstone(i), kv_len: self.kv_len(i) as usize }
     }
 
     /// Returns [`bytes`](Self::bytes) and [`kv_len`](Self::kv_len) with only one search for a gap.

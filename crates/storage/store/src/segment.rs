@@ -116,7 +116,17 @@ impl Segment {
         id: u64,
         dictionary: Vec<u8>,
     ) -> Result<Segment, DiskError> {
-        let path = dir.join(segment_name(first, id));
+        Segment::create_at(disk, dir.join(segment_name(first, id)), first, id, dictionary)
+    }
+
+    /// Like [`create_with`](Self::create_with), for a file with any name.
+    pub(crate) fn create_at(
+        disk: &dyn Disk,
+        path: PathBuf,
+        first: i64,
+        id: u64,
+        dictionary: Vec<u8>,
+    ) -> Result<Segment, DiskError> {
         let file = disk.create(&path).map_err(DiskError::at("creating", &path))?;
 
         let write = || {
@@ -164,6 +174,34 @@ impl Segment {
         let dictionary = if entry.is_compressed { read_dictionary(&path, &*file)? } else { vec![] };
         let file = SegmentFile { path, file, dictionary, damage: KnownDamage::default() };
         Ok(Segment::new(entry.id, entry.first_revision, file))
+    }
+
+    /// Opens a staged segment for writing, and checks its header. The header may have any ID, because an
+    /// interrupted installation may have set one.
+    pub(crate) fn open_staged(disk: &dyn Disk, path: PathBuf, first: i64) -> Result<Segment, OpenError> {
+        let file = disk.open_writable(&path).map_err(DiskError::at("opening", &path))?;
+        let mut found = [0; SEGMENT_HEADER as usize];
+        let read = file.read_at(&mut found, 0).map_err(DiskError::at("reading", &path))?;
+
+        let id = u64::from_le_bytes(found[16..24].try_into().expect("the range has eight bytes"));
+        let is_compressed = found == header(id, first, true);
+        if read < found.len() || !(is_compressed || found == header(id, first, false)) {
+            return Err(Damage::new(&path, 0, "its header is invalid").into());
+        }
+
+        let dictionary = if is_compressed { read_dictionary(&path, &*file)? } else { vec![] };
+        let file = SegmentFile { path, file, dictionary, damage: KnownDamage::default() };
+        Ok(Segment::new(id, first, file))
+    }
+
+    /// Durably gives a staged segment its ID. The header lies within one sector, so a crash leaves the old
+    /// header or the new one.
+    pub(crate) fn set_id(&mut self, id: u64) -> Result<(), DiskError> {
+        let SegmentFile { path, file, dictionary, .. } = &*self.file;
+        let header = header(id, self.first, !dictionary.is_empty());
+        file.write_synced_at(&[IoSlice::new(&header)], 0).map_err(DiskError::at("writing", path))?;
+        self.id = id;
+        Ok(())
     }
 
     fn new(id: u64, first: i64, file: SegmentFile) -> Segment {
@@ -218,6 +256,30 @@ impl Segment {
             tombstone: self.revisions.tombstone(i),
             has_lease: self.revisions.has_lease(i),
         }
+    }
+
+    /// Reads the changes with the given numbers, which must ascend, a few at a time.
+    pub(crate) fn read(
+        &self,
+        mut numbers: impl Iterator<Item = usize>,
+    ) -> impl Iterator<Item = Result<Change, ReadError>> {
+        let chunks = std::iter::from_fn(move || {
+            let mut locations = vec![];
+            let mut bytes = 0;
+            while bytes < SCAN_WINDOW
+                && let Some(number) = numbers.next()
+            {
+                bytes += u64::from(self.revisions.kv_len(number));
+                locations.push(self.location(number));
+            }
+
+            let mut changes = vec![];
+            let take = |i: usize, record: StoredRecord<'_>| changes.push(Ok(locations[i].change(record)));
+            let read = read_records(&locations, Wait::Yes, take);
+            changes.extend(read.err().map(Err));
+            (!changes.is_empty()).then_some(changes)
+        });
+        chunks.flatten()
     }
 
     /// The manifest entry that lists this segment as open.
@@ -439,6 +501,27 @@ pub(crate) fn read_records(
             take(i, stored.or_else(|error| location.restored(error))?);
         }
         next = run.end;
+    }
+    Ok(())
+}
+
+/// Like [`read_records`], but appends the records to `out` as they are stored, with their checksums.
+pub(crate) fn copy_records(mut locations: &[RecordLocation], out: &mut BytesMut) -> Result<(), ReadError> {
+    while !locations.is_empty() {
+        let (run, rest) = locations.split_at(run_len(locations));
+        let base = run[0].bytes.start;
+        let buf = read_range(&run[0].file, base..run[run.len() - 1].bytes.end, Wait::Yes).ok();
+        for location in run {
+            let range = (location.bytes.start - base) as usize..(location.bytes.end - base) as usize;
+            match buf.as_ref().map(|buf| &buf[range]) {
+                Some(record) if location.verify(record).is_ok() => out.extend_from_slice(record),
+                // Reading the record by itself returns the error, or the copy that a repair has restored.
+                _ => read_records(std::slice::from_ref(location), Wait::Yes, |_, record| {
+                    record.encode(out, location.rev, location.tombstone, None);
+                })?,
+            }
+        }
+        locations = rest;
     }
     Ok(())
 }

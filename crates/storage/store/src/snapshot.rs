@@ -21,7 +21,7 @@ use crate::writer::{Writer, apply_table_change};
 use crate::{Store, Tables};
 
 /// Bytes of records that [`Changes`] reads at a time.
-const READ_BYTES: u64 = 64 << 10;
+pub(crate) const READ_BYTES: u64 = 64 << 10;
 
 /// Number of changes whose sizes are returned between two pauses.
 const SIZES_PER_PAUSE: usize = 4096;
@@ -30,18 +30,18 @@ const SIZES_PER_PAUSE: usize = 4096;
 pub struct Snapshot {
     commit: Commit,
     tables: Arc<Tables>,
-    segments: Vec<Frozen>,
+    pub(crate) segments: Vec<Frozen>,
     tail: Vec<Arc<SealedBatch>>,
     dead_in_tail: BTreeSet<Revision>,
     complete_after: i64,
-    pause: Box<dyn Fn() + Send + Sync>,
+    pub(crate) pause: Box<dyn Fn() + Send + Sync>,
     /// Counted by [`Store::open_snapshots`].
     _counted: Arc<()>,
 }
 
-struct Frozen {
-    segment: Arc<Segment>,
-    dead: BitSet,
+pub(crate) struct Frozen {
+    pub segment: Arc<Segment>,
+    pub dead: BitSet,
 }
 
 /// The metadata of a change, which is available without reading its record.
@@ -128,11 +128,7 @@ impl Snapshot {
                 }
             });
             let live = all.filter(|i| !dead.contains(*i));
-            live.map(|i| ChangeSize {
-                rev: revisions.revision(i),
-                tombstone: revisions.tombstone(i),
-                kv_len: revisions.kv_len(i) as usize,
-            })
+            live.map(|i| revisions.size(i))
         });
         synced.chain(self.tail_changes(false).map(ChangeSize::from))
     }
@@ -179,7 +175,7 @@ impl Snapshot {
         (from.main > self.complete_after).then(|| Changes { with_dead: true, ..self.changes_from(from) })
     }
 
-    fn tail_changes(&self, with_dead: bool) -> impl Iterator<Item = &Change> {
+    pub(crate) fn tail_changes(&self, with_dead: bool) -> impl Iterator<Item = &Change> {
         let changes = self.tail.iter().flat_map(|batch| &batch.changes);
         changes.filter(move |change| with_dead || !self.dead_in_tail.contains(&change.rev))
     }

@@ -52,6 +52,9 @@ pub struct Options {
     pub disk_reserve: u64,
     /// The size at which the member refuses writes. Near it, rewriting frees dead records at a higher cost.
     pub quota_bytes: Option<u64>,
+    /// Memory for the keys of another member's changes, until those are installed. The segments whose keys do
+    /// not fit are read a second time.
+    pub staged_keys_bytes: u64,
 }
 
 /// A segment is sealed when it reaches the store's size divided by this number. So small stores free
@@ -68,6 +71,7 @@ impl Default for Options {
             tail_bytes: 1 << 20,
             disk_reserve: 256 << 20,
             quota_bytes: None,
+            staged_keys_bytes: 64 << 20,
         }
     }
 }

@@ -54,7 +54,7 @@ pub(crate) struct Writer {
     /// Size of the last index checkpoint that was abandoned for lack of space. Reset to 0 when a checkpoint
     /// is completed.
     pub abandoned_index_bytes: u64,
-    /// Set while an `Extension` is being written. No segment may be rewritten then, because the new manifest
+    /// Set while the store is being extended. No segment may be rewritten then, because the new manifest
     /// will list the current segments.
     pub keeps_segments: bool,
     /// Whether a disk error occurred, after which the content of the files is unknown.

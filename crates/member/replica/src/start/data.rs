@@ -72,6 +72,8 @@ pub(crate) fn open(
         store: store::Options { quota_bytes: config.quota_backend_bytes, ..store::Options::default() },
         ..data_dir::Options::default()
     };
+    let staged_keys_bytes = &mut storage_options.store.staged_keys_bytes;
+    *staged_keys_bytes = config.memory_limit.transfer_keys_bytes().min(*staged_keys_bytes);
     if config.has_small_log_segments() {
         storage_options.log_segment_bytes = SMALL_LOG_SEGMENT_BYTES;
     }

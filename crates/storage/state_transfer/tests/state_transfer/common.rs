@@ -8,8 +8,9 @@ use disk::Disk;
 use mvcc::{Cursor, Head, Mvcc, Table};
 use proto::raftpb::{ConfState, Message, MessageType, Snapshot, SnapshotMetadata};
 use sim_disk::{Keep, SimDisk};
-use state_transfer::{Handled, LoadError, Received, TransferRefusal, TransferSource};
+use state_transfer::{Contents, Handled, LoadError, Received, TransferRefusal, TransferSource, Version};
 use store::{OpenError, Options, Rewriting, Store, Tables};
+use testkit::pods::pod;
 use types::{Index, KeyRange, LeaseId, Revision};
 
 pub(crate) const KV: &str = "/member/kv";
@@ -29,8 +30,46 @@ pub(crate) struct Member {
 pub(crate) struct Content {
     changes: Vec<(Revision, bool, Bytes)>,
     tables: Tables,
+    /// The digest of the key index.
+    index: u64,
     /// Applied index, revision and compact revision.
     position: (Index, i64, i64),
+}
+
+/// Sends parts until the follower has all changes, but at most `parts_max`. Returns the parts.
+pub(crate) fn send_from(mut source: TransferSource, follower: &Member, parts_max: usize) -> Vec<Bytes> {
+    let mut position = follower.handle(Bytes::new()).unwrap().position;
+    let mut parts = vec![];
+    while parts.len() < parts_max
+        && let Some(part) = source.part(position).unwrap()
+    {
+        position = follower.handle(part.clone()).unwrap().position;
+        parts.push(part);
+    }
+    parts
+}
+
+pub(crate) fn send_end(leader: &Member, follower: &Member) -> Result<Handled, TransferRefusal> {
+    follower.handle(leader.source().end(leader.snapshot_message()))
+}
+
+/// Sends what is missing, and installs the state. Checks the follower before and after a restart.
+pub(crate) fn complete(leader: &Member, mut follower: Member) -> Member {
+    send_from(leader.source(), &follower, usize::MAX);
+    send_end(leader, &follower).unwrap();
+    follower.install(leader.index);
+    assert!(follower.content() == leader.content());
+    assert_eq!(received_files(&follower.disk), [""; 0]);
+
+    let restarted = Member::open(follower.disk.after_crash(Keep::None)).unwrap();
+    assert!(restarted.content() == leader.content());
+    follower
+}
+
+/// The paths of all files that belong to a transfer.
+pub(crate) fn received_files(disk: &SimDisk) -> Vec<String> {
+    let paths = disk.files().into_keys().map(|path| path.display().to_string());
+    paths.filter(|path| path.contains("received") || path.ends_with(".tmp")).collect()
 }
 
 impl Member {
@@ -48,6 +87,8 @@ impl Member {
             segment_bytes_min: bytes_min,
             segment_bytes_max: bytes_max,
             index_checkpoint_min: 4000,
+            // The keys of some segments fit, and the others are read again.
+            staged_keys_bytes: bytes_min,
             ..Options::default()
         };
         let (store, recovered) = Store::open(shared.clone(), KV, options)?;
@@ -97,6 +138,42 @@ impl Member {
         self.commit();
     }
 
+    /// A member whose segments are large enough for pods to be compressed.
+    pub(crate) fn for_pods(disk: SimDisk) -> Member {
+        Member::open_with_segments(disk, 32 << 10, 64 << 10).unwrap()
+    }
+
+    pub(crate) fn with_pods(count: u64) -> Member {
+        let mut member = Member::for_pods(SimDisk::new());
+        member.put_pods(0..count);
+        member
+    }
+
+    pub(crate) fn put_pods(&mut self, numbers: std::ops::Range<u64>) {
+        numbers.for_each(|n| self.put(format!("pods/{n}").as_bytes(), &pod(n)));
+    }
+
+    pub(crate) fn put_pods_together(&mut self, numbers: std::ops::Range<u64>) {
+        let mut txn = self.head.begin();
+        for n in numbers {
+            txn.put(format!("pods/{n}").as_bytes(), &pod(n), LeaseId(0));
+        }
+        let _ = txn.finish();
+        self.commit();
+    }
+
+    pub(crate) fn delete(&mut self, key: &[u8]) {
+        self.head.begin().delete_range(&KeyRange::Span(key.to_vec().into(), [key, &[0]].concat().into()));
+        self.commit();
+    }
+
+    /// Drops all obsolete changes, including the last tombstone.
+    pub(crate) fn compact(&mut self) {
+        self.put(b"compacted", b"");
+        self.head.compact(self.head.revision()).unwrap();
+        self.commit();
+    }
+
     fn commit(&mut self) {
         self.index += 1;
         let batch = self.head.seal(self.index, TERM, Some(ConfState::default()));
@@ -124,7 +201,7 @@ impl Member {
 
     /// Reads the state in small parts.
     pub(crate) fn source(&self) -> TransferSource {
-        TransferSource::new(self.store.snapshot().unwrap(), true).with_part_bytes(500)
+        TransferSource::new(self.store.snapshot().unwrap(), Version::NEWEST).with_part_bytes(500)
     }
 
     pub(crate) fn snapshot_message(&self) -> Message {
@@ -142,9 +219,7 @@ impl Member {
     }
 
     pub(crate) fn try_install(&mut self, index: Index) -> Result<(), LoadError> {
-        let loaded = self.received.load(index, &self.store, &self.mvcc)?;
-        self.index = loaded.commit().applied_index;
-        loaded.adopt(&self.mvcc)?;
+        self.index = self.received.install(index, &self.store, &self.mvcc)?.commit.applied_index;
         self.head = Head::new(self.mvcc.clone());
         // If this fails, the next start removes the files.
         let _ = self.received.remove_installed(&self.store);
@@ -164,6 +239,7 @@ impl Member {
         Content {
             changes: changes.map(|change| (change.rev, change.tombstone, change.kv)).collect(),
             tables: tables.map(|(table, rows)| (*table, rows.clone())).collect(),
+            index: Contents::of(&snapshot, &self.mvcc, &|| true).unwrap().index,
             position: (commit.applied_index, commit.revision, commit.compact_revision),
         }
     }

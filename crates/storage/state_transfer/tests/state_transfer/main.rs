@@ -2,18 +2,16 @@
 
 mod common;
 mod contents;
+mod older_release;
 mod repair;
-
-use std::io::IoSlice;
-use std::path::Path;
+mod stored_records;
 
 use bytes::Bytes;
-use common::{KV, Member};
-use disk::Disk;
+use common::{Member, complete, received_files, send_end};
 use mvcc::Wait;
 use proto::raftpb::Message;
 use sim_disk::{Keep, SimDisk, crash_everywhere};
-use state_transfer::{Handled, LoadError, TransferRefusal, TransferSource};
+use state_transfer::{LoadError, TransferRefusal, TransferSource, Version};
 use testkit::pods::pod;
 use types::Revision;
 
@@ -30,20 +28,10 @@ fn send_parts(leader: &Member, follower: &Member, parts_max: usize) -> Vec<Revis
     positions
 }
 
-fn send_end(leader: &Member, follower: &Member) -> Result<Handled, TransferRefusal> {
-    follower.handle(leader.source().end(leader.snapshot_message()))
-}
-
 /// Sends everything. Returns the message for raft.
 fn send_all(leader: &Member, follower: &Member) -> Message {
     send_parts(leader, follower, usize::MAX);
     send_end(leader, follower).unwrap().message.unwrap()
-}
-
-fn received_files(disk: &SimDisk) -> Vec<String> {
-    let paths = disk.files().into_keys();
-    let received = paths.filter(|path| path.starts_with(Path::new(KV).join("received")));
-    received.map(|path| path.display().to_string()).collect()
 }
 
 #[test]
@@ -66,20 +54,19 @@ fn new_member_needs_less_disk_than_the_values_take_without_compression() {
         leader.put(format!("pods/{n}").as_bytes(), &pod(n));
     }
     let disk_bytes = |member: &Member| member.disk.files().values().map(Vec::len).sum::<usize>();
-    for compresses in [true, false] {
+    for version in [Version::Plain, Version::Compressed] {
         let mut follower = Member::open_with_segments(SimDisk::new(), 64 << 10, 256 << 10).unwrap();
         let mut source =
-            TransferSource::new(leader.store.snapshot().unwrap(), compresses).with_part_bytes(200_000);
+            TransferSource::new(leader.store.snapshot().unwrap(), version).with_part_bytes(200_000);
         let mut position = follower.handle(Bytes::new()).unwrap().position;
-        let mut totals = vec![];
+        let mut sent = 0;
         while let Some(part) = source.part(position).unwrap() {
+            sent += part.len();
             position = follower.handle(part).unwrap().position;
-            totals.push(follower.received.progress(1).unwrap().total);
         }
-        let parts = disk_bytes(&follower);
-        assert_eq!(parts < values / 3, compresses, "{parts} of {values} bytes");
-        let is_close = |total: &u64| total.abs_diff(parts as u64) < parts as u64 / 10;
-        assert!(totals.iter().all(is_close), "{totals:?} instead of {parts}");
+        assert_eq!(sent < values / 3, version == Version::Compressed, "{sent} of {values} bytes");
+        let staged = disk_bytes(&follower);
+        assert!(staged < values / 3, "{staged} of {values} bytes");
 
         send_end(&leader, &follower).unwrap();
         follower.install(leader.index);
@@ -103,12 +90,12 @@ fn transfer_continues_after_restart_and_change_of_leader() {
     let progress = follower.received.progress(own);
     assert_eq!(progress, None, "nothing has arrived since the start");
     let after = send_parts(&leader, &follower, usize::MAX);
-    assert_eq!(after[0], before[3], "no change is sent twice");
+    assert!(after[0] >= before[2], "only the last part is not synced, and is sent again");
     assert!(after.is_sorted() && after.len() > 3);
     let progress = follower.received.progress(own).unwrap();
     assert_eq!((progress.percent(), progress.received), (100, progress.total));
     let files = follower.disk.files().into_iter();
-    let parts = files.filter(|(path, _)| path.extension().is_some_and(|end| end == "part"));
+    let parts = files.filter(|(path, _)| path.extension().is_some_and(|end| end == "tmp"));
     assert_eq!(progress.received, parts.map(|(_, bytes)| bytes.len() as u64).sum::<u64>());
     assert_eq!(progress.to_string(), "100 % (1 of 1 MB)");
 
@@ -169,8 +156,9 @@ fn part_from_another_position_is_ignored() {
     let next = follower.handle(part.clone()).unwrap().position;
     assert!(next > position);
     // It arrives twice, as after a lost response.
+    let files = follower.disk.files();
     assert_eq!(follower.handle(part).unwrap().position, next);
-    assert_eq!(received_files(&follower.disk).len(), 1);
+    assert!(follower.disk.files() == files);
 }
 
 /// The old state or the new one survives a power loss, and the transfer can always be completed.
@@ -213,35 +201,128 @@ fn transfer_survives_power_loss_at_every_step() {
     );
 }
 
-#[test]
-fn damaged_files_are_named_and_never_used() {
-    let leader = Member::with_entries(200);
+/// Returns the disk of a follower that has received all of the leader's state, once for each place in its
+/// staged segments, with a bit flipped there.
+fn with_damaged_changes(leader: &Member) -> Vec<(String, SimDisk)> {
     let follower = Member::with_entries(80);
-    send_parts(&leader, &follower, usize::MAX);
-    let disk = follower.disk.after_crash(Keep::None);
-    drop(follower);
-    let files = disk.files().into_iter();
-    let data = files.filter(|(path, _)| path.extension().is_some_and(|end| end == "part" || end == "seg"));
-    let mut tried = 0;
-    for (path, content) in data {
-        let disk = disk.after_crash(Keep::None);
-        // A member that is running does not read its segments again by itself.
-        let follower = Member::open(disk.clone()).unwrap();
-        let at = content.len() / 2;
-        let file = disk.open_writable(&path).unwrap();
-        file.write_at(&[IoSlice::new(&[content[at] ^ 4])], at as u64).unwrap();
-        match send_end(&leader, &follower) {
-            Err(TransferRefusal::NeedsDatabase(reason)) => {
-                assert!(reason.contains(&*path.to_string_lossy()), "{reason}");
-                assert_eq!(received_files(&disk), [""; 0]);
-                tried += 1;
-            }
-            // The store's own records are not read, and keep failing each read.
-            Ok(_) => assert!(path.extension().is_some_and(|end| end == "seg")),
-            refused => panic!("{}: {refused:?}", path.display()),
+    send_all(leader, &follower);
+    let mut disks = vec![];
+    for path in received_files(&follower.disk).into_iter().filter(|path| path.ends_with(".tmp")) {
+        let len = follower.disk.contents(path.as_ref()).len();
+        for at in [10, 40, len / 2, len - 1] {
+            let disk = follower.disk.after_crash(Keep::None);
+            disk.flip_bit(path.as_ref(), at, 2);
+            disks.push((path.clone(), disk));
         }
     }
-    assert!(tried > 5);
+    assert!(disks.len() > 4);
+    disks
+}
+
+#[test]
+fn damaged_changes_are_reported_and_sent_again() {
+    let leader = Member::with_entries(200);
+    for (path, disk) in with_damaged_changes(&leader) {
+        let follower = Member::open(disk).unwrap();
+        let dropped = follower.handle(Bytes::new()).unwrap().dropped;
+        assert_eq!(dropped.unwrap().file.display().to_string(), path);
+        complete(&leader, follower);
+    }
+}
+
+#[test]
+fn damaged_state_is_not_installed_and_stays_as_it_was_found() {
+    let leader = Member::with_entries(200);
+    for (path, disk) in with_damaged_changes(&leader) {
+        let mut follower = Member::open(disk).unwrap();
+        let files = follower.disk.files();
+        let error = follower.try_install(leader.index).unwrap_err();
+        assert!(error.is_damage() && error.to_string().contains(&path), "{error}");
+        assert!(follower.disk.files() == files);
+    }
+}
+
+#[test]
+fn transfer_continues_after_a_full_disk() {
+    let leader = Member::with_entries(200);
+    for room in [0, 20, 700, 2000] {
+        let follower = Member::with_entries(80);
+        follower.disk.set_capacity(Some(follower.disk.used() + room));
+        let mut source = leader.source();
+        let mut position = follower.handle(Bytes::new()).unwrap().position;
+        while let Ok(handled) = follower.handle(source.part(position).unwrap().unwrap()) {
+            position = handled.position;
+        }
+
+        // An attempt must not read everything again, because the leader keeps trying.
+        let read = follower.disk.read_bytes();
+        assert_eq!(follower.handle(Bytes::new()).unwrap().position, position);
+        assert_eq!(follower.disk.read_bytes(), read);
+        follower.disk.set_capacity(None);
+        complete(&leader, follower);
+    }
+}
+
+/// After a failed sync, the records may be only in the page cache, and a second sync does not write them.
+#[test]
+fn transfer_is_durable_after_a_failed_sync() {
+    let leader = Member::with_entries(130);
+    for nth in 1..12 {
+        let follower = Member::with_entries(60);
+        follower.disk.fail_sync(nth, Keep::None);
+        let mut source = leader.source();
+        let mut position = follower.handle(Bytes::new()).unwrap().position;
+        let mut has_failed = false;
+        while !has_failed && let Some(part) = source.part(position).unwrap() {
+            match follower.handle(part) {
+                Ok(handled) => position = handled.position,
+                Err(_) => has_failed = true,
+            }
+        }
+        if nth < 4 {
+            assert!(has_failed);
+        }
+        if has_failed {
+            complete(&leader, follower);
+        }
+    }
+}
+
+#[test]
+fn follower_that_catches_up_from_the_log_uses_the_rest_of_the_changes() {
+    let leader = Member::with_entries(300);
+    for entries in (104..300).step_by(28) {
+        let mut follower = Member::with_entries(100);
+        send_parts(&leader, &follower, usize::MAX);
+        follower.apply_until(entries);
+        complete(&leader, follower);
+    }
+
+    let mut follower = Member::with_entries(100);
+    send_all(&leader, &follower);
+    follower.apply_until(300);
+    let follower = follower.after_crash(Keep::None);
+    follower.received.remove_installed(&follower.store).unwrap();
+    assert_eq!(received_files(&follower.disk), [""; 0]);
+}
+
+#[test]
+fn changes_after_an_installed_state_stay_for_the_next_one() {
+    for entries in 100..112 {
+        let mut leader = Member::with_entries(entries);
+        let mut follower = Member::with_entries(50);
+        send_all(&leader, &follower);
+        let first = leader.content();
+        leader.apply_until(160);
+        send_all(&leader, &follower);
+
+        follower.install(entries);
+        assert!(follower.content() == first);
+        let mut follower = follower.after_crash(Keep::None);
+        follower.install(leader.index);
+        assert!(follower.content() == leader.content());
+        assert_eq!(received_files(&follower.disk), [""; 0]);
+    }
 }
 
 /// Old copies of members' data can form a quorum, and continue the history differently under the same
@@ -304,6 +385,6 @@ fn invalid_requests_change_nothing() {
     let unknown = [&crc32c::crc32c(&[0x1a, 0]).to_le_bytes()[..], &[0x1a, 0]].concat();
     assert!(matches!(follower.handle(unknown.into()), Err(TransferRefusal::NeedsDatabase(_))));
     assert_eq!(received_files(&follower.disk), [""; 0]);
-    let missing = follower.received.load(leader.index, &follower.store, &follower.mvcc).map(drop);
+    let missing = follower.received.install(leader.index, &follower.store, &follower.mvcc).map(drop);
     assert!(matches!(missing, Err(LoadError::File { .. })));
 }

@@ -27,6 +27,7 @@ pub(crate) fn small_options() -> Options {
         tail_bytes: 1000,
         disk_reserve: 5000,
         quota_bytes: None,
+        staged_keys_bytes: 1500,
     }
 }
 

@@ -1,13 +1,15 @@
 //! A member that lags gets the changes that it lacks from another one. Its store then has the same content as
 //! the other member's, whatever either had compacted, rewritten or compressed before.
 
+use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::BytesMut;
 use mvcc::Head;
 use proptest::prelude::*;
 use sim_disk::{Keep, SimDisk, crash_everywhere};
-use store::{LoadError, Rewriting, Snapshot, Store};
+use store::{LoadError, Rewriting, Snapshot, Staging, Store};
 use types::Revision;
 
 use crate::common::{DIR, Fixture, small_options};
@@ -28,18 +30,27 @@ fn member(entries: u64, batch: u64) -> (SimDisk, Fixture) {
     (disk, fixture)
 }
 
-/// Extends the store by the later changes in `source`.
-fn extend(store: &Store, mvcc: &mvcc::Mvcc, source: &Snapshot) -> Result<(), LoadError> {
-    let mut extension = store.extend()?;
-    let from = Revision::new(extension.revision() + 1, 0);
-    for change in source.changes_from(from) {
-        let change = change.expect("no damage");
-        extension.push(change.rev, change.tombstone, &change.kv)?;
+/// Stages the changes in `source` that the store lacks.
+fn stage(store: &Store, source: &Snapshot) -> Result<Staging, Box<dyn Error>> {
+    let mut staging = Staging::open(store, None)?;
+    let revision = store.synced().revision;
+    loop {
+        let position = staging.position(revision);
+        let mut records = BytesMut::new();
+        let Some(excerpt) = source.excerpt(position, 700, true, &mut records)? else {
+            return Ok(staging);
+        };
+        staging.append(store, position, excerpt.dictionary.as_deref(), &records)?;
     }
+}
+
+/// Extends the store by the later changes in `source`.
+fn extend(store: &Store, mvcc: &mvcc::Mvcc, source: &Snapshot) -> Result<(), Box<dyn Error>> {
+    let revision = store.synced().revision;
     let live = source.sizes().map(|size| size.rev);
-    let loaded = extension.finish(mvcc, live, source.tables(), source.commit().clone())?;
-    assert_eq!(loaded.kept_revision(), Some(from.main - 1));
-    loaded.adopt(mvcc).map(drop)
+    let loaded = store.extend(stage(store, source)?, mvcc, live, source.tables(), source.commit().clone())?;
+    assert_eq!(loaded.adopt(mvcc)?.kept_revision, Some(revision));
+    Ok(())
 }
 
 /// Continues as the member whose state was adopted.
@@ -112,7 +123,12 @@ fn extension_leaves_old_or_new_content_after_crash_in_any_operation() {
             fixture.model = if is_new { new.clone() } else { old.clone() };
             fixture.check();
             let names = image.files().into_keys().map(|path| path.display().to_string());
-            assert_eq!(names.filter(|name| name.ends_with(".tmp")).count(), 0);
+            assert_eq!(names.filter(|name| name.ends_with(".tmp") && !name.contains("received-")).count(), 0);
+
+            if !is_new {
+                extend(&fixture.store, &fixture.mvcc, &source.store.snapshot().unwrap()).unwrap();
+                continue_as(&source, fixture).check();
+            }
         },
     );
 }
@@ -141,14 +157,15 @@ fn snapshot_stays_whole_while_the_store_is_extended_and_rewritten() {
 fn extension_names_a_missing_change_and_changes_nothing() {
     let (_, source) = member(160, 1);
     let (disk, fixture) = member(90, 1);
-    let before = disk.files();
     let snapshot = source.store.snapshot().unwrap();
+    let staging = stage(&fixture.store, &snapshot).unwrap();
+    let before = disk.files();
     let mut live: Vec<Revision> = snapshot.sizes().map(|size| size.rev).collect();
     let revision = fixture.store.synced().revision;
     let absent = Revision::new(revision, 77);
     live.insert(live.partition_point(|rev| *rev < absent), absent);
-    let extension = fixture.store.extend().unwrap();
-    let failed = extension.finish(&fixture.mvcc, live, snapshot.tables(), snapshot.commit().clone());
+    let failed =
+        fixture.store.extend(staging, &fixture.mvcc, live, snapshot.tables(), snapshot.commit().clone());
     assert!(matches!(failed, Err(LoadError::Missing(missing)) if missing == absent));
     drop(failed);
     assert!(disk.files() == before);
@@ -159,7 +176,11 @@ fn extension_names_a_missing_change_and_changes_nothing() {
 #[test]
 fn defragmentation_reports_no_success_during_an_extension() {
     let (_, fixture) = member(90, 1);
-    let extension = fixture.store.extend().unwrap();
+    let own = fixture.store.snapshot().unwrap();
+    let staging = stage(&fixture.store, &own).unwrap();
+    let live = own.sizes().map(|size| size.rev);
+    let extension = fixture.store.extend(staging, &fixture.mvcc, live, own.tables(), own.commit().clone());
+    let extension = extension.unwrap();
     assert!(matches!(fixture.store.rewrite_all(|_, _| {}), Err(store::RewriteError::Extending)));
     drop(extension);
     fixture.store.rewrite_all(|_, _| {}).unwrap();

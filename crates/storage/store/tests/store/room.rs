@@ -74,6 +74,7 @@ impl Member {
             tail_bytes: real.tail_bytes / SCALE,
             disk_reserve: real.disk_reserve / SCALE,
             quota_bytes: Some(if limit == Limit::Quota { LIMIT } else { 8 * LIMIT }),
+            ..Options::default()
         };
         let disk = SimDisk::new();
         if limit == Limit::Volume {

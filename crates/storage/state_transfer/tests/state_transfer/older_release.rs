@@ -1,0 +1,96 @@
+//! An upgrade or a rollback in the middle of a transfer.
+
+use std::io::IoSlice;
+use std::path::Path;
+
+use bytes::Bytes;
+use sim_disk::{Keep, SimDisk, crash_everywhere};
+use state_transfer::{TransferSource, Version};
+use types::Revision;
+
+use crate::common::{KV, Member, complete, received_files, send_end, send_from};
+
+fn save(disk: &SimDisk, name: &str, request: &Bytes) {
+    let dir = Path::new(KV).join("received");
+    disk::create_dir(disk, &dir).unwrap();
+    disk::replace_file(disk, &dir.join(name), &[IoSlice::new(request)]).unwrap();
+}
+
+/// Returns a disk on which 0.9.0 has saved up to `parts_max` parts, and the position after them.
+fn with_saved_parts(leader: &Member, parts_max: usize) -> (SimDisk, Revision) {
+    let follower = Member::with_entries(60);
+    let snapshot = leader.store.snapshot().unwrap();
+    let mut source = TransferSource::new(snapshot, Version::Compressed).with_part_bytes(800);
+    let mut position = Revision::new(follower.store.synced().revision + 1, 0);
+    for _ in 0..parts_max {
+        let Some(part) = source.part(position).unwrap() else {
+            break;
+        };
+        position = source.position();
+        save(&follower.disk, &format!("{:016x}-{:08x}.part", position.main, position.sub), &part);
+    }
+    (follower.disk.after_crash(Keep::None), position)
+}
+
+#[test]
+fn upgraded_member_continues_after_the_saved_parts() {
+    let leader = Member::with_entries(200);
+    let (disk, position) = with_saved_parts(&leader, 3);
+    let follower = Member::open(disk).unwrap();
+    follower.received.remove_installed(&follower.store).unwrap();
+    assert_eq!(follower.handle(Bytes::new()).unwrap().position, position);
+    complete(&leader, follower);
+}
+
+#[test]
+fn upgraded_member_installs_the_saved_state_despite_power_loss_at_every_step() {
+    let leader = Member::with_entries(130);
+    let (disk, _) = with_saved_parts(&leader, usize::MAX);
+    save(&disk, &format!("{:016x}.end", leader.index), &leader.source().end(leader.snapshot_message()));
+    let saved = received_files(&disk);
+    let content = leader.content();
+
+    crash_everywhere(
+        1,
+        || disk.after_crash(Keep::None),
+        |disk| Member::open(disk.clone()).is_ok_and(|mut it| it.try_install(leader.index).is_ok()),
+        |_, image| {
+            // After a rollback, 0.9.0 would trust its end, and needs all parts for that.
+            let files = received_files(&image);
+            assert!(files == saved || !files.iter().any(|path| path.ends_with(".end")), "{files:?}");
+
+            let mut follower = Member::open(image).unwrap();
+            if follower.index < leader.index {
+                assert!(follower.received.has(leader.index).unwrap());
+                follower.install(leader.index);
+            }
+            assert!(follower.content() == content);
+        },
+    );
+}
+
+#[test]
+fn damaged_saved_part_is_not_installed() {
+    let leader = Member::with_entries(130);
+    let (disk, _) = with_saved_parts(&leader, usize::MAX);
+    let part = received_files(&disk).remove(1);
+    save(&disk, &format!("{:016x}.end", leader.index), &leader.source().end(leader.snapshot_message()));
+    disk.flip_bit(part.as_ref(), 50, 0);
+
+    let error = Member::open(disk).unwrap().try_install(leader.index).unwrap_err();
+    assert!(error.is_damage() && error.to_string().contains(&part), "{error}");
+}
+
+/// Older releases remove every `.tmp` file of a store, and all files in `received` but parts and ends.
+#[test]
+fn rolled_back_member_mistakes_no_file_for_its_own() {
+    let leader = Member::with_entries(130);
+    let follower = Member::with_entries(60);
+    let before = follower.disk.files();
+    send_from(leader.source(), &follower, usize::MAX);
+    send_end(&leader, &follower).unwrap();
+
+    let added = Vec::from_iter(follower.disk.files().into_keys().filter(|path| !before.contains_key(path)));
+    let is_removed = |path: &Path| path.extension().is_some_and(|it| it == "tmp" || it == "state");
+    assert!(added.len() > 1 && added.iter().all(|path| is_removed(path)), "{added:?}");
+}
