@@ -33,6 +33,10 @@ spec:
       command:
         {{- concat (list "/usr/local/bin/etcdutl" "archive" "restore") $archive | toYaml | nindent 8 }}
         - --if-empty
+        {{- /* Another image may be of a release that lacks this option. */}}
+        {{- if eq (.Values.image.tag | default .Chart.AppVersion | toString) .Chart.AppVersion }}
+        - --to=native
+        {{- end }}
         - --name=$(POD_NAME)
         - --data-dir=$(ETCD_DATA_DIR)
         - --initial-cluster=$(ETCD_INITIAL_CLUSTER)

@@ -361,8 +361,11 @@ class Backup(Single):
 class Restore(Single):
     """`etcdutl snapshot restore`, which is repeated if it has not ended, and the first start after it."""
 
+    def layout(self, member: Member) -> str:
+        return "bolt"
+
     def restore(self, member: Member) -> tuple[int, str]:
-        return run(*member.restore_command(self.backup))
+        return run(*member.restore_command(self.backup), f"--to={self.layout(member)}")
 
     def record(self) -> None:
         start_all(self.members)
@@ -393,9 +396,12 @@ class Restore(Single):
 
 
 class RestoreThree(Restore):
-    """Three members are restored from one backup, and start together."""
+    """Three members are restored from one backup, two of them directly into a store, and start together."""
 
     disks, size = 3, 3
+
+    def layout(self, member: Member) -> str:
+        return "bolt" if member is self.members[0] else "native"
 
 
 class Archive(Single):

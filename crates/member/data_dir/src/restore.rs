@@ -1,9 +1,8 @@
 //! Creates the data directory for a member of a new cluster from a backup.
 //!
-//! The directory has etcd's layout, so that both etcd and Keelson can start from it. Keelson converts it at
-//! the first start, like any directory of etcd. The log contains only the entries that add the bootstrap
-//! members of the new cluster. Their IDs are computed from their URLs and the token, as for any new cluster.
-//! So each member has to be restored from the same backup, with the same cluster and token in the flags.
+//! The directory has either [`Layout`]. The log contains only the entries that add the bootstrap members of
+//! the new cluster. Their IDs are computed from their URLs and the token, as for any new cluster. So each
+//! member has to be restored from the same backup, with the same cluster and token in the flags.
 //!
 //! Each restored member starts in a term above all former terms. With the same token as before, the IDs are
 //! those of the former cluster. So a member with data from before the restore could otherwise win an election
@@ -25,9 +24,8 @@ use disk::{Disk, File, RealDisk};
 use initial_cluster::{Bootstrap, InitialCluster, InitialClusterError, Url, check_initial_cluster};
 use prost::Message;
 use proto::etcdserverpb::{self, Metadata};
-use proto::raftpb::{ConfState, HardState, Snapshot, SnapshotMetadata};
+use proto::raftpb::{HardState, Snapshot, SnapshotMetadata};
 use snapshot_db::{Change, ImportError, NewCluster, v2store};
-use state_machine::Member;
 use state_machine::membership::bootstrap_entries;
 use thiserror::Error;
 use wal::{SnapDir, Wal};
@@ -47,6 +45,28 @@ const READ_BYTES: usize = 1 << 20;
 /// The name of the [`Workspace`] in a data directory.
 const WORKSPACE: &str = "unfinished-restore";
 
+/// The form in which a restored directory has its keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Layout {
+    /// etcd's database, from which both etcd and Keelson can start. Keelson converts it at the first start,
+    /// and keeps the original.
+    #[default]
+    Bolt,
+    /// Keelson's store. etcd refuses the directory, because its log begins with a snapshot that etcd has no
+    /// database for.
+    Native,
+}
+
+impl Layout {
+    /// The path of the database or the store in `dir`.
+    fn path_in(self, dir: &DataDir) -> PathBuf {
+        match self {
+            Layout::Bolt => dir.database(),
+            Layout::Native => dir.store(),
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct Restore {
     /// A backup, or the database of a member that is stopped.
@@ -54,6 +74,7 @@ pub struct Restore {
     pub data_dir: PathBuf,
     /// The directory of the log, or `None` if the log is in `data_dir`.
     pub wal_dir: Option<PathBuf>,
+    pub layout: Layout,
     /// The name of this member in `initial_cluster`.
     pub name: String,
     /// All members of the new cluster.
@@ -114,11 +135,19 @@ pub fn restore(
     restore: &Restore,
     report: OnStepProgress<'_>,
 ) -> Result<(), RestoreError> {
-    workspace.finish(restore, |db, new_cluster| {
-        let change = Change::NewCluster(new_cluster);
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    workspace.finish(restore, |path, new_cluster| {
         let write = |report: OnStepProgress<'_>| {
-            let written = |done, total| report("writing", done, total);
-            snapshot_db::rewrite(&RealDisk, &restore.backup, db, &change, written)
+            let mut written = |done, total| report("writing", done, total);
+            match restore.layout {
+                Layout::Bolt => {
+                    let change = Change::NewCluster(new_cluster);
+                    snapshot_db::rewrite(&*disk, &restore.backup, path, &change, written)
+                }
+                Layout::Native => {
+                    snapshot_db::restore_file(&disk, &restore.backup, path, new_cluster, &mut written)
+                }
+            }
         };
         if restore.skip_hash_check {
             Ok(write(report)?)
@@ -232,8 +261,8 @@ impl Workspace {
         NewDir::create(&path).map_err(error_at(&path))
     }
 
-    /// Creates the member's directory. `write_db` must create the database at the path that it is given,
-    /// atomically and durably.
+    /// Creates the member's directory. `write_db` must create the database or the store, as the layout
+    /// demands, at the path that it is given, atomically and durably.
     pub fn finish<E: From<RestoreError>>(
         self,
         restore: &Restore,
@@ -280,7 +309,8 @@ fn create<E: From<RestoreError>>(
         term: BOOTSTRAP_TERM,
         bump: restore.bump_revision.map(|bump| i64::try_from(bump).unwrap_or(i64::MAX)),
     };
-    write_db(&snap_dir.join("db"), new_cluster.clone())?;
+    let workspace = DataDir::new(disk::parent(member), None);
+    write_db(&restore.layout.path_in(&workspace), new_cluster.clone())?;
 
     // The log's directory may exist by now. It is removed after a failure only if it was created here.
     let new_log = (!wal_dir.exists()).then(|| NewDir::create(wal_dir));
@@ -339,11 +369,13 @@ fn check_no_data(disk: &dyn Disk, restore: &Restore) -> Result<(), RestoreError>
 }
 
 /// Whether a killed restore may have created a log outside its workspace. A restore creates the log only
-/// after it has written the database.
+/// after it has written the database or the store.
 fn has_left_log(disk: &dyn Disk, restore: &Restore) -> bool {
-    let database = DataDir::new(&restore.data_dir.join(WORKSPACE), None).database();
+    let workspace = DataDir::new(&restore.data_dir.join(WORKSPACE), None);
+    let has_keys =
+        [workspace.database(), workspace.store()].iter().any(|it| disk.exists(it).unwrap_or(false));
     let is_outside = |wal_dir: &PathBuf| !restore.data_dir.starts_with(wal_dir);
-    restore.wal_dir.as_ref().is_some_and(is_outside) && disk.exists(&database).unwrap_or(false)
+    restore.wal_dir.as_ref().is_some_and(is_outside) && has_keys
 }
 
 /// Compares the hash at the end of a backup with that of the data before it. Returns `false` if there is no
@@ -394,14 +426,12 @@ fn write_log(
     new_cluster: &NewCluster<'_>,
     now: SystemTime,
 ) -> Result<(), RestoreError> {
-    let voters = new_cluster.members.iter().map(|member: &Member| member.id.0);
-    let conf_state = ConfState { voters: voters.collect(), ..Default::default() };
     // The cluster version is left out, because the new cluster determines its own.
     let members: Vec<_> = new_cluster.members.iter().map(etcdserverpb::Member::from).collect();
     let snapshot = Snapshot {
         data: Some(v2store::encode(&members, [], None).into()),
         metadata: Some(SnapshotMetadata {
-            conf_state: Some(conf_state),
+            conf_state: Some(new_cluster.conf_state()),
             index: new_cluster.index,
             term: new_cluster.term,
         }),

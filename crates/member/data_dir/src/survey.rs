@@ -73,10 +73,15 @@ impl Survey {
             facts.overlap = compare(store, &Database::open(&**disk, &dir.database())?)?;
         }
 
-        // A restored database must not be continued with the former cluster's log in `--wal-dir`.
-        if let (Some(log), None, Some(database)) = (&facts.log, &facts.store, &facts.database)
-            && log.last() > database.index
-            && has_other_log(disk, dir, database.index)
+        // A restored state must not be continued with the former cluster's log in `--wal-dir`. A store gets a
+        // lineage only after its first start.
+        let maybe_restored = match &facts.store {
+            Some(store) => store.lineage.is_none().then_some(store),
+            None => facts.database.as_ref(),
+        };
+        if let (Some(log), Some(state)) = (&facts.log, maybe_restored)
+            && log.last() > state.index
+            && has_other_log(disk, dir, state.index)
         {
             return Err(StorageError::TwoLogs { member: dir.member(), wal: dir.wal() });
         }
@@ -240,9 +245,8 @@ fn newest_snapshot(file: Option<raftpb::Snapshot>, recorded: &[walpb::Snapshot])
     }
 }
 
-/// Whether `--wal-dir` hides a log in `member/wal` that a restore has written for the database at `index`. A
-/// log that was left behind after being copied to `--wal-dir` does not count, because it is older than the
-/// database.
+/// Whether `--wal-dir` hides a log in `member/wal` that a restore has written for the state at `index`. A log
+/// that was left behind after being copied to `--wal-dir` does not count, because it is older than the state.
 fn has_other_log(disk: &Arc<dyn Disk>, dir: &DataDir, index: u64) -> bool {
     let hidden = DataDir::new(&dir.path, None);
     let is_restored = |log: ReadLog| {

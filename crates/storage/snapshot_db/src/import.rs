@@ -18,7 +18,7 @@ use mvcc::{BUMP_ROW, Batch, KvFields, RestoredChange, Table};
 use proto::raftpb::ConfState;
 use proto::storepb::Commit;
 use state_machine::Membership;
-use store::{LoadError, Loaded, OpenError, Options, Store, Tables};
+use store::{Load, LoadError, Loaded, OpenError, Options, Store, Tables};
 use types::advice::DAMAGED_DATA;
 use types::{Index, Revision, Term};
 
@@ -31,6 +31,9 @@ pub(crate) const STORAGE_VERSION: &str = "storageVersion";
 /// The newest storage version that can be read. Version 3.8 is accepted because it has the same buckets as
 /// 3.7, and an unknown bucket would be refused anyway.
 const NEWEST: (u64, u64) = (3, 8);
+
+/// Bytes of the index checkpoint that are written between two syncs.
+const CHECKPOINT_STEP_BYTES: u64 = 64 << 20;
 
 /// The reason why a file was not imported. Nothing has changed, unless the store itself failed.
 #[derive(Debug, thiserror::Error)]
@@ -144,6 +147,15 @@ pub fn import(
     into: &Path,
     position: &LogPosition,
 ) -> Result<Commit, ImportError> {
+    create_store(disk, into, |store| load(&**disk, db, position, store))
+}
+
+/// Creates a store in the new directory `into`, atomically and durably, with the content that `fill` loads.
+pub(crate) fn create_store<E: From<ImportError>>(
+    disk: &Arc<dyn Disk>,
+    into: &Path,
+    fill: impl FnOnce(&Store) -> Result<Loaded<'_>, E>,
+) -> Result<Commit, E> {
     let failed = |path: &Path| {
         let path = path.to_owned();
         move |error| ImportError::Write { path, error }
@@ -151,12 +163,15 @@ pub fn import(
     let new = disk::with_suffix(into, ".new");
     disk::remove_dir_if_exists(&**disk, &new).map_err(failed(&new))?;
     let build = || {
-        let (store, recovered) = Store::open(disk.clone(), &new, Options::default())?;
-        let loaded = load(&**disk, db, position, &store)?;
-        let commit = loaded.commit().clone();
-        loaded.adopt(&recovered.mvcc)?;
-        store.close().map_err(LoadError::from)?;
-        Ok::<_, ImportError>(commit)
+        let opened = Store::open(disk.clone(), &new, Options::default());
+        let (store, recovered) = opened.map_err(ImportError::from)?;
+        let adopted = fill(&store)?.adopt(&recovered.mvcc).map_err(ImportError::from)?;
+
+        // An index checkpoint saves the first start from reading every segment. The store does not need one,
+        // and an error that affects the store itself makes `close` fail too.
+        while let Ok(true) = store.checkpoint_step(&recovered.mvcc, CHECKPOINT_STEP_BYTES, &|| {}) {}
+        store.close().map_err(|error| ImportError::Store(error.into()))?;
+        Ok::<_, E>(adopted.commit)
     };
     // Ignore a failure to remove the half-built directory: the next import removes it.
     let commit = build().inspect_err(|_| drop(disk.remove_dir_all(&new)))?;
@@ -183,10 +198,24 @@ pub fn load<'a>(
         load.push_change(change.rev, change.tombstone, kv)?;
         Ok(())
     })?;
+    set_bump_row(&mut tables, bump_row);
+    finish_load(load, &tables, commit)
+}
+
+/// Notes the revision of the row that `--bump-revision` has left in bucket `key`, if there is one.
+pub(crate) fn set_bump_row(tables: &mut Tables, row: Option<Revision>) {
     let meta = tables.entry(Table::Meta).or_default();
-    meta.extend(bump_row.map(|row| (BUMP_ROW.into(), Bytes::copy_from_slice(&row.to_bolt_key()))));
+    meta.extend(row.map(|row| (BUMP_ROW.into(), Bytes::copy_from_slice(&row.to_bolt_key()))));
+}
+
+/// Ends a load that has all changes with `tables` and `commit`.
+pub(crate) fn finish_load<'a>(
+    mut load: Load<'a>,
+    tables: &Tables,
+    commit: Commit,
+) -> Result<Loaded<'a>, ImportError> {
     let mut batch = Batch::default();
-    for (table, rows) in &tables {
+    for (table, rows) in tables {
         for (key, value) in rows {
             batch.table(commit.revision, *table, key, Some(value));
         }

@@ -22,6 +22,7 @@ mod hash;
 mod import;
 mod members;
 mod received;
+mod restore;
 mod rewrite;
 mod status;
 pub mod v2store;
@@ -32,6 +33,7 @@ pub use hash::{HashError, hash_kv, open_keys};
 pub use import::{ImportError, LogPosition, OnProgress, import, load, log_position, tables};
 pub use mvcc::HashKv;
 pub use received::{UnfitError, received, received_position, remove_incomplete, remove_received};
+pub use restore::{restore_file, restore_snapshot};
 pub use rewrite::{Change, NewCluster, rewrite};
 pub use status::{DatabaseStatus, status, storage_version};
 

@@ -41,6 +41,12 @@ pub struct NewCluster<'a> {
     pub bump: Option<i64>,
 }
 
+impl NewCluster<'_> {
+    pub fn conf_state(&self) -> ConfState {
+        ConfState { voters: self.members.iter().map(|member| member.id.0).collect(), ..Default::default() }
+    }
+}
+
 /// Changes to make in the copy.
 #[derive(Clone, Debug)]
 pub enum Change<'a> {
@@ -165,12 +171,10 @@ pub(crate) fn apply(change: &Change<'_>, tables: &mut Tables, last: i64) -> Opti
             None
         }
         Change::NewCluster(new_cluster) => {
-            let voters = new_cluster.members.iter().map(|member| member.id.0);
-            let state = ConfState { voters: voters.collect(), ..Default::default() };
             let number = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes());
             meta.insert(row(CONSISTENT_INDEX), number(new_cluster.index));
             meta.insert(row(TERM), number(new_cluster.term));
-            meta.insert(row(CONF_STATE), conf_state::encode(&state).into());
+            meta.insert(row(CONF_STATE), conf_state::encode(&new_cluster.conf_state()).into());
             let bump = new_cluster.bump.map(|bump| Revision::new(last.saturating_add(bump), 0));
             meta.extend(bump.map(|revision| {
                 let key = Bytes::copy_from_slice(&revision.to_bolt_key());

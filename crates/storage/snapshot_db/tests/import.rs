@@ -367,6 +367,33 @@ fn bumped(member: &Member) -> SimDisk {
     disk
 }
 
+#[test]
+fn direct_restore_equals_a_restored_file_that_is_imported() {
+    let members = [state_machine::Member { id: types::MemberId(9), ..Default::default() }];
+    let mut former = opened(&SimDisk::new());
+    history(&mut former, 12);
+    let sources = [opened(&SimDisk::new()), imported(&bumped(&former)), former];
+    for (source, bump) in sources.iter().flat_map(|it| [(it, None), (it, Some(1000))]) {
+        let cluster = || NewCluster { members: &members, index: 1, term: 1, bump };
+        let (db, kv) = (Path::new(DB), Path::new(KV));
+
+        let (disk, _) = given_out(source);
+        snapshot_db::rewrite(&disk, db, db, &Change::NewCluster(cluster()), |_, _| {}).unwrap();
+        let expected = seen(&imported(&disk));
+
+        let (disk, _) = given_out(source);
+        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+        snapshot_db::restore_file(&shared, db, kv, cluster(), &mut |_, _| {}).unwrap();
+        assert_eq!(seen(&opened(&disk)), expected);
+
+        disk.remove_dir_all(kv).unwrap();
+        let snapshot = source.store.snapshot().unwrap();
+        let report = |_, _| Ok::<_, Box<dyn std::error::Error>>(());
+        snapshot_db::restore_snapshot(&shared, &snapshot, kv, cluster(), report).unwrap();
+        assert_eq!(seen(&opened(&disk)), expected);
+    }
+}
+
 fn imported(disk: &SimDisk) -> Member {
     import_db(disk, &LogPosition::default()).unwrap();
     opened(disk)

@@ -253,9 +253,12 @@ impl<'a> Load<'a> {
         Ok(())
     }
 
+    /// Ends the writing of the open segment. A restore may write to a file system that reports errors only
+    /// when a file is closed.
     fn sync(&self) -> Result<(), DiskError> {
         let SegmentFile { path, file, .. } = &*self.open.file;
-        file.sync_data().map_err(DiskError::at("syncing", path))
+        file.sync_data().map_err(DiskError::at("syncing", path))?;
+        file.check_close().map_err(DiskError::at("closing", path))
     }
 
     /// Makes the new content durable and reads it back.

@@ -222,7 +222,7 @@ pub struct ArchiveRestore {
 #[derive(Args, Debug)]
 #[group(args = [
     "data_dir", "wal_dir", "initial_cluster", "initial_cluster_token", "initial_advertise_peer_urls", "name",
-    "skip_hash_check", "initial_memory_map_size", "bump_revision", "mark_compacted",
+    "skip_hash_check", "initial_memory_map_size", "bump_revision", "mark_compacted", "to",
 ])]
 pub struct NewMember {
     /// The new data directory. The default is NAME.etcd.
@@ -242,6 +242,17 @@ pub struct NewMember {
     /// Mark all earlier revisions as compacted, so that watches of the old cluster end.
     #[arg(long)]
     pub mark_compacted: bool,
+    /// The format of the new data directory.
+    #[arg(long, value_name = "FORMAT", default_value = "bolt")]
+    pub to: RestoredLayout,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum RestoredLayout {
+    /// The format of etcd. Keelson converts it at the first start, and keeps the original.
+    Bolt,
+    /// The format of Keelson, which is faster and needs less disk space. etcd cannot start from it.
+    Native,
 }
 
 // The flags with which both a restore and a recovery describe the new member and its cluster.

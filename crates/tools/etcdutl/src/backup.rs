@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use data_dir::source::read_member;
 
-use crate::arguments::{Backup, Bootstrap, NewMember, Restore};
+use crate::arguments::{Backup, Bootstrap, NewMember, Restore, RestoredLayout};
 use crate::database::scratch;
 use crate::failure::Failure;
 use crate::restore::restore_backup;
@@ -47,6 +47,7 @@ pub fn run(backup: Backup) -> Result<String, Failure> {
             initial_memory_map_size: 0,
             bump_revision: 0,
             mark_compacted: false,
+            to: RestoredLayout::Bolt,
         },
     })
 }

@@ -5,10 +5,10 @@ use std::time::SystemTime;
 
 use cli::progress::Steps;
 use data_dir::DataDir;
-use data_dir::restore::{Workspace, restore};
+use data_dir::restore::{Layout, Workspace, restore};
 use initial_cluster::{Url, parse_initial_cluster};
 
-use crate::arguments::{Bootstrap, NewMember, Restore};
+use crate::arguments::{Bootstrap, NewMember, Restore, RestoredLayout};
 use crate::command_line::one_file;
 use crate::database::Database;
 use crate::failure::{Failure, initial_cluster_failure, restore_failure};
@@ -60,6 +60,10 @@ fn data_dir_of(flags: &NewMember) -> String {
 pub fn restore_request(flags: NewMember, backup: PathBuf) -> Result<data_dir::restore::Restore, Failure> {
     Ok(data_dir::restore::Restore {
         backup,
+        layout: match flags.to {
+            RestoredLayout::Bolt => Layout::Bolt,
+            RestoredLayout::Native => Layout::Native,
+        },
         skip_hash_check: flags.skip_hash_check,
         bump_revision: Some(flags.bump_revision).filter(|bump| *bump > 0),
         ..bootstrap_request(&data_dir_of(&flags), flags.bootstrap)?
@@ -73,6 +77,7 @@ pub fn bootstrap_request(data_dir: &str, flags: Bootstrap) -> Result<data_dir::r
         backup: PathBuf::new(),
         data_dir: data_dir.into(),
         wal_dir: Some(flags.wal_dir).filter(|directory| !directory.is_empty()).map(PathBuf::from),
+        layout: Layout::default(),
         name: flags.name,
         initial_cluster: parse_initial_cluster(&flags.initial_cluster).map_err(initial_cluster_failure)?,
         token: flags.initial_cluster_token,

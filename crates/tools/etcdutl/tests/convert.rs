@@ -144,6 +144,36 @@ async fn convert_keeps_hashes_after_etcd_was_killed() {
     convert_both_ways(Ending::Killed).await;
 }
 
+#[tokio::test]
+#[ignore = "needs the real etcd: cargo xtask compare"]
+async fn etcd_refuses_a_native_restore_until_it_is_converted() {
+    let mut go = Go(Server::start(tools::etcd(), &[]).await.unwrap());
+    let data_dir = go.0.data_dir();
+    let backup = go.0.directory().join("backup.db");
+    for i in 0..25 {
+        go.ctl(&format!("put k{} v{i}", i % 7));
+    }
+    let hashes = go.hashes(2);
+    go.ctl(&format!("snapshot save {}", backup.display()));
+    go.0.wipe().unwrap();
+
+    let mut restore = Command::new(env!("CARGO_BIN_EXE_etcdutl"));
+    restore.args(["snapshot", "restore", "--to=native"]).arg(&backup).args(command::member_flags(&go.0));
+    let restored = restore.output().unwrap();
+    assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
+    assert!(!data_dir.join("member/snap/db").exists());
+    assert_hashes(&data_dir, &hashes);
+
+    go.0.spawn().unwrap();
+    assert!(!go.0.wait_for_exit().await.unwrap().success());
+    assert!(go.0.has_logged("failed to recover v3 backend from snapshot"), "{}", go.0.log_end());
+
+    let (done, text) = convert(&data_dir, "bolt");
+    assert!(done, "{text}");
+    go.0.launch().await.unwrap();
+    assert_eq!(go.hashes(2), hashes);
+}
+
 #[test]
 fn convert_refuses_directory_without_member_data() {
     let directory = tempfile::tempdir().unwrap();

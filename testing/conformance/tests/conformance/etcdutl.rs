@@ -81,6 +81,11 @@ async fn store_is_read_alone_if_its_log_is_unusable(tools: &Tools) -> TrialResul
 
 /// Some playbooks restore by replacing only the directory `member`.
 async fn restored_member_refuses_the_old_log_in_its_wal_dir(tools: &Tools) -> TrialResult {
+    restore_beside_the_old_log(tools, "--to=bolt").await?;
+    restore_beside_the_old_log(tools, "--to=native").await
+}
+
+async fn restore_beside_the_old_log(tools: &Tools, layout: &str) -> TrialResult {
     let mut server = Server::start(&tools.ours, &[]).await?;
     let (member, scratch) = (server.data_dir().join("member"), server.directory().to_owned());
     let [wal, backup, restored] = ["wal", "backup.db", "restored"].map(|name| scratch.join(name));
@@ -101,7 +106,7 @@ async fn restored_member_refuses_the_old_log_in_its_wal_dir(tools: &Tools) -> Tr
         format!("--initial-cluster={name}={url}"),
         format!("--initial-advertise-peer-urls={url}"),
     ];
-    let words = ["snapshot", "restore", &text(&backup), &flags[0], &flags[1], &flags[2], &flags[3]];
+    let words = ["snapshot", "restore", &text(&backup), layout, &flags[0], &flags[1], &flags[2], &flags[3]];
     run(&tools.etcdutl, &words)?;
     let replace = |from: &Path, to: &Path| {
         fs::remove_dir_all(to).map_err(|error| error.to_string())?;

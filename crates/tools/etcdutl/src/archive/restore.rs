@@ -9,12 +9,12 @@ use std::time::SystemTime;
 use archive::{Error, Fork, HistoryName, KeptHistory, RestoredArchive, Selection, Target};
 use cli::output::Format;
 use data_dir::removal::NewDir;
-use data_dir::restore::{Restore, Workspace, is_unfinished};
+use data_dir::restore::{Layout, Restore, Workspace, is_unfinished};
 use data_dir::{DataDir, Storage};
-use disk::{RealDisk, Unsynced};
+use disk::{Disk, RealDisk, Unsynced};
 use initial_cluster::{Url, show_cluster};
 use serde_json::json;
-use snapshot_db::Export;
+use snapshot_db::{Export, NewCluster};
 
 use super::interruptible::Interruptible;
 use super::{check_free, earlier_start, peers, report};
@@ -123,8 +123,13 @@ impl Job {
         warn_of_used_revisions(&selection, first_revision, least_bump);
         let done = self.report_member(&restored, &request, &dir, first_revision);
 
-        workspace.finish(&request, |db, new_cluster| {
-            self.write_database(Export::for_new_cluster(restored.snapshot, new_cluster), db)?;
+        workspace.finish(&request, |path, new_cluster| {
+            match request.layout {
+                Layout::Bolt => {
+                    self.write_database(Export::for_new_cluster(restored.snapshot, new_cluster), path)?;
+                }
+                Layout::Native => self.write_store(restored.snapshot, new_cluster, path)?,
+            }
             // Free the temporary store before the log takes its space.
             drop(scratch);
             Ok::<_, Failure>(())
@@ -272,6 +277,19 @@ impl Job {
         })
     }
 
+    /// The temporary store is not kept, because it is neither compressed nor durable, and still has the
+    /// obsolete changes that the archive has replayed.
+    fn write_store(
+        &mut self,
+        snapshot: store::Snapshot,
+        new_cluster: NewCluster<'_>,
+        path: &Path,
+    ) -> Result<(), Failure> {
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let report = |done, total| Ok(self.progress.update("writing", done, total)?);
+        snapshot_db::restore_snapshot(&disk, &snapshot, path, new_cluster, report)
+    }
+
     /// Returns the command that restores exactly the same state for the member `name`, even if the archive
     /// grows meanwhile.
     fn command(&self, restored: &RestoredArchive, request: &Restore, name: &str) -> String {
@@ -292,6 +310,9 @@ impl Job {
         words.push(format!("--initial-cluster-token={}", request.token));
         if self.chooses {
             words.push("--choose".to_owned());
+        }
+        if request.layout == Layout::Native {
+            words.push("--to=native".to_owned());
         }
 
         let urls: Vec<_> = request.initial_cluster.get(name).into_iter().flatten().map(Url::as_str).collect();

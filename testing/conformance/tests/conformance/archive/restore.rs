@@ -27,22 +27,24 @@ pub(crate) async fn three_members(tools: &Tools) -> TrialResult {
     let mut old = start_archived(tools, &place).await?;
     let mut members = Cluster::new(&tools.member_binaries(3), &place.flags())?;
     let cluster = members.initial_cluster();
-    let restore = async |server: &Server| {
+    let restore = async |server: &Server, layout: &str| {
         let [data_dir, name, _, peer_url] = member_flags(server);
         let cluster = format!("--initial-cluster={cluster}");
-        let flags = [&data_dir, &name, &peer_url, &cluster, "--if-empty"];
+        let flags = [&data_dir, &name, &peer_url, &cluster, "--if-empty", layout];
         place.etcdutl("restore", &flags).await
     };
-    restore(&members[0]).await?;
+    restore(&members[0], "--to=bolt").await?;
     old.etcdctl(tools, &["role", "delete", "app"]).await?;
     old.stop().await?;
-    let printed = restore(&members[1]).await?;
+    let printed = restore(&members[1], "--to=native").await?;
     let command = printed.lines().find(|line| line.contains("--name=m3"));
     let data_dir = format!("--data-dir={}", members[2].data_dir().display());
     let flags = command.ok_or(printed.clone())?.split(' ');
     let flags =
         flags.filter(|it| it.starts_with("--") && !it.starts_with("--data-dir") && !it.contains("key-file"));
     place.etcdutl("restore", &flags.chain([&*data_dir]).collect::<Vec<_>>()).await?;
+    let has_database = [0, 1, 2].map(|number| members[number].data_dir().join("member/snap/db").exists());
+    assert_eq!(has_database, [true, false, false]);
 
     members.spawn()?;
     for member in &mut members[1..] {
@@ -60,7 +62,7 @@ pub(crate) async fn three_members(tools: &Tools) -> TrialResult {
     let typed = place.etcdutl("restore", &[&data_dir, &name, &peer_url, &all, "--revision=2"]).await;
     assert_fails_with(typed.clone(), "restored from this place is running");
     assert_fails_with(typed, "--bump-revision=1000000000 ");
-    let skipped = restore(&members[0]).await?;
+    let skipped = restore(&members[0], "--to=native").await?;
     assert!(skipped.contains("a quorum of the other members runs"), "{skipped}");
     members[0].launch().await?;
     for member in members.iter() {
