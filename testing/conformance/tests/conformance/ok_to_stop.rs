@@ -1,5 +1,6 @@
 //! `etcdctl member ok-to-stop`, and the findings of `doctor` for the same obstacles.
 
+mod endpoints;
 mod faults;
 mod learners;
 mod members;
@@ -28,6 +29,8 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("member_with_a_separate_http_port_reports_its_links", separate_http_port),
         Trial::new("report_out_of_reach_is_not_taken_for_an_older_release", report_out_of_reach),
         Trial::new("token_stays_on_tls_beside_plain_client_urls", token_with_tls),
+        Trial::new("url_that_all_members_advertise_is_not_used_for_probes", endpoints::balanced_url),
+        Trial::new("members_with_different_kinds_of_tokens_get_a_yes", endpoints::change_to_jwt),
         Trial::new("deleted_files_are_refused_at_once", deleted_files),
         Trial::new("etcd_member_is_judged_by_what_it_tells", with_etcd).with_etcd(),
         Trial::new("idle_member_that_cannot_write_a_file_is_refused", failing_test_write),

@@ -25,7 +25,7 @@ const TTL_SECS_MIN: i64 = 600;
 /// More than a stream has in progress at a time.
 const RENEWALS: i64 = 600;
 
-pub(crate) fn trials() -> [Trial; 4] {
+pub(crate) fn trials() -> [Trial; 5] {
     let across_leaders = |name, is_etcd| {
         let work = async move |tools: &Tools| renew_across_leaders(binaries(tools, is_etcd)).await;
         Trial::new(name, work).with_etcd_if(is_etcd)
@@ -40,6 +40,7 @@ pub(crate) fn trials() -> [Trial; 4] {
             "lease_renewal_fails_after_a_follower_has_acknowledged_the_revocation",
             renew_after_revocation,
         ),
+        Trial::new("lease_renewals_succeed_over_a_slow_link_with_tls", renew_over_slow_link),
     ]
 }
 
@@ -107,6 +108,31 @@ async fn renew_at_deposed_leader(binary: &Path) -> TrialResult {
     cluster.leader_of(&[FOLLOWER, THIRD]).await?;
     cluster[FIRST_LEADER].thaw()?;
     assert_eq!(batch().await?, "not a primary lessor\n");
+    Ok(())
+}
+
+/// A round trip, and so a TLS handshake, takes more than a second. A renewal needs two round trips.
+async fn renew_over_slow_link(tools: &Tools) -> TrialResult {
+    const DELAY: Duration = Duration::from_millis(550);
+    // The slow member has to remain the leader.
+    let flags = ["--peer-auto-tls", "--election-timeout=5000", "--slow-disk-handover=false"];
+    let mut cluster = Cluster::new_in(Network::relayed()?, &binaries(tools, false), &flags)?;
+    cluster.use_tls_for_peers();
+    cluster.launch().await?;
+    let leader = cluster.leader().await?;
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    let at = channel(cluster[followers[0]].address());
+    eventually("the lease is granted", async || grant(at.clone(), 1, TTL_SECS_MIN).await).await?;
+
+    for follower in followers {
+        cluster.delay(leader, follower, DELAY)?;
+        cluster.delay(follower, leader, DELAY)?;
+    }
+    // One renewal is not enough, because it could succeed at the cost of the open connections.
+    for _ in 0..3 {
+        let responses = renew(at.clone(), vec![1]).await.map_err(|status| status.to_string())?;
+        assert_eq!(responses, [(1, TTL_SECS_MIN)]);
+    }
     Ok(())
 }
 
