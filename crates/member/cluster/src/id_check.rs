@@ -32,7 +32,9 @@ const CLUSTER_EXISTS: &str = "a member of --initial-cluster belongs to a cluster
     settings. If the cluster lists this member already, run `etcdctl member replace NAME` instead of adding \
     it. If you have given up that cluster, stop its members";
 const UNCONFIRMED_BOOTSTRAP_MEMBER: &str = "no other member has confirmed the ID of this one; start the \
-    other members, and open the peer ports between them. The log shows the error for each address";
+    other members, and open the peer ports between them. The log shows the error for each address. If one \
+    of the addresses is a mistake, correct --initial-cluster and repeat the bootstrap or the restore in new \
+    data directories";
 pub(crate) const MISSING_BOOTSTRAP_MEMBER: &str = "with --wait-for-all-bootstrap-members, a new cluster \
     begins only when all members of --initial-cluster run, because a missing member may have the data of \
     an earlier cluster; start all members, and open the peer ports between them. The log shows the error \
