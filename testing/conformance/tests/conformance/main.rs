@@ -46,6 +46,7 @@ mod shared_connection;
 mod sharing;
 mod single_mistakes;
 mod soak;
+mod start_guards;
 mod tls;
 mod traces;
 mod upgrade;
@@ -104,6 +105,7 @@ fn main() -> ExitCode {
         ("sharing", sharing::trials()),
         ("single_mistakes", single_mistakes::trials()),
         ("soak", soak::trials()),
+        ("start_guards", start_guards::trials()),
         ("tls", tls::trials()),
         ("traces", traces::trials()),
         ("upgrade", upgrade::trials()),

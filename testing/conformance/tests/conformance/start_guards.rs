@@ -1,0 +1,92 @@
+//! The guards against a second cluster: their advice works, and they stop blocking when their cause is gone.
+
+use conformance::trial::{Trial, TrialResult, assert_contains};
+use testkit::tools::Tools;
+use testkit::{Cluster, eventually, text};
+
+const FORCE: &str = "--force-new-cluster";
+const CLUSTER_EXISTS: &str = "does not begin a second, empty one";
+
+pub(crate) fn trials() -> Vec<Trial> {
+    vec![
+        Trial::new("second_forced_member_is_refused_until_the_first_stops", force_two_members),
+        Trial::new("new_members_wait_beside_a_single_member_until_they_are_added", add_late),
+        Trial::new("new_members_wait_beside_a_single_member_until_it_is_wiped", give_up_single_member),
+        Trial::new("new_token_begins_a_larger_cluster_beside_a_single_member", extend_with_a_new_token),
+    ]
+}
+
+async fn force_two_members(tools: &Tools) -> TrialResult {
+    let mut cluster = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    cluster[1].put_eventually("old", "kept").await?;
+    cluster.kill();
+    cluster[0].add_flag(FORCE);
+    cluster[0].launch().await?;
+
+    cluster[1].add_flag(FORCE);
+    assert_contains(&cluster[1].refusal().await?, "would create a second cluster");
+
+    cluster[0].kill();
+    cluster[1].launch().await?;
+    assert_eq!(cluster[1].get("old").await?.as_deref(), Some("kept"));
+    Ok(())
+}
+
+/// Returns three servers. The first is a cluster of one with a key. The others list all three, and are not
+/// started.
+async fn single_member_and_two_machines(tools: &Tools) -> TrialResult<Cluster> {
+    let mut cluster = Cluster::new(&tools.member_binaries(3), &["--strict-reconfig-check=false"])?;
+    cluster[0].member.initial_cluster = cluster[0].initial_cluster_entry();
+    cluster[0].launch().await?;
+    cluster[0].put("old", "kept").await?;
+    Ok(cluster)
+}
+
+async fn start_waiting_members(cluster: &mut Cluster) -> TrialResult {
+    for number in [1, 2] {
+        cluster[number].spawn()?;
+        cluster[number].wait_for_health(&[CLUSTER_EXISTS]).await?;
+    }
+    Ok(())
+}
+
+/// The operator runs `member add`, but neither stops the new member nor changes its flags.
+async fn add_late(tools: &Tools) -> TrialResult {
+    let mut cluster = single_member_and_two_machines(tools).await?;
+    start_waiting_members(&mut cluster).await?;
+    let lines = cluster[1].logged("request sent was ignored due to cluster ID mismatch").await?;
+    assert_eq!(lines[0]["level"], "error");
+
+    for number in [1, 2] {
+        let added = &cluster[number];
+        let urls = format!("--peer-urls={}", added.peer_url());
+        cluster[0].etcdctl(tools, &["member", "add", added.name(), &urls]).await?;
+        let read = async || added.get("old").await.map_err(text);
+        assert_eq!(eventually("the added member reads", read).await?.as_deref(), Some("kept"));
+    }
+    Ok(())
+}
+
+async fn give_up_single_member(tools: &Tools) -> TrialResult {
+    let mut cluster = single_member_and_two_machines(tools).await?;
+    start_waiting_members(&mut cluster).await?;
+
+    cluster[0].wipe()?;
+    cluster.update_initial_cluster();
+    cluster[0].spawn()?;
+    cluster.ready().await?;
+    assert_eq!(cluster[1].get("old").await?, None);
+    Ok(())
+}
+
+async fn extend_with_a_new_token(tools: &Tools) -> TrialResult {
+    let mut cluster = single_member_and_two_machines(tools).await?;
+    for number in [1, 2] {
+        cluster[number].add_flag("--initial-cluster-token=again");
+        cluster[number].spawn()?;
+    }
+    cluster[1].ready().await?;
+    assert_eq!(cluster[1].get("old").await?, None);
+    assert_eq!(cluster[0].get("old").await?.as_deref(), Some("kept"));
+    Ok(())
+}
