@@ -273,6 +273,7 @@ fn nightly(rounds: &str) -> ExitCode {
         run("random_requests::", day, count, &[]),
         run("permissions::", day, count, &[]),
         run("mistakes::", day * sequences, sequences, &[]),
+        run("single_mistakes::", day, 1, &[("KEELSON_MISTAKES", "all")]),
         // One round of faults, in members with as many runtimes as they can have.
         run("cluster::", day, 1, &[("GOMAXPROCS", "32")]),
         run("soak::", day, 1, &[("KEELSON_SOAK_SECONDS", &soak_secs)]),
