@@ -160,7 +160,13 @@ impl Cluster {
 
     /// Delays everything that one member sends to another.
     pub fn delay(&mut self, from: usize, to: usize, delay: Duration) -> Result<(), String> {
-        self.network.set(from, to, LinkState { cut: false, delay })
+        self.network.set(from, to, LinkState { delay, ..LinkState::HEALTHY })
+    }
+
+    /// Gives both directions between two members this state.
+    pub fn impair(&mut self, a: usize, b: usize, link: LinkState) -> Result<(), String> {
+        self.network.set(a, b, link)?;
+        self.network.set(b, a, link)
     }
 
     /// Disconnects a member from members and clients.

@@ -39,6 +39,7 @@ Test deployments:
 
 Search for bugs:
   nightly [ROUNDS]           Run the long crash and fault tests (10 rounds by default), and a soak test.
+  slow-members               Check who leads while one member is slow, starved or half connected.
   power-cuts [NAME]          Inject power cuts and disk errors below real file systems. Needs root. See
                              --help.
   fuzz [SECONDS [NAME...]]   Fuzz all parsers or the named ones, by default for 600 seconds each.
@@ -67,6 +68,7 @@ fn main() -> ExitCode {
         Some("undo") => run_script("undo", "undo/run", words.next().as_deref().as_slice()),
         Some("patroni") => run_script_with("patroni", words),
         Some("power-cuts") => run_script_with("power-cuts", words),
+        Some("slow-members") => slow_members(),
         Some("nightly") => nightly(&words.next().unwrap_or_else(|| "10".to_owned())),
         _ => {
             eprintln!("{USAGE}");
@@ -111,6 +113,14 @@ fn previous(mut words: impl Iterator<Item = String>) -> ExitCode {
         .args(["test", "--workspace", "--test", "conformance", "--"])
         .args(words)
         .env("KEELSON_PREVIOUS", Path::new(&directory).join("bin"))
+        .status();
+    if cargo.is_ok_and(|status| status.success()) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn slow_members() -> ExitCode {
+    let cargo = Command::new("cargo")
+        .args(["test", "--workspace", "--test", "conformance", "--", "slow_members::", "--include-ignored"])
+        .env("KEELSON_CLUSTERS", "all")
         .status();
     if cargo.is_ok_and(|status| status.success()) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -270,6 +280,7 @@ fn nightly(rounds: &str) -> ExitCode {
     let passed = [
         run("crash::", day, count * CRASHES_PER_ROUND, &[]),
         run("cluster::", day, count, &[]),
+        run("slow_members::", day, 1, &[]),
         run("random_requests::", day, count, &[]),
         run("permissions::", day, count, &[]),
         run("mistakes::", day * sequences, sequences, &[]),

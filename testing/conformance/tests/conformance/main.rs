@@ -45,6 +45,7 @@ mod security;
 mod shared_connection;
 mod sharing;
 mod single_mistakes;
+mod slow_members;
 mod soak;
 mod start_guards;
 mod tls;
@@ -104,6 +105,7 @@ fn main() -> ExitCode {
         ("shared_connection", shared_connection::trials()),
         ("sharing", sharing::trials()),
         ("single_mistakes", single_mistakes::trials()),
+        ("slow_members", slow_members::trials()),
         ("soak", soak::trials()),
         ("start_guards", start_guards::trials()),
         ("tls", tls::trials()),

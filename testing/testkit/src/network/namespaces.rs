@@ -92,8 +92,8 @@ impl Namespaces {
 
     /// Cuts or restores the direction from one member to another.
     pub fn set(&mut self, from: usize, to: usize, link: LinkState) -> Result<(), String> {
-        if !link.delay.is_zero() {
-            return Err("lines between namespaces are as fast as they are".into());
+        if link != LinkState::CUT && link != LinkState::HEALTHY {
+            return Err("links between namespaces can only be cut".into());
         }
         let changes = if link.cut { self.cut.insert((from, to)) } else { self.cut.remove(&(from, to)) };
         if changes { self.rule(if link.cut { "add" } else { "delete" }, from, to) } else { Ok(()) }

@@ -8,6 +8,9 @@
 //! * *cut*: nothing is forwarded, but connections stay open and new ones are accepted. This is like packet
 //!   loss, during which TCP keeps repeating. After the cut, everything arrives.
 //! * *delayed*: everything arrives later.
+//! * *lossy*: some chunks wait as long as TCP would need to repeat them, and hold up those behind them.
+//! * *narrow*: each connection carries only so many bytes per second.
+//! * *wrong MTU*: a large chunk blocks its connection as a cut does, while small ones pass.
 //!
 //! The relay of a stopped member does not listen, so connections to it are refused, as they would be without
 //! a relay.
@@ -32,14 +35,36 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The state of one direction between two members.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkState {
     pub cut: bool,
     pub delay: Duration,
+    /// One of this many chunks is lost at its first attempt.
+    pub loses_one_in: Option<u32>,
+    pub bytes_per_second: Option<u32>,
+    pub chunk_bytes_max: Option<usize>,
 }
 
 impl LinkState {
-    pub const CUT: Self = Self { cut: true, delay: Duration::ZERO };
+    pub const CUT: Self = Self { cut: true, ..Self::HEALTHY };
+    pub const HEALTHY: Self = Self {
+        cut: false,
+        delay: Duration::ZERO,
+        loses_one_in: None,
+        bytes_per_second: None,
+        chunk_bytes_max: None,
+    };
+
+    /// The time for which the chunk with this `number` and `length` occupies its connection.
+    fn sending_time(&self, number: u32, length: usize) -> Duration {
+        let is_lost = self.loses_one_in.is_some_and(|count| number.is_multiple_of(count));
+        let rate = self.bytes_per_second.map_or(f64::INFINITY, f64::from);
+        Duration::from_secs_f64(length as f64 / rate) + if is_lost { RETRANSMISSION } else { Duration::ZERO }
+    }
+
+    fn passes(&self, length: usize) -> bool {
+        !self.cut && self.chunk_bytes_max.is_none_or(|bytes_max| length <= bytes_max)
+    }
 }
 
 /// The relays of a cluster. Members are identified by their numbers.
@@ -69,6 +94,9 @@ struct Shared {
 
 /// The highest number of chunks that wait on one direction of a connection. A delayed one needs some.
 const CHUNKS_MAX: usize = 64;
+
+/// The shortest time after which TCP repeats a packet on Linux.
+const RETRANSMISSION: Duration = Duration::from_millis(200);
 
 /// The largest chunk.
 const CHUNK_BYTES_MAX: usize = 64 * 1024;
@@ -270,9 +298,13 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut link: watc
         }
     };
     let give = async {
+        let mut number: u32 = 0;
         while let Some((due, chunk)) = waiting.recv().await {
-            sleep_until(due).await;
-            let is_open = link.wait_for(|link| !link.cut).await.is_ok();
+            number = number.wrapping_add(1);
+            let sending_time = link.borrow().sending_time(number, chunk.len());
+            sleep_until(if sending_time.is_zero() { due } else { due.max(Instant::now()) + sending_time })
+                .await;
+            let is_open = link.wait_for(|link| link.passes(chunk.len())).await.is_ok();
             if !is_open || chunk.is_empty() || to.write_all(&chunk).await.is_err() {
                 return;
             }
