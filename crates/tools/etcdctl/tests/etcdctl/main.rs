@@ -3,6 +3,8 @@
 mod apply;
 mod connection;
 mod doctor;
+#[cfg(target_os = "linux")]
+mod failed_close;
 mod key_files;
 mod kubernetes;
 mod member_set;
