@@ -65,7 +65,7 @@ impl TempFile {
             let is_being_removed =
                 lock(&created.file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK);
             if !is_being_removed && created.path.try_exists()? {
-                let local_scope = platform::is_local(&created.file).then_some(scope.as_str());
+                let local_scope = created.is_local().then_some(scope.as_str());
                 remove_leftovers(dir, local_scope, &created);
                 return Ok(created);
             }
@@ -75,6 +75,11 @@ impl TempFile {
 
     pub fn file(&self) -> &File {
         &self.file
+    }
+
+    /// Whether the file is known to be on this machine, rather than on a FUSE or network file system.
+    pub fn is_local(&self) -> bool {
+        platform::is_local(&self.file)
     }
 
     /// Syncs the file, and gives it the name `to` in the same directory, atomically and durably. Keep

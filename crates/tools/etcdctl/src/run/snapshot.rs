@@ -189,7 +189,8 @@ const WRITE_BYTES: usize = 2 << 20;
 /// Writes one buffer on another thread while the next one is received.
 struct BackgroundWriter {
     file: Arc<File>,
-    /// Whether to sync each buffer. A single sync at the end would stall a member on the same disk.
+    /// Whether to sync each buffer. A single sync at the end would stall a member on the same disk. Remote
+    /// storage is synced only at the end, because s3fs, for example, uploads the whole file for each sync.
     syncs: bool,
     /// The write in progress, which returns its buffer empty.
     running: Option<JoinHandle<io::Result<Vec<u8>>>>,
@@ -228,7 +229,7 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
     let to_open = target.clone();
     let (file, temporary) = blocking(move || to_open.open()).await.map_err(write(None))?;
     let file = Arc::new(file);
-    let syncs = temporary.is_some();
+    let syncs = temporary.as_ref().is_some_and(TempFile::is_local);
     let mut writer = BackgroundWriter { file: file.clone(), syncs, running: None };
 
     let mut sum = Checksum::default();
