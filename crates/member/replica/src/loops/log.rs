@@ -70,7 +70,7 @@ impl LogLoop {
     /// Runs until the queue is closed.
     pub(crate) fn run(mut self) {
         let mut writes = Vec::new();
-        let mut is_segment_requested = true;
+        let mut needs_next_segment = false;
         let mut purge: Option<Purge> = None;
         let mut space_check_at = Instant::now() + SPACE_CHECK_INTERVAL;
 
@@ -85,7 +85,13 @@ impl LogLoop {
                 self.remove_old_snapshots(&purge.snapshot);
             }
             if space_check_at <= Instant::now() {
-                self.free_space_if_nearly_full();
+                // On a small disk, the next segment has to take the space of the previous one. Otherwise it
+                // would take the store's reserve, which raises alarm NOSPACE.
+                let waits_for_snapshot = self.free_space_if_nearly_full();
+                if needs_next_segment && !waits_for_snapshot {
+                    needs_next_segment = false;
+                    self.maintenance.push_unbounded(MaintenanceTask::PrepareLog);
+                }
                 space_check_at = Instant::now() + SPACE_CHECK_INTERVAL;
             }
             if writes.is_empty() {
@@ -99,15 +105,9 @@ impl LogLoop {
                 Err(error) => return self.fail(error),
             };
 
-            // When the log has taken the prepared segment, request the next one, but only once.
-            if self.replica.log_preparer.is_ready() {
-                is_segment_requested = false;
-            } else if !is_segment_requested {
-                is_segment_requested = true;
-                self.maintenance.push_unbounded(MaintenanceTask::PrepareLog);
-            }
-
-            if self.wal.last_sequence() != sequence_before || recorded.is_some() {
+            let has_new_segment = self.wal.last_sequence() != sequence_before;
+            needs_next_segment |= has_new_segment;
+            if has_new_segment || recorded.is_some() {
                 space_check_at = self.sync_began;
             }
 
@@ -145,19 +145,19 @@ impl LogLoop {
     }
 
     /// On a nearly full disk, removes all segments that the member does not need, and asks for a snapshot if
-    /// that would make more of them unnecessary.
-    fn free_space_if_nearly_full(&mut self) {
+    /// that would make more of them unnecessary. Returns whether it has asked for one.
+    fn free_space_if_nearly_full(&mut self) -> bool {
         // A member that has lost files leaves the remaining ones as they are, so that its data can be saved.
         let has_lost_files = self.replica.status.file_loss.is_found();
         if has_lost_files || !self.replica.store.is_below_reserve(self.wal.free_bytes()) {
-            return;
+            return false;
         }
 
         let removed = self.wal.remove_all_released();
         self.free_removed_segments(removed);
-        if let Some(index) = self.wal.snapshot_that_frees_segments() {
-            self.replica.raft.pass_to_apply_loop(Committed::SnapshotWanted(index));
-        }
+        let Some(index) = self.wal.snapshot_that_frees_segments() else { return false };
+        self.replica.raft.pass_to_apply_loop(Committed::SnapshotWanted(index));
+        true
     }
 
     /// Has the maintenance loop free the space of segments. `removed` is the result of their removal.

@@ -122,8 +122,8 @@ impl MaintenanceLoop {
                 self.prepare_log(&mut maintenance, started);
             }
 
-            // It is still needed only if the disk has no room for it. Warn once, when that begins.
-            let lacks_room = self.needs_log_file;
+            // Warn once, when the disk begins to lack the room for it.
+            let lacks_room = self.needs_log_file && !self.replica.log_preparer.has_room();
             if lacks_room && !lacked_room {
                 warn!("the disk has no room for the next log file; free some space, or the member will stop");
             }
@@ -172,6 +172,8 @@ impl MaintenanceLoop {
             return;
         }
 
+        // Clear this first, because the log may take the file and request another while it is being filled.
+        self.needs_log_file = false;
         let prepared = self.replica.log_preparer.clone().prepare(|| {
             self.run_tasks(Instant::now() + DISK_PAUSE, maintenance);
             self.measure_disk();
@@ -182,7 +184,6 @@ impl MaintenanceLoop {
             self.disk.pace().step_bytes()
         });
 
-        self.needs_log_file = false;
         if let Err(error) = prepared {
             warn!(
                 %error,
