@@ -264,9 +264,10 @@ impl HandoverMonitor {
 
     /// Must be called at every tick.
     pub(crate) fn tick(&mut self, now_ms: u64) {
-        self.local.tick(now_ms);
-        if self.leader.is_none() {
-            self.prober.tick(now_ms, &mut self.outbox);
+        let paused_ms = self.local.tick(now_ms);
+        match &mut self.leader {
+            Some(leader) => leader.voters.resumed(now_ms, paused_ms),
+            None => self.prober.tick(now_ms, &mut self.outbox),
         }
     }
 

@@ -84,6 +84,22 @@ fn leader_that_cannot_commit_steps_down_and_is_not_elected_again() {
     }
 }
 
+/// The successor's acknowledgement takes longer than the election timeout, so no transfer can finish.
+#[test]
+fn slow_leader_steps_down_if_its_transfer_does_not_finish() {
+    let mut scenario = Scenario::new(1, 3);
+    // The delay grows in steps, because a sudden gap between heartbeats would cause an election.
+    for delay_ms in [300, 600, 900] {
+        scenario.impair(1, Delay(delay_ms), Links::All);
+        scenario.run(&[], 1000);
+    }
+    let writers = Vec::from_iter((0..10).map(|n| Writer { host: 1, value_bytes: 10, pause_ms: 150 * n }));
+    scenario.run(&writers, 12_000);
+    assert_eq!(scenario.cluster.counts.stepped_down, 1);
+    assert!(scenario.leader().is_some_and(|leader| leader != 1));
+    scenario.finish();
+}
+
 #[test]
 fn leader_that_cannot_commit_stays_if_the_others_cannot_either() {
     let writers = [Writer { host: 1, ..CLIENT }];

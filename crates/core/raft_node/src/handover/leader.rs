@@ -22,7 +22,8 @@ const PAUSE_PERIODS: u64 = 30;
 /// After an operator's choice, the leader's times are recorded for this many intervals. That is longer than a
 /// period, so that a link that is already cut shows.
 const RECORDING_INTERVALS: u64 = 6;
-/// Raft abandons a transfer after an election timeout. The leader tries again after this many periods.
+/// A transfer counts as failed after this many periods. Raft abandons it after an election timeout too, but
+/// counts that in ticks, of which a starved process has few.
 const RETRY_PERIODS: u64 = 2;
 
 /// Decides when the leader asks for reports.
@@ -148,12 +149,18 @@ impl LeaderMonitor {
         replication: &Replication<'_>,
         limit: &mut HandoverLimit,
     ) -> Option<Handover> {
-        let is_waiting =
-            self.attempted_ms.is_some_and(|ms| now_ms - ms < RETRY_PERIODS * self.config.period_ms);
-        if is_waiting || replication.status.transferring_to.is_some() {
+        let is_waiting = match self.attempted_ms {
+            Some(began_ms) => now_ms - began_ms < RETRY_PERIODS * self.config.period_ms,
+            None => replication.status.transferring_to.is_some(),
+        };
+        if is_waiting {
             return None;
         }
 
+        // A transfer waits until the successor has the whole log, which a very slow leader may never achieve.
+        // Stepping down then completes the same handover, so the limit does not apply again.
+        let has_attempted = self.attempted_ms.is_some();
+        let completes_attempt = |successor: &Successor| has_attempted && successor.has_own_quorum;
         let is_stalled = self.voters.is_commit_stalled(now_ms);
         let successor = *self.verdicts.current(now_ms).iter().find(|successor| {
             let is_outage = self.verdicts.ends_outage(now_ms, successor);
@@ -163,17 +170,18 @@ impl LeaderMonitor {
                 && (successor.has_own_quorum || !is_stalled);
             can_take_over
                 && (is_outage || self.verdicts.is_lasting(now_ms, successor.id))
-                && limit.allows(now_ms, is_outage)
+                && (completes_attempt(successor) || limit.allows(now_ms, is_outage))
         })?;
-        limit.count(now_ms);
 
-        // A transfer waits until the successor has the whole log, which a very slow link may never allow.
-        let has_failed_before = self.attempted_ms.replace(now_ms).is_some();
-        let steps_down = successor.has_own_quorum && (is_stalled || has_failed_before);
+        self.attempted_ms = Some(now_ms);
+        if !completes_attempt(&successor) {
+            limit.count(now_ms);
+        }
         if !successor.has_own_quorum {
             // Every further attempt would be another transfer, and would hold up the writes again.
             self.verdicts.clear();
         }
+        let steps_down = is_stalled || completes_attempt(&successor);
         let Successor { id: to, cause, local_ms, successor_ms, .. } = successor;
         let cause =
             if is_stalled && cause == HandoverCause::SlowLinks { HandoverCause::NoCommit } else { cause };

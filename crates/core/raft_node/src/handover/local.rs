@@ -46,7 +46,8 @@ impl LocalTimes {
         }
     }
 
-    pub(super) fn tick(&mut self, now_ms: u64) {
+    /// Returns by how much this tick is late.
+    pub(super) fn tick(&mut self, now_ms: u64) -> u64 {
         let due_ms = self.last_tick_ms.replace(now_ms).map_or(now_ms, |last_ms| last_ms + self.tick_ms);
         if now_ms > due_ms {
             self.pauses.push(now_ms, (now_ms - due_ms).min(self.period_ms));
@@ -56,6 +57,7 @@ impl LocalTimes {
         // then waits for half of the pause on average.
         let pauses = self.pauses.within(now_ms, self.period_ms);
         self.starved_ms = pauses.map(|pause_ms| pause_ms * pause_ms / 2).sum::<u64>() / self.period_ms;
+        now_ms.saturating_sub(due_ms)
     }
 
     /// The time that an append takes. On an idle member, this is the time of its last appends.

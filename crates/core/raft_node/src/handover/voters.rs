@@ -136,6 +136,13 @@ impl Voters {
         }
     }
 
+    /// A pause of this process does not count as silence of the voters, whose responses may be waiting.
+    pub(super) fn resumed(&mut self, now_ms: u64, paused_ms: u64) {
+        for sent_ms in self.voters.values_mut().filter_map(|voter| voter.unanswered_ms.as_mut()) {
+            *sent_ms = now_ms.min(*sent_ms + paused_ms);
+        }
+    }
+
     pub(super) fn served_much_data(&mut self, now_ms: u64) {
         self.serves_until_ms = now_ms + SERVING_PERIODS * self.config.period_ms;
     }
