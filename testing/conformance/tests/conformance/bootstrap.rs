@@ -3,7 +3,7 @@
 use std::fs;
 
 use conformance::members::{LAST, has_keys, wait_for_exit_without_quorum};
-use conformance::trial::{Trial, TrialResult};
+use conformance::trial::{Trial, TrialResult, assert_contains};
 use testkit::command::etcdctl;
 use testkit::files::{files_ending, flip_bit};
 use testkit::ports::Ports;
@@ -222,11 +222,7 @@ async fn wait_for_reason(server: &Server, reason: &str) -> TrialResult {
 }
 
 async fn expect_error(server: &mut Server, error: &str) -> TrialResult {
-    server.spawn()?;
-    let (status, log) = (server.wait_for_exit().await?, server.log_end());
-    let last = log.lines().last().unwrap_or_default();
-    assert_eq!(status.code(), Some(1), "{log}");
-    assert!(last.contains(error), "{log}");
+    assert_contains(&server.refusal().await?, error);
     Ok(())
 }
 

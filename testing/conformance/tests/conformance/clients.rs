@@ -13,7 +13,6 @@ use proto::etcdserverpb::*;
 use serde_json::Value;
 use testkit::grpc::channel;
 use testkit::ports::Ports;
-use testkit::server::MemberConfig;
 use testkit::tools::Tools;
 use testkit::{Cluster, Server, eventually, http};
 
@@ -106,13 +105,9 @@ async fn gateway_watch_can_resume_after_every_header(tools: &Tools) -> TrialResu
 
 async fn gateway_watch_ends_with_an_error_when_the_member_stops(tools: &Tools) -> TrialResult {
     // HTTP is on the usual port, where the test waits for the member's health.
-    let ports = Ports::free();
-    let address = ports.at(ports.client);
-    let flags = [
-        format!("--listen-client-http-urls=http://{address}"),
-        format!("--listen-client-urls=http://127.0.0.1:{}", Ports::next()),
-    ];
-    let mut server = Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))?;
+    let mut server = Server::alone(&tools.ours, &[])?;
+    server.add_flag(format!("--listen-client-http-urls={}", server.client_url()));
+    server.add_flag(format!("--listen-client-urls=http://127.0.0.1:{}", Ports::next()));
     server.launch().await?;
     let request = br#"{"create_request": {"key": "aw=="}}"#;
     let mut lines = http::Lines::open(server.address(), "/v3/watch", "", request).await?;

@@ -41,7 +41,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 async fn data_that_arrives_while_a_bootstrap_member_waits_is_kept(tools: &Tools) -> TrialResult {
     for is_stopped in [false, true] {
         let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
-        put(tools, &members[LAST], "real", 1).await?;
+        put_keys(&members[LAST], "real", 1).await?;
         members.kill();
         let last = &mut members[LAST];
         let (member, volume) = (last.data_dir().join("member"), last.directory().join("volume"));
@@ -69,7 +69,7 @@ async fn data_that_arrives_while_a_bootstrap_member_waits_is_kept(tools: &Tools)
 /// etcd could not start from the directory again if the member converted it before it was refused.
 async fn directory_stays_unconverted_beside_etcd_3_4(tools: &Tools) -> TrialResult {
     let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
-    put(tools, &members[LAST], "real", 1).await?;
+    put_keys(&members[LAST], "real", 1).await?;
     members[LAST].stop().await?;
     members.kill();
     let peer = members[0].ports.at(members[0].ports.peer);
@@ -106,7 +106,7 @@ async fn serve_as_etcd_3_4(listener: TcpListener) -> std::io::Error {
 async fn data_that_arrives_before_a_replacement_prevents_it(tools: &Tools) -> TrialResult {
     let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
     let last = &mut members[LAST];
-    put(tools, last, "real", 1).await?;
+    put_keys(last, "real", 1).await?;
     last.kill();
     let (member, volume) = (last.data_dir().join("member"), last.directory().join("volume"));
     rename(&member, &volume)?;
@@ -125,7 +125,7 @@ async fn wal_dir_that_is_a_mount_point_survives_a_replacement(tools: &Tools) -> 
     let flags = format!("--wal-dir={} --auto-replace-delay=1ms", disks.mount_point().display());
     let with_own_disk = disks.command(&tools.ours, &flags)?;
     let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
-    put(tools, &members[0], "kept", 1).await?;
+    put_keys(&members[0], "kept", 1).await?;
     members.kill();
     members[LAST].remove_data()?;
     members[LAST].set_binary(&with_own_disk);
@@ -140,7 +140,7 @@ async fn wal_dir_that_is_a_mount_point_survives_a_replacement(tools: &Tools) -> 
 
 async fn directory_copied_over_a_used_one_is_not_mixed_with_it(tools: &Tools) -> TrialResult {
     let mut server = Server::start(&tools.ours, &[]).await?;
-    put(tools, &server, "copied", 10).await?;
+    put_keys(&server, "copied", 10).await?;
     server.stop().await?;
     let (data_dir, source) = (server.data_dir(), server.directory().join("source"));
     let log = server.directory().join("unconverted-log");
@@ -158,7 +158,7 @@ async fn directory_copied_over_a_used_one_is_not_mixed_with_it(tools: &Tools) ->
 
     // The log can't continue a store with more entries.
     server.launch().await?;
-    put(tools, &server, "long", 20).await?;
+    put_keys(&server, "long", 20).await?;
     server.stop().await?;
     copy(&source, &data_dir)?;
     server.launch().await?;
@@ -177,7 +177,7 @@ async fn directory_copied_over_a_used_one_is_not_mixed_with_it(tools: &Tools) ->
     server.stop().await?;
     server.remove_data()?;
     server.launch().await?;
-    put(tools, &server, "short", 3).await?;
+    put_keys(&server, "short", 3).await?;
     server.stop().await?;
     copy(&source, &data_dir)?;
     let before = content(&data_dir)?;
@@ -196,11 +196,11 @@ async fn directory_copied_over_a_used_one_is_not_mixed_with_it(tools: &Tools) ->
 
 async fn etcd_started_in_between_destroys_no_copy(tools: &Tools) -> TrialResult {
     let mut server = Server::start(&tools.reference, &["--snapshot-count=5"]).await?;
-    put(tools, &server, "etcd", 10).await?;
+    put_keys(&server, "etcd", 10).await?;
     server.stop().await?;
     server.set_binary(&tools.ours);
     server.launch().await?;
-    put(tools, &server, "ours", 10).await?;
+    put_keys(&server, "ours", 10).await?;
     server.stop().await?;
     let path = server.data_dir().join("member/snap/db.imported");
     let imported = || fs::read(&path).map_err(|error| error.to_string());
@@ -224,13 +224,13 @@ async fn recover_leaves_the_choice_between_histories_to_the_operator(tools: &Too
     // Each start is an election, so the backup has a higher term than the next life of the cluster.
     server.stop().await?;
     server.launch().await?;
-    put(tools, &server, "former", 2).await?;
+    put_keys(&server, "former", 2).await?;
     server.etcdctl(tools, &["snapshot", "save", &former]).await?;
     server.wipe()?;
     server.launch().await?;
-    put(tools, &server, "current", 5).await?;
+    put_keys(&server, "current", 5).await?;
     server.etcdctl(tools, &["snapshot", "save", &recent]).await?;
-    put(tools, &server, "last", 5).await?;
+    put_keys(&server, "last", 5).await?;
     server.kill();
 
     let (member, create) = (server.data_dir().display().to_string(), format!("--data-dir={new}"));
@@ -245,7 +245,7 @@ async fn recover_leaves_the_choice_between_histories_to_the_operator(tools: &Too
 
 async fn etcdutl_takes_a_data_directory_for_a_database(tools: &Tools) -> TrialResult {
     let mut server = Server::start(&tools.ours, &[]).await?;
-    put(tools, &server, "key", 3).await?;
+    put_keys(&server, "key", 3).await?;
     let hash = server.etcdctl(tools, &["endpoint", "hashkv", "-w", "json"]).await?;
     let hash = json(&hash)?[0]["HashKV"]["hash"].clone();
     let data_dir = server.data_dir();
@@ -278,7 +278,7 @@ fn key(prefix: &str, number: usize) -> String {
 async fn directory_of_etcd_3_8_opens(tools: &Tools) -> TrialResult {
     let mut server = stopped_as_etcd_3_8(tools).await?;
     server.launch().await?;
-    put(tools, &server, "third", 1).await?;
+    put_keys(&server, "third", 1).await?;
     server.stop().await?;
     server.launch().await?;
     expect_keys(tools, &server, &[("first", 2), ("second", 2), ("third", 1)]).await?;
@@ -307,7 +307,7 @@ async fn directory_with_an_unknown_schema_is_refused_unchanged(tools: &Tools) ->
 /// files. It is restored from a backup, so that its log lacks the first entry, like one that was purged.
 async fn stopped_as_etcd_3_8(tools: &Tools) -> TrialResult<Server> {
     let mut server = Server::start(&tools.ours, &[]).await?;
-    put(tools, &server, "first", 2).await?;
+    put_keys(&server, "first", 2).await?;
     let backup = server.directory().join("backup.db").display().to_string();
     server.etcdctl(tools, &["snapshot", "save", &backup]).await?;
     server.stop().await?;
@@ -324,7 +324,7 @@ async fn stopped_as_etcd_3_8(tools: &Tools) -> TrialResult<Server> {
     ];
     run(&tools.etcdutl, &restore)?;
     server.launch().await?;
-    put(tools, &server, "second", 2).await?;
+    put_keys(&server, "second", 2).await?;
     server.stop().await?;
     convert_to_etcd(tools, &server.data_dir(), None).await?;
     let is_of_3_8 = |path: &Path| path.ends_with("snap/db") || path.extension().is_some_and(|it| it == "wal");
@@ -348,9 +348,9 @@ fn replace_in_database(server: &Server, old: &str, new: &str) -> TrialResult {
     Ok(())
 }
 
-async fn put(tools: &Tools, server: &Server, prefix: &str, count: usize) -> TrialResult {
+async fn put_keys(server: &Server, prefix: &str, count: usize) -> TrialResult {
     for number in 0..count {
-        server.etcdctl(tools, &["put", &key(prefix, number), "value"]).await?;
+        server.put_eventually(&key(prefix, number), "value").await?;
     }
     Ok(())
 }

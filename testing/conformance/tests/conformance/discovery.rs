@@ -81,7 +81,7 @@ pub(crate) async fn check_discovery_service(tools: &Tools) -> TrialResult {
     for words in
         [&["user", "add", "root:secret"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]]
     {
-        etcdctl(tools, ports.client, words)?;
+        service_member.etcdctl(tools, words).await?;
     }
 
     let common = [
@@ -229,14 +229,6 @@ pub(crate) async fn names(client: u16) -> Result<Vec<String>, String> {
     let mut names: Vec<_> = members.into_iter().map(|member| member.name).collect();
     names.sort();
     Ok(names)
-}
-
-fn etcdctl(tools: &Tools, client: u16, words: &[&str]) -> TrialResult {
-    let mut command = Command::new(&tools.etcdctl);
-    command.arg(format!("--endpoints=127.0.0.1:{client}")).args(words);
-    let output = command.output()?;
-    assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(())
 }
 
 /// The files of a trial: certificates and scripts.

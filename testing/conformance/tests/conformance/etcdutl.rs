@@ -33,11 +33,11 @@ pub(crate) fn trials() -> Vec<Trial> {
 async fn store_is_read_alone_if_its_log_is_unusable(tools: &Tools) -> TrialResult {
     let mut server = Server::start(&tools.ours, &[]).await?;
     let (original, scratch) = (server.data_dir(), server.directory().to_owned());
-    put(tools, &server, &["a", "b"]).await?;
+    put_keys(&server, &["a", "b"]).await?;
     server.stop().await?;
     copy(&original.join("member/wal"), &scratch.join("older-log"))?;
     server.launch().await?;
-    put(tools, &server, &["needle", "z"]).await?;
+    put_keys(&server, &["needle", "z"]).await?;
     server.stop().await?;
 
     for mishap in ["damaged", "older", "empty", "damaged-beside-bolt"] {
@@ -94,9 +94,9 @@ async fn restore_beside_the_old_log(tools: &Tools, layout: &str) -> TrialResult 
     copy(&member.join("wal"), &wal)?;
     server.add_flag(format!("--wal-dir={}", text(&wal)));
     server.launch().await?;
-    put(tools, &server, &["before"]).await?;
+    put_keys(&server, &["before"]).await?;
     server.etcdctl(tools, &["snapshot", "save", &text(&backup)]).await?;
-    put(tools, &server, &["after"]).await?;
+    put_keys(&server, &["after"]).await?;
     server.stop().await?;
 
     let (name, url) = (server.name(), server.peer_url());
@@ -135,7 +135,7 @@ async fn root_leaves_files_to_the_owner_of_the_data_directory(tools: &Tools) -> 
     let failed = |error: std::io::Error| error.to_string();
     let give = |path: &Path| lchown(path, Some(OWNER.0), Some(OWNER.1));
     let mut server = Server::start(&tools.ours, &[]).await?;
-    put(tools, &server, &["a"]).await?;
+    put_keys(&server, &["a"]).await?;
     server.stop().await?;
     let (dir, scratch) = (server.data_dir(), server.directory());
     if tree(&dir).iter().any(|path| give(path).is_err()) {
@@ -215,7 +215,7 @@ async fn bump_revision_counts_in_hashes_for_etcd_and_not_for_keelson(tools: &Too
 
 async fn bump_revision_leaves_equal_hashes_in_a_migration_and_back(tools: &Tools) -> TrialResult {
     let mut server = bumped(tools, &tools.reference).await?;
-    put(tools, &server, &["c", "a"]).await?;
+    put_keys(&server, &["c", "a"]).await?;
     server.etcdctl(tools, &["compaction", "1004", "--physical"]).await?;
     let expected = hash(tools, &server).await?;
     server.stop().await?;
@@ -235,7 +235,7 @@ async fn bump_revision_leaves_equal_hashes_in_a_migration_and_back(tools: &Tools
 /// Starts a server with two keys, from a backup that was restored with `--bump-revision=1000`.
 async fn bumped(tools: &Tools, binary: &Path) -> TrialResult<Server> {
     let former = Server::start(binary, &[]).await?;
-    put(tools, &former, &["a", "b"]).await?;
+    put_keys(&former, &["a", "b"]).await?;
     let (backup, new) = (text(&former.directory().join("backup")), former.directory().join("new"));
     former.etcdctl(tools, &["snapshot", "save", &backup]).await?;
     let ports = Ports::free();
@@ -260,9 +260,9 @@ async fn hash(tools: &Tools, server: &Server) -> TrialResult<Value> {
     Ok(hash.is_u64().then_some(hash).ok_or(output)?)
 }
 
-async fn put(tools: &Tools, server: &Server, keys: &[&str]) -> TrialResult {
+async fn put_keys(server: &Server, keys: &[&str]) -> TrialResult {
     for key in keys {
-        server.etcdctl(tools, &["put", key, "1"]).await?;
+        server.put(key, "1").await?;
     }
     Ok(())
 }

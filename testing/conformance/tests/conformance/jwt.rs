@@ -13,8 +13,6 @@ use rcgen::{
     KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ECDSA_P521_SHA512, PKCS_RSA_SHA256,
     SignatureAlgorithm,
 };
-use testkit::ports::Ports;
-use testkit::server::MemberConfig;
 use testkit::tools::Tools;
 use testkit::{Server, text};
 use tonic::Code;
@@ -286,9 +284,7 @@ async fn check_invalid_options(binary: &Path) -> TrialResult {
         format!("jwt,sign-method=ES256,priv-key={private},sign-method=ES256"),
     ];
     for option in options {
-        let ports = Ports::free();
-        let flag = format!("--auth-token={option}");
-        let mut server = Server::new(binary, &[flag], ports, MemberConfig::alone(ports))?;
+        let mut server = Server::alone(binary, &[format!("--auth-token={option}")])?;
         server.spawn()?;
         assert!(!server.wait_for_exit().await?.success(), "{} starts with {option}", binary.display());
     }

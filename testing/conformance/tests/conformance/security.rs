@@ -13,8 +13,7 @@ use proto::authpb::UserAddOptions;
 use proto::etcdserverpb::{
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthenticateRequest, RangeRequest,
 };
-use testkit::ports::Ports;
-use testkit::server::MemberConfig;
+use testkit::command::run;
 use testkit::tools::Tools;
 use testkit::{Server, http, text};
 use tonic::Code;
@@ -42,13 +41,13 @@ async fn open_peer_port(tools: &Tools) -> TrialResult {
 
 async fn enable_auth_beside_open_peer_port(tools: &Tools) -> TrialResult {
     const WARNING: &str = "the peer port gives all data to callers without one";
-    let (tools, ports) = (&tools.with_our_tools(), Ports::free());
-    let flags = [format!("--listen-peer-urls=http://0.0.0.0:{}", ports.peer)];
-    let mut server = Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))?;
+    let tools = &tools.with_our_tools();
+    let mut server = Server::alone(&tools.ours, &[])?;
+    server.add_flag(format!("--listen-peer-urls=http://0.0.0.0:{}", server.ports.peer));
     server.launch().await?;
-    testkit::command::etcdctl(tools, server.address(), &["user", "add", "root:secret"]).await?;
+    server.etcdctl(tools, &["user", "add", "root:secret"]).await?;
     assert!(!server.has_logged(WARNING), "the member warns although authentication is off");
-    testkit::command::etcdctl(tools, server.address(), &["auth", "enable"]).await?;
+    server.etcdctl(tools, &["auth", "enable"]).await?;
     server.stop().await?;
     server.launch().await?;
     server.wait_for_log(&[WARNING]).await?;
@@ -363,14 +362,5 @@ async fn range_with(server: &Server, token: &str) -> Result<(), String> {
 }
 
 fn etcdctl(tools: &Tools, server: &Server, words: &[&str]) -> Result<String, String> {
-    let output = Command::new(&tools.etcdctl)
-        .arg(format!("--endpoints={}", server.endpoint()))
-        .args(words)
-        .output()
-        .map_err(text)?;
-    if output.status.success() {
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-    } else {
-        Err(format!("{words:?}: {}", String::from_utf8_lossy(&output.stderr)))
-    }
+    run(&tools.etcdctl, &[&["--endpoints", &server.endpoint()], words].concat())
 }

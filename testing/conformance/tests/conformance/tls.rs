@@ -3,15 +3,15 @@
 //! ([`crate::tls::own_files`]), and clusters and clients with certificates.
 
 use std::path::Path;
-use std::process::Command;
 
 use conformance::trial::{Trial, TrialResult};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use testkit::certificates::{self, Authority, Template};
+use testkit::command::{doctor, run};
 use testkit::ports::Ports;
 use testkit::server::MemberConfig;
 use testkit::tools::Tools;
-use testkit::{Cluster, Server, eventually, text};
+use testkit::{Cluster, Server, ensure, eventually};
 
 use self::listeners::Variant;
 
@@ -168,26 +168,15 @@ fn etcdctl(tools: &Tools, member: &Server, tls: &[String], words: &[&str]) -> Re
 }
 
 fn etcdctl_at(tools: &Tools, endpoint: &str, tls: &[String], words: &[&str]) -> Result<String, String> {
-    let output = Command::new(&tools.etcdctl)
-        .arg(format!("--endpoints={endpoint}"))
-        .args(tls)
-        .args(words)
-        .output()
-        .map_err(text)?;
-    if output.status.success() {
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-    } else {
-        Err(String::from_utf8_lossy(&output.stderr).into_owned())
-    }
+    let tls = Vec::from_iter(tls.iter().map(String::as_str));
+    run(&tools.etcdctl, &[&["--endpoints", endpoint], &tls[..], words].concat())
 }
 
 /// Waits until `etcdctl doctor` prints `part`.
 async fn shows_finding(tools: &Tools, member: &Server, part: &str) -> TrialResult {
     eventually(&format!("doctor prints {part:?}"), async || {
-        let mut doctor = Command::new(tools.with_our_tools().etcdctl);
-        doctor.args(["doctor", "--write-out=json", "--endpoints", &member.endpoint()]);
-        let printed = String::from_utf8_lossy(&doctor.output().map_err(text)?.stdout).into_owned();
-        if printed.contains(part) { Ok(()) } else { Err(printed) }
+        let printed = doctor(tools, &[member])?;
+        ensure(printed.contains(part), &printed)
     })
     .await?;
     Ok(())

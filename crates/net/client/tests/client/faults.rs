@@ -90,7 +90,7 @@ impl Drop for Gateway {
     }
 }
 
-pub(crate) struct Cluster {
+pub(crate) struct LinkedCluster {
     pub members: testkit::Cluster,
     pub links: Vec<Link>,
     /// A gateway whose endpoints are the links.
@@ -99,7 +99,7 @@ pub(crate) struct Cluster {
     pub direct: Client,
 }
 
-impl Cluster {
+impl LinkedCluster {
     pub(crate) async fn start(program: &Path) -> Self {
         let members = testkit::Cluster::start(&[program; 3], &[]).await.unwrap();
         let mut links = vec![];
@@ -108,7 +108,7 @@ impl Cluster {
         }
         let direct = Client::connect(Config::new(members.endpoints())).await.unwrap();
         let endpoints: Vec<_> = links.iter().map(|link| link.endpoint.clone()).collect();
-        Cluster { members, links, gateway: Gateway::to(program, &endpoints), direct }
+        LinkedCluster { members, links, gateway: Gateway::to(program, &endpoints), direct }
     }
 
     /// Connects a new client through the links.

@@ -11,7 +11,7 @@ use proto::mvccpb::KeyValue;
 use testkit::{eventually, on_each_server};
 
 use crate::common::start;
-use crate::faults::{Cluster, Traffic};
+use crate::faults::{LinkedCluster, Traffic};
 
 on_each_server! {
     local_copy_equals_the_store_after_faults_and_compactions,
@@ -19,7 +19,7 @@ on_each_server! {
 }
 
 async fn local_copy_equals_the_store_after_faults_and_compactions(program: &Path) {
-    let mut cluster = Cluster::start(program).await;
+    let mut cluster = LinkedCluster::start(program).await;
     let direct = cluster.direct.clone();
     let mut chance = Rng::with_seed(testkit::seeds::seed());
     write(&direct, &mut chance).await;

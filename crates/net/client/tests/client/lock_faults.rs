@@ -15,7 +15,7 @@ use testkit::{eventually, on_each_server, seeds};
 use tonic::Code;
 
 use crate::common::{get, put, start};
-use crate::faults::{Cluster, Link, Traffic};
+use crate::faults::{Link, LinkedCluster, Traffic};
 
 /// No lease expires during a test, so only a release frees a lock.
 const TTL_SECS: i64 = 3600;
@@ -53,7 +53,7 @@ async fn lock_becomes_free_when_calls_are_canceled_under_faults(program: &Path) 
 }
 
 async fn contend_under_faults(program: &Path, turns: &[Turn]) {
-    let mut cluster = Cluster::start(program).await;
+    let mut cluster = LinkedCluster::start(program).await;
     let judge = Judge { client: cluster.direct.clone(), is_held: Cell::new(false), grants: Cell::new(0) };
     let mut sessions = vec![];
     for client in [cluster.connect().await, cluster.connect().await, cluster.gateway.connect().await] {
@@ -140,7 +140,7 @@ async fn round_trip(client: &Client) {
 }
 
 /// Stalls and breaks links without end, and kills one member if `must_kill`.
-async fn disturb(cluster: &mut Cluster, mut chance: Rng, mut must_kill: bool) {
+async fn disturb(cluster: &mut LinkedCluster, mut chance: Rng, mut must_kill: bool) {
     loop {
         let member = chance.usize(..3);
         cluster.links[member].set(if chance.u8(..16) == 0 { Traffic::Breaks } else { Traffic::Stalls });

@@ -10,18 +10,18 @@ use tokio::runtime::Runtime;
 use crate::servers::output;
 
 /// A server with authentication.
-struct Cluster {
+struct ServerWithRoot {
     server: Server,
 }
 
-impl Cluster {
+impl ServerWithRoot {
     fn start() -> Self {
         let runtime = Runtime::new().unwrap();
         let server = runtime.block_on(Server::start(tools::ours(), &["--bcrypt-cost=4"])).unwrap();
-        let cluster = Self { server };
-        cluster.root("user add root:pw").unwrap();
-        cluster.root("auth enable").unwrap();
-        cluster
+        let member = Self { server };
+        member.root("user add root:pw").unwrap();
+        member.root("auth enable").unwrap();
+        member
     }
 
     /// Returns the standard output of a command that succeeds, and the standard error of one that fails.
@@ -40,9 +40,9 @@ impl Cluster {
 
 #[test]
 fn user_add_limits_the_user_to_its_prefixes() {
-    let cluster = Cluster::start();
+    let member = ServerWithRoot::start();
     let printed =
-        cluster.root("user add app:pw --readwrite=/a/ --read=/b/ --readwrite=/c/ --read=/c/").unwrap();
+        member.root("user add app:pw --readwrite=/a/ --read=/b/ --readwrite=/c/ --read=/c/").unwrap();
     assert_eq!(
         printed,
         "Role app created\n\
@@ -52,16 +52,16 @@ fn user_add_limits_the_user_to_its_prefixes() {
          User app created\nRole app is granted to user app\n"
     );
     for line in ["put /a/k v", "put /c/k v", "get /b/ --prefix"] {
-        cluster.run("app:pw", line).unwrap();
+        member.run("app:pw", line).unwrap();
     }
     for line in ["put /b/k v", "get /a0"] {
-        assert!(cluster.run("app:pw", line).unwrap_err().contains("permission denied"), "{line}");
+        assert!(member.run("app:pw", line).unwrap_err().contains("permission denied"), "{line}");
     }
 }
 
 #[test]
 fn user_add_finishes_an_interrupted_run() {
-    let cluster = Cluster::start();
+    let member = ServerWithRoot::start();
     let calls = [
         "role add NAME",
         "role grant-permission NAME read /a/ --prefix",
@@ -72,23 +72,23 @@ fn user_add_finishes_an_interrupted_run() {
     for done in 1..=calls.len() {
         let name = format!("after{done}");
         for call in &calls[..done] {
-            cluster.root(&call.replace("NAME", &name)).unwrap();
+            member.root(&call.replace("NAME", &name)).unwrap();
         }
-        cluster.root(&format!("user add {name}:pw --read=/a/ --readwrite=/b/")).unwrap();
-        cluster.run(&format!("{name}:pw"), "get /a/k").unwrap();
-        cluster.run(&format!("{name}:pw"), "put /b/k v").unwrap();
+        member.root(&format!("user add {name}:pw --read=/a/ --readwrite=/b/")).unwrap();
+        member.run(&format!("{name}:pw"), "get /a/k").unwrap();
+        member.run(&format!("{name}:pw"), "put /b/k v").unwrap();
     }
 }
 
 #[test]
 fn user_add_changes_nothing_of_other_users_and_roles() {
-    let cluster = Cluster::start();
+    let member = ServerWithRoot::start();
     for line in
         ["user add app:pw --read=/a/", "user add alice:pw", "role add team", "user grant-role alice team"]
     {
-        cluster.root(line).unwrap();
+        member.root(line).unwrap();
     }
-    let revision = cluster.root("auth status").unwrap();
+    let revision = member.root("auth status").unwrap();
     for (line, cause) in [
         ("user add new:pw --readwrite=", "a prefix is empty"),
         ("user add new:pw --readwrite=/a/ --read=", "a prefix is empty"),
@@ -101,38 +101,38 @@ fn user_add_changes_nothing_of_other_users_and_roles() {
         ("user add app:other --read=/a/", "It has another password"),
         ("user add alice:pw --read=/a/", "user name already exists"),
     ] {
-        let error = cluster.root(line).unwrap_err();
+        let error = member.root(line).unwrap_err();
         assert!(error.contains(cause) && !error.contains("s3cret"), "{line}: {error}");
     }
-    assert_eq!(cluster.root("auth status").unwrap(), revision);
+    assert_eq!(member.root("auth status").unwrap(), revision);
 
     let again = "user add app:pw --readwrite=/a/";
-    assert!(cluster.root(again).unwrap_err().contains("If you decide that nobody needs the role"));
+    assert!(member.root(again).unwrap_err().contains("If you decide that nobody needs the role"));
     for line in ["role delete app", "user delete app", again] {
-        cluster.root(line).unwrap();
+        member.root(line).unwrap();
     }
 }
 
 #[test]
 fn user_passwd_refuses_empty_input_and_takes_a_flag() {
-    let cluster = Cluster::start();
+    let member = ServerWithRoot::start();
     for flag in ["--interactive=false", "--new-user-password="] {
-        let error = cluster.root(&format!("user passwd root {flag}")).unwrap_err();
+        let error = member.root(&format!("user passwd root {flag}")).unwrap_err();
         assert!(error.contains("empty password"), "{flag}: {error}");
     }
 
-    let error = cluster.root("user passwd root --new-user-password --interactive=false").unwrap_err();
+    let error = member.root("user passwd root --new-user-password --interactive=false").unwrap_err();
     assert!(error.contains("looks like another flag"), "{error}");
 
-    assert_eq!(cluster.root("user passwd root --new-user-password=new").unwrap(), "Password updated\n");
-    cluster.run("root:new", "user list").unwrap();
-    assert!(cluster.root("user list").unwrap_err().contains("authentication failed"));
+    assert_eq!(member.root("user passwd root --new-user-password=new").unwrap(), "Password updated\n");
+    member.run("root:new", "user list").unwrap();
+    assert!(member.root("user list").unwrap_err().contains("authentication failed"));
 }
 
 #[test]
 fn user_add_warns_about_likely_mistakes() {
-    let cluster = Cluster::start();
-    let endpoint = format!("--endpoints={}", cluster.server.endpoint());
+    let member = ServerWithRoot::start();
+    let endpoint = format!("--endpoints={}", member.server.endpoint());
     for (user, flag, warning) in [
         ("a:pw", "--readwrite=/a/,/b/", Some("repeat the flag")),
         ("b:pw", "--read=/a/*", Some("needs no wildcard")),
@@ -160,10 +160,10 @@ fn password_that_is_not_utf8_is_not_printed() {
         b"--user=app:s3cret\xe9 user list",
         b"--user=app --password=s3cret\xe9 user list",
     ];
-    let cluster = Cluster::start();
+    let member = ServerWithRoot::start();
     for line in lines {
         let output = Command::new(env!("CARGO_BIN_EXE_etcdctl"))
-            .arg(format!("--endpoints={}", cluster.server.endpoint()))
+            .arg(format!("--endpoints={}", member.server.endpoint()))
             .args(line.split(|byte| *byte == b' ').map(OsStr::from_bytes))
             .output()
             .unwrap();

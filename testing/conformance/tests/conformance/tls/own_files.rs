@@ -12,8 +12,7 @@ use testkit::binaries::write_script;
 use testkit::certificates::{self, Authority, Template};
 use testkit::command::run;
 use testkit::grpc::{channel, with_timeout};
-use testkit::ports::{MEMBER_NAME, Ports};
-use testkit::server::MemberConfig;
+use testkit::ports::Ports;
 use testkit::tools::Tools;
 use testkit::{Server, eventually, text};
 use tls::{Settings, Trust};
@@ -64,22 +63,20 @@ pub(crate) async fn check(tools: &Tools) -> TrialResult {
 async fn start(tools: &Tools, secret: &Secret, port: u16) -> TrialResult<Server> {
     let binary = secret.root.join("etcd");
     write_script(&binary, &format!("umask 0\nexec {} \"$@\"", tools.ours.display()))?;
-    let ports = Ports::free();
-    let (plain, tls, peer) = (ports.at(ports.client), ports.at(port), ports.at(ports.peer));
+    let mut server = Server::alone(&binary, &[])?;
+    server.use_tls_for_peers();
+    let (plain, tls) = (server.address(), server.ports.at(port));
     let flags = [
         format!("--listen-client-urls=http://{plain},https://{tls}"),
         format!("--advertise-client-urls=https://{tls}"),
         format!("--cert-file={}", secret.directory().join("tls.crt").display()),
         format!("--key-file={}", secret.directory().join("tls.key").display()),
-        format!("--listen-peer-urls=https://{peer}"),
-        format!("--initial-advertise-peer-urls=https://{peer}"),
-        format!("--initial-cluster={MEMBER_NAME}=https://{peer}"),
         format!("--log-outputs=stderr,{}", secret.root.join("log").display()),
         "--peer-auto-tls".into(),
         "--snapshot-count=20".into(),
         "--max-snapshots=1".into(),
     ];
-    let mut server = Server::new(&binary, &flags, ports, MemberConfig::alone(ports))?;
+    server.add_flags(&flags);
     server.launch().await?;
     Ok(server)
 }

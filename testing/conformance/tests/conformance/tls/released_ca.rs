@@ -3,8 +3,6 @@
 use conformance::trial::{Trial, TrialResult};
 use testkit::Server;
 use testkit::command::run_on_thread;
-use testkit::ports::Ports;
-use testkit::server::MemberConfig;
 use testkit::tools::Tools;
 use tls::SECRET_VARIABLE;
 
@@ -16,14 +14,12 @@ pub(super) fn trials() -> Vec<Trial> {
 }
 
 async fn verify_member(tools: &Tools) -> TrialResult {
-    let ports = Ports::free();
-    let secure_url = format!("https://{}", ports.at(Ports::next()));
-    let listen = format!("--listen-client-urls=http://{},{secure_url}", ports.at(ports.client));
-    let mut server = Server::new(&tools.ours, &[listen], ports, MemberConfig::alone(ports))?;
+    let mut server = Server::alone(&tools.ours, &[])?;
+    server.use_tls_for_clients();
     server.set_variable(SECRET_VARIABLE, SECRET);
     server.launch().await?;
 
-    let words = ["--endpoints", &secure_url, "--cacert", CA_FILE, "put", "key", "value"];
+    let words = ["--endpoints", &server.client_url(), "--cacert", CA_FILE, "put", "key", "value"];
     assert_eq!(run_on_thread(&tools.etcdctl, &words).await?, "OK\n");
     Ok(())
 }

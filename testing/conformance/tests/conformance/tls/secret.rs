@@ -37,8 +37,9 @@ async fn turn_on_and_change(tools: &Tools) -> TrialResult {
     .await?;
     for member in members.iter() {
         let urls = format!("--peer-urls={}", url("https", member));
-        let id = id_of(tools, member).await?;
-        let update = async || etcdctl(tools, member, &["member", "update", &id, &urls]).await;
+        let id = format!("{:x}", member.id());
+        let update =
+            async || member.etcdctl(&tools.with_our_tools(), &["member", "update", &id, &urls]).await;
         eventually("the URL is updated", update).await?;
     }
     restart_each(&mut members, &load, use_only_tls).await?;
@@ -114,7 +115,7 @@ async fn skip_member_update(tools: &Tools) -> TrialResult {
     let mut members = new_cluster(tools, 3, "http")?;
     members.launch().await?;
     let member = &mut members[0];
-    let id = id_of(tools, member).await?;
+    let id = format!("{:x}", member.id());
     member.stop().await?;
     member.set_variable(SECRET_VARIABLE, OLD);
     use_only_tls(member);
@@ -172,16 +173,6 @@ fn url(scheme: &str, member: &Server) -> String {
 fn use_only_tls(member: &mut Server) {
     member.use_tls_for_peers();
     member.add_flag(format!("--listen-peer-urls={}", member.peer_url()));
-}
-
-async fn etcdctl(tools: &Tools, member: &Server, arguments: &[&str]) -> Result<String, String> {
-    command::etcdctl(&tools.with_our_tools(), member.address(), arguments).await
-}
-
-async fn id_of(tools: &Tools, member: &Server) -> TrialResult<String> {
-    let status = async || etcdctl(tools, member, &["endpoint", "status"]).await;
-    let status = eventually("the member reports its status", status).await?;
-    Ok(status.split(", ").nth(1).map(str::to_owned).ok_or(status)?)
 }
 
 /// Runs `etcdutl tls export`. Returns the directory of the files, and the printed flags.
