@@ -12,8 +12,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-pub use testkit::grpc::{channel, with_timeout};
-
 /// Whether a gRPC client would count a connection to this address as ready, and send calls to it.
 pub async fn is_ready_for_grpc(address: SocketAddr) -> bool {
     const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";

@@ -1,4 +1,4 @@
-//! Starts servers and clusters, Keelson's and etcd's, and compares what they do. The trials are in
+//! Puts servers and clusters, Keelson's and etcd's, under load, and compares what they do. The trials are in
 //! `tests/conformance`, except those of plain `cargo test`, which are in `testing/quick`.
 //!
 //! A *script* (`scripts/*.txt`) is a list of calls in the terms of etcd's API, one per line, followed by the
@@ -46,5 +46,3 @@ pub mod script;
 pub mod small_disk;
 pub mod trial;
 pub mod users;
-
-pub use testkit::{command, files, login};

@@ -27,8 +27,6 @@ use testkit::tools::{RECORDED_VERSION, Tools};
 use testkit::{seeds, server};
 use tokio::runtime::Runtime;
 
-pub use testkit::text;
-
 /// Trials spend most of their time waiting for the timers of servers.
 const TRIALS_PER_CORE: usize = 2;
 

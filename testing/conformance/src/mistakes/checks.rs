@@ -9,6 +9,7 @@ use grpc::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use serde_json::Value;
+use testkit::grpc::channel;
 use testkit::http;
 use tokio::time::{sleep, timeout};
 
@@ -16,7 +17,7 @@ use super::ledger::Writes;
 use super::logs;
 use super::machine::Machine;
 use super::site::{POLL_INTERVAL, Site, TIMEOUT};
-use crate::grpc_client::{channel, is_ready_for_grpc};
+use crate::grpc_client::is_ready_for_grpc;
 
 /// A search can miss a file that a member renames, so a write is lost only if this many searches miss it.
 const SEARCHES: usize = 3;

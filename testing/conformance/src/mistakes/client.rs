@@ -11,6 +11,7 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::*;
 use proto::mvccpb::KeyValue;
+use testkit::grpc::channel;
 use testkit::http;
 use testkit::ports::Ports;
 use tokio::time::{sleep, timeout};
@@ -18,7 +19,6 @@ use tonic::transport::Channel;
 
 use super::disks;
 use super::ledger::{Branch, Ledger, Number, ProcessId, Read};
-use crate::grpc_client::channel;
 
 /// Pause between two calls of a kind. Many sequences run at a time, so each makes few calls.
 const PAUSE: Duration = Duration::from_millis(150);

@@ -8,8 +8,9 @@ use std::io::{self, BufRead, ErrorKind, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use testkit::command::run_on_thread;
+
 use super::ledger::{Number, Writes};
-use crate::command::run_on_thread;
 
 /// Precedes the scrambled number in a value.
 const MARKER: u8 = b'<';

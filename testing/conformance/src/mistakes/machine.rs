@@ -7,6 +7,7 @@ use std::process::ExitStatus;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use testkit::command::run;
 use testkit::http;
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
@@ -19,7 +20,6 @@ use super::ledger::{Branch, Data, Ledger, ProcessId, Start, Writes};
 use super::step::{ClusterState, Member};
 use super::wrong_flag::WrongFlag;
 use super::{disks, logs};
-use crate::command::run;
 
 /// Time after SIGTERM until a member is killed, as by a service manager.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use proto::etcdserverpb::MemberListResponse;
+use testkit::command::etcdctl;
 use tokio::time::sleep;
 
 use super::advice::{self, Advice};
@@ -18,7 +19,6 @@ use super::machine::Machine;
 use super::site::{POLL_INTERVAL, Site, TIMEOUT};
 use super::step::{Member, names};
 use super::wrong_flag::PHANTOM;
-use crate::command::etcdctl;
 
 /// Time in which the cluster may heal by itself, before the operator reads the advice.
 const HEALING_TIME: Duration = Duration::from_secs(3);

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{PutRequest, RangeRequest};
+use testkit::grpc::channel;
 use testkit::http;
 use testkit::ports::Ports;
 use testkit::tools::Tools;
@@ -26,7 +27,6 @@ use super::plan::Plan;
 use super::repair::repair;
 use super::site::{POLL_INTERVAL, Site, SitePorts, TIMEOUT};
 use super::step::{Member, names};
-use crate::grpc_client::channel;
 use crate::trial::{self, TrialError, TrialResult};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);

@@ -14,6 +14,8 @@ use proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberListResponse, MemberRemoveRequest, MemberUpdateRequest,
 };
 use tempfile::TempDir;
+use testkit::command::{etcdctl, run_on_thread};
+use testkit::grpc::{channel, with_timeout};
 use testkit::ports::Ports;
 use testkit::tools::Tools;
 use tokio::time::sleep;
@@ -25,8 +27,6 @@ use super::plan::Plan;
 use super::step::{Arrival, ClusterState, Command, Member, Restore, Step, names};
 use super::wrong_flag::spare_url;
 use super::{checks, disks, first_start};
-use crate::command::{etcdctl, run_on_thread};
-use crate::grpc_client::{channel, with_timeout};
 
 /// The ports of the largest cluster, and those of a twin.
 pub(crate) type SitePorts = [Ports; 6];
