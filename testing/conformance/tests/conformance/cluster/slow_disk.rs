@@ -10,10 +10,12 @@ use testkit::tools::Tools;
 use testkit::{Cluster, eventually};
 
 /// The delay that is added to each sync.
-const DELAY_MS: u32 = 50;
+const DELAY_MS: u32 = 100;
 /// A disk is slow only in comparison with the followers, and a busy machine slows them down too. So the delay
 /// grows by [`DELAY_MS`] whenever this many writes were not enough.
-const WRITES_PER_DELAY: i64 = 200;
+const WRITES_PER_DELAY: i64 = 25;
+/// With a longer delay, two syncs in a row would count as a disk that hangs.
+const DELAY_MAX_MS: u32 = 400;
 const HANDED_OVER: &str = "the disk of this member is slow; transferring the leadership";
 
 /// Slows down the disk of the leader among three members, `binaries`. The first one is ours.
@@ -24,7 +26,7 @@ pub(crate) async fn hand_over(tools: &Tools, binaries: [&Path; 3]) -> TrialResul
     cluster.move_leader(0).await?;
     let written = Cell::new(0);
     eventually("the leader hands over", async || {
-        slow.set_delay(DELAY_MS * (1 + written.get() / WRITES_PER_DELAY) as u32)?;
+        slow.set_delay(DELAY_MAX_MS.min(DELAY_MS * (1 + written.get() / WRITES_PER_DELAY) as u32))?;
         written.set(written.get() + 1);
         cluster[1].put_eventually(&format!("key{}", written.get()), "").await?;
         if cluster[0].has_logged(HANDED_OVER) {
