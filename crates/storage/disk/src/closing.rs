@@ -1,9 +1,9 @@
 //! Reports the errors that a file system returns only when a file is closed.
 //!
 //! Some file systems for object storage, such as `rclone mount`, ignore a sync, and finish the upload when
-//! the first descriptor of the file is closed. Dropping a [`File`] discards the result of that call.
+//! the first descriptor of the file is closed. Dropping a file discards the result of that call.
 
-use std::fs::File;
+use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::os::fd::{AsFd, IntoRawFd};
 use std::path::Path;
@@ -37,7 +37,7 @@ pub fn finish_stdout() -> io::Result<()> {
 
 /// Like [`std::fs::write`], but reports an error of `close` too. The write is neither atomic nor durable.
 pub fn write_in_place(path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut file = File::create(path)?;
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(path)?;
     file.write_all(content)?;
     check_close(&file)
 }

@@ -199,7 +199,7 @@ fn remove_if_abandoned(path: &Path, is_local: bool, own: &Metadata) -> io::Resul
     }
 
     // Never open another command's file for writing. NFS then allows only a shared lock.
-    let file = File::open(path)?;
+    let file = OpenOptions::new().read(true).open(path)?;
     let is_abandoned = match lock(&file, FlockOperation::NonBlockingLockShared) {
         Ok(()) => true,
         Err(Errno::WOULDBLOCK) => false,
