@@ -279,8 +279,9 @@ impl PeerReport {
         self.id.is_none_or(|id| id == listed.id).then_some(listed.id)
     }
 
-    /// Whether this report shows that the cluster exists already which a new member is about to bootstrap with
-    /// `bootstrap_members`. That happens if an operator extends `--initial-cluster` instead of adding members.
+    /// Whether this report shows that the cluster exists already which a new member is about to bootstrap
+    /// with `bootstrap_members`. That happens if an operator extends `--initial-cluster` instead of adding
+    /// members.
     pub fn shows_existing_cluster(&self, member: &UnconfirmedMember, bootstrap_members: &[Member]) -> bool {
         if member.data != LocalData::New || self.cluster_id == member.cluster_id || !self.has_served() {
             return false;

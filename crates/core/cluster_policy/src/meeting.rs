@@ -146,8 +146,8 @@ impl Called<'_> {
         // If several members bootstrap with another cluster token, that is deliberate. Such a member yields
         // only if an operator has added it to the other cluster.
         let is_added = !report.has_taken_part(listed) && Stamp::of(listed).is_none();
-        // A cluster that has added a voter may have no quorum until that voter runs. So no quorum is needed if
-        // the ID of another bootstrap member shows that the token is the same after all.
+        // A cluster that has added a voter may have no quorum until that voter runs. So no quorum is needed
+        // if the ID of another bootstrap member shows that the token is the same after all.
         let shares_a_member = self.members.iter().any(|id| report.find(*id).is_some());
         is_added && (report.is_current || shares_a_member) || self.is_sole_voter && report.is_current
     }

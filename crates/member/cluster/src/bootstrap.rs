@@ -342,8 +342,8 @@ fn with_possible_members(context: &Context) -> Context {
     context
 }
 
-/// Whether a member with `--join-timeout` should join a running cluster although its flags say "new". `context`
-/// lists all possible members, and `config` those of `--initial-cluster`.
+/// Whether a member with `--join-timeout` should join a running cluster although its flags say "new".
+/// `context` lists all possible members, and `config` those of `--initial-cluster`.
 ///
 /// Waits as long as a member that does not respond might belong to such a cluster.
 async fn finds_cluster(context: &Context, config: &Config, planned: &Bootstrap) -> bool {
@@ -540,8 +540,8 @@ fn cure_for_list(config: &Config, was_added: bool) -> String {
         return "list the members that `etcdctl member list` shows, and start it again".to_owned();
     }
     format!(
-        "the cluster has no member at this member's peer URLs. If --initial-advertise-peer-urls is right, run \
-         `etcdctl member add {} --peer-urls={}`, and start this member with the printed settings",
+        "the cluster has no member at this member's peer URLs. If --initial-advertise-peer-urls is right, \
+         run `etcdctl member add {} --peer-urls={}`, and start this member with the printed settings",
         config.name,
         config.peer_urls().join(",")
     )

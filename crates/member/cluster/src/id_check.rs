@@ -132,7 +132,8 @@ impl<'a> IdCheck<'a> {
         Ok(())
     }
 
-    /// Keeps the report that shows an existing cluster, and adds it to later rounds while its sender is silent.
+    /// Keeps the report that shows an existing cluster, and adds it to later rounds while its sender is
+    /// silent.
     fn remember_existing_cluster(&mut self, members: &[Member], received: &mut Reports) {
         if let Some(report) =
             received.reports.iter().find(|it| it.shows_existing_cluster(&self.member, members))
@@ -235,10 +236,12 @@ impl<'a> IdCheck<'a> {
         } else {
             let mut lineages = received.reports.iter().filter_map(|report| report.lineage);
             let has_other_origin = lineages.any(|other| other.is_bootstrapping() && other.differs_from(own));
+            let cure =
+                if has_other_origin { OTHER_ORIGIN } else { received.tls_cure().unwrap_or(self.cure()) };
             tracing::warn!(
                 "local-member-id" = %member.id,
                 error = received.describe_failures(),
-                cure = if has_other_origin { OTHER_ORIGIN } else { received.tls_cure().unwrap_or(self.cure()) },
+                cure,
                 "waiting for another member to confirm this member's ID"
             );
         }

@@ -106,7 +106,8 @@ pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError
     Ok(removal::move_member_aside(&*disk, &dir, REASON, SystemTime::now())?)
 }
 
-/// Asks the other members whether `--force-new-cluster` is a mistake. [`cluster_policy::force`] has the rules.
+/// Asks the other members whether `--force-new-cluster` is a mistake. [`cluster_policy::force`] has the
+/// rules.
 async fn check_force(
     context: &Context,
     logged: &LoggedCluster,

@@ -159,7 +159,8 @@ pub(crate) fn log_cluster_mismatch(
             "remote-peer-cluster-id" = text(response.headers(), CLUSTER_ID),
             "local-member-cluster-id" = %config.cluster_id,
             cure = "the two members began with different --initial-cluster or --initial-cluster-token, or \
-                    the address now belongs to another cluster. Run `etcdctl doctor` with the endpoints of both",
+                    the address now belongs to another cluster. Run `etcdctl doctor` with the endpoints \
+                    of both",
             "request sent was ignored due to cluster ID mismatch"
         );
     }

@@ -24,7 +24,8 @@ pub struct UnfinishedBootstrap {
 }
 
 impl DirectoryFacts {
-    /// Returns the kind of data in the directory if a peer must confirm the member's ID, and `None` otherwise.
+    /// Returns the kind of data in the directory if a peer must confirm the member's ID, and `None`
+    /// otherwise.
     pub fn unconfirmed_data(&self) -> Option<LocalData> {
         if self.is_forced {
             return None;
