@@ -127,7 +127,8 @@ fn cure(location: &Location, text: &str) -> String {
     let Some(prefix) = location.variable_prefix() else {
         let cure = if text.contains("Permission denied") {
             "give this user access to the directory. If the directory was missing or unresponsive when the \
-             member started, restart the member, because --confine-files blocks access until then"
+             member started, or was mounted again since, restart the member, because --confine-files blocks \
+             access until then"
         } else if text.contains("No such file") {
             "the directory does not exist; mount its volume, or create it for a new archive"
         } else if text.contains("Unable to rename file") {
