@@ -74,5 +74,5 @@ fn file_whose_close_fails_is_reported_and_replaces_nothing() {
     let results = std::thread::scope(|scope| scope.spawn(write_all).join().unwrap());
 
     assert_eq!(results.map(|result| result.unwrap_err().raw_os_error()), [Some(libc::ENOSPC); 3]);
-    assert_eq!(std::fs::read(&backup).unwrap(), b"good");
+    assert_eq!(read_file(&*RealDisk.open(&backup).unwrap()).unwrap(), b"good");
 }

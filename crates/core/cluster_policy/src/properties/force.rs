@@ -18,7 +18,7 @@ enum Other {
     WithoutLeader,
     WithQuorum,
     /// An unrelated cluster has taken over the address.
-    OtherCluster,
+    Unrelated,
     /// It is starting with the flag too.
     Forcing,
     /// It has started with the flag, and has not applied the removals yet.
@@ -53,7 +53,7 @@ fn report(position: usize, state: Other, is_clone: bool) -> Option<PeerReport> {
         Other::Restored => Some(PeerReport { lineage: Descent::Restored.identity(), ..alone }),
         Other::WithoutLeader => Some(PeerReport { is_current: false, ..report }),
         Other::WithQuorum => Some(report),
-        Other::OtherCluster => Some(PeerReport { cluster_id: ClusterId(11), ..report }),
+        Other::Unrelated => Some(PeerReport { cluster_id: ClusterId(11), ..report }),
     }
 }
 
@@ -63,7 +63,7 @@ fn force_new_cluster_is_refused_exactly_if_its_cluster_goes_on_without_it() {
         Other::Down,
         Other::WithoutLeader,
         Other::WithQuorum,
-        Other::OtherCluster,
+        Other::Unrelated,
         Other::Forcing,
         Other::Replaying,
         Other::Forced,

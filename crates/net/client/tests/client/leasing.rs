@@ -261,7 +261,7 @@ async fn leasing_reads_are_linearizable(program: &Path) {
     let write = async {
         for number in 1..=WRITES {
             let leasing_client = &clients[(number % 3) as usize];
-            leasing_client.put(put("shared", &number.to_string())).await.unwrap();
+            leasing_client.put(put("shared", number.to_string())).await.unwrap();
             acknowledged.store(number, Ordering::SeqCst);
         }
     };

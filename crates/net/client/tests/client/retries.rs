@@ -377,7 +377,7 @@ async fn calls_do_not_fail_because_of_an_unreachable_member() {
 async fn request_above_the_size_limit_is_not_sent() {
     let member = Member::with(&[]).await;
     let client = client(&[&member]).await;
-    let large = put("a", &"x".repeat(3 << 20));
+    let large = put("a", "x".repeat(3 << 20));
     let Error::TooLarge { size, max } = client.put(large).await.unwrap_err() else { panic!("it is taken") };
     assert!(size > max && member.calls() == 0);
 }

@@ -51,7 +51,7 @@ async fn watchers_miss_and_repeat_nothing_after_lost_connections(program: &Path)
     }
     let writes = async {
         for change in 0..CHANGES {
-            client.put(put("a", &change.to_string())).await.unwrap();
+            client.put(put("a", change.to_string())).await.unwrap();
             if change % 25 == 0 {
                 relay.cut();
             }
@@ -107,7 +107,7 @@ async fn watcher_that_does_not_read_delays_no_other_one(program: &Path) {
         (client.watch(watch("a")).await.unwrap(), client.watch(watch("a")).await.unwrap());
     let writes = async {
         for change in 0..CHANGES {
-            client.put(put("a", &change.to_string())).await.unwrap();
+            client.put(put("a", change.to_string())).await.unwrap();
         }
     };
     let ((), seen) = tokio::join!(writes, values(&mut fast));
@@ -120,7 +120,7 @@ async fn watcher_that_is_busy_keeps_its_backlog_through_a_compaction(program: &P
     let mut busy = client.watch(watch("a")).await.unwrap();
     let mut witness = client.watch(watch("a")).await.unwrap();
     for change in 0..CHANGES {
-        client.put(put("a", &change.to_string())).await.unwrap();
+        client.put(put("a", change.to_string())).await.unwrap();
         // Each change thus has a response of its own.
         witness.next().await.unwrap().unwrap();
     }
@@ -142,7 +142,7 @@ async fn watcher_with_a_full_queue_misses_and_repeats_nothing() {
     client.kv().put("large", vec![0; 1 << 20]).await.unwrap();
     witness.next().await.unwrap().unwrap();
     for change in 0..CHANGES {
-        client.put(put("a", &change.to_string())).await.unwrap();
+        client.put(put("a", change.to_string())).await.unwrap();
         witness.next().await.unwrap().unwrap();
     }
     assert_eq!(values(&mut busy).await, (0..CHANGES).collect::<Vec<_>>());

@@ -49,7 +49,7 @@ async fn run(endpoints: &str) -> Outcome {
 
 async fn watch_reports_each_change(kv: &Kv) -> Outcome {
     kv.put("config/size", "small").await?;
-    let (sender, mut reports) = mpsc::unbounded_channel();
+    let (sender, mut reports) = mpsc::channel(8);
     let change_keys = async {
         assert_eq!(reports.recv().await.unwrap(), "config/size exists");
         kv.put("config/size", "large").await?;
@@ -60,7 +60,7 @@ async fn watch_reports_each_change(kv: &Kv) -> Outcome {
     };
     tokio::select! {
         outcome = change_keys => outcome,
-        ended = watch::follow_config(kv, |report| sender.send(report).unwrap()) => {
+        ended = watch::follow_config(kv, |report| sender.try_send(report).unwrap()) => {
             panic!("the watch has ended: {ended:?}")
         }
     }

@@ -226,7 +226,7 @@ async fn grpc_proxy_shares_one_watcher_among_many(program: &Path) {
     let metrics = page(metrics, "/metrics").await;
     assert!(metrics.contains("\netcd_debugging_mvcc_watcher_total 1\n"), "{metrics}");
     for change in 0..3 {
-        client.put(put("a", &change.to_string())).await.unwrap();
+        client.put(put("a", change.to_string())).await.unwrap();
         let first = events(&mut watchers[0], 1).await;
         for watcher in &mut watchers[1..] {
             assert_eq!(events(watcher, 1).await, first);
@@ -282,7 +282,7 @@ async fn grpc_proxy_refuses_a_large_message_as_etcd_does() {
     let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();
 
     let mut kv = grpc::etcdserverpb::kv_client::KvClient::new(channel);
-    let refusal = kv.put(put("a", &"v".repeat(5_000_000))).await.unwrap_err();
+    let refusal = kv.put(put("a", "v".repeat(5_000_000))).await.unwrap_err();
     assert_eq!(refusal.code(), tonic::Code::ResourceExhausted);
     assert_eq!(refusal.message(), "grpc: received message larger than max (5000008 vs. 4194304)");
 }
@@ -297,7 +297,7 @@ async fn grpc_proxy_slow_watcher_misses_no_events() {
         (slow.watch(watch("a")).await.unwrap(), fast.watch(watch("a")).await.unwrap());
     let writes = async {
         for change in 0..CHANGES {
-            fast.put(put("a", &change.to_string())).await.unwrap();
+            fast.put(put("a", change.to_string())).await.unwrap();
         }
     };
     let ((), seen) = tokio::join!(writes, events(&mut ahead, CHANGES));
@@ -386,7 +386,7 @@ async fn grpc_proxy_progress_covers_old_and_ignores_canceled_watchers() {
     let server = Server::start(ours(), &[]).await.unwrap();
     let client = start(config(&server)).await;
     for value in 0..5 {
-        client.put(put("a", &value.to_string())).await.unwrap();
+        client.put(put("a", value.to_string())).await.unwrap();
     }
     let compaction = CompactionRequest { revision: 4, physical: true };
     client.compact(compaction).await.unwrap();

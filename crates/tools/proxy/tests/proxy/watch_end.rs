@@ -136,7 +136,7 @@ async fn grpc_proxy_watch_header_has_the_revision_of_the_last_event() {
     let server = Server::start(ours(), &[]).await.unwrap();
     let client = start(config(&server)).await;
     for _ in 2..=21 {
-        client.put(put("a", &"v".repeat(10_000))).await.unwrap();
+        client.put(put("a", "v".repeat(10_000))).await.unwrap();
     }
     let from_start = WatchCreateRequest { start_revision: 2, ..watch("a") };
     let (mut watcher, mut seen) = (client.watch(from_start).await.unwrap(), 1);
