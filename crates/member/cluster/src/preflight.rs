@@ -15,7 +15,7 @@ use replica::{StartError, data_dir_of, place_of, unconfirmed_member};
 
 use crate::bootstrap::{JOIN_PAUSE, other_peer_urls};
 use crate::member_client::MemberClient;
-use crate::reports::{ReportError, ReportQuery, STARTING_TIMEOUT};
+use crate::reports::{RUNNING_TIMEOUT, ReportError, ReportQuery, STARTING_TIMEOUT};
 use crate::{Context, Unfit, versions};
 
 /// The timeout for finding out whether the cluster has replaced this member. It is short, because it delays
@@ -117,7 +117,8 @@ async fn check_force(
     let has_moved = place_of(&context.config, logged.id, &logged.members) != Place::AsRecorded;
     let urls = logged.other_peer_urls();
     loop {
-        let mut received = ReportQuery::before_start(context, STARTING_TIMEOUT, true).send(&urls).await;
+        // The timeout is long, because a member that responds too late would count as lost.
+        let mut received = ReportQuery::before_start(context, RUNNING_TIMEOUT, true).send(&urls).await;
 
         // Members without a quorum take seconds to respond. One that has started meanwhile may complete it.
         if !received.reports.is_empty() {
