@@ -35,6 +35,15 @@ fn config_defaults_make_a_cluster_of_one_member() {
 }
 
 #[test]
+fn slow_leader_handover_follows_the_older_flag_unless_it_is_set() {
+    let is_on = |args: &[&str]| config(args).slow_leader_handover;
+    assert!(is_on(&[]));
+    assert!(!is_on(&["--slow-disk-handover=false"]));
+    assert!(is_on(&["--slow-disk-handover=false", "--slow-leader-handover=true"]));
+    assert!(!is_on(&["--slow-disk-handover=true", "--slow-leader-handover=false"]));
+}
+
+#[test]
 fn defaults_of_the_flags_are_those_of_the_config() {
     // Tests that run a member in their own process must keep their access to files.
     let without_flags = config(&["--confine-files=false"]);
