@@ -16,7 +16,7 @@ const LAYERS: [&str; 6] = ["core", "support", "storage", "net", "member", "tools
 /// The test crates that must stay independent of what they check, and the crates of this workspace that they
 /// may use.
 const INDEPENDENT: &[(&str, &[&str])] = &[
-    ("testkit", &["types"]),
+    ("testkit", &["types", "proto"]),
     ("conformance", &["proto", "grpc", "tls", "testkit"]),
     ("docs_tests", &["types", "testkit"]),
     ("benchmark", &["types", "proto", "grpc", "dialer", "tls", "testkit"]),
