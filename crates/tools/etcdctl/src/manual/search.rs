@@ -2,8 +2,8 @@
 //!
 //! The text of a section is scored by BM25: a rare word counts more than a common one, and a short section
 //! ranks above a long one that mentions the word as often. A match in one of the section's *titles* counts
-//! extra. The titles are its heading, and the [`symptoms`] that link to it. Finally, guides and runbooks are
-//! preferred to the reference.
+//! extra. The titles are its heading, and the [symptoms](mod@symptoms) that link to it. Finally, guides and
+//! runbooks are preferred to the reference.
 
 use std::collections::{BTreeMap, BTreeSet};
 
