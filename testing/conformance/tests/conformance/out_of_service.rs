@@ -171,7 +171,9 @@ async fn grow_without_member_add(tools: &Tools) -> TrialResult {
     first.launch().await?;
     members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
 
-    // The new members learn of the conflict only after the first one has seen their quorum.
+    // With the same token, the new members would wait. They learn of the conflict only after the first one
+    // has seen their quorum.
+    members[1..].iter_mut().for_each(|server| server.add_flag("--initial-cluster-token=again"));
     members[1..].iter_mut().try_for_each(Server::spawn)?;
     for server in members.iter().rev() {
         server.wait_for_health(&["\"true\"", "TWO HISTORIES"]).await?;
