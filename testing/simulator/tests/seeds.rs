@@ -1,25 +1,30 @@
 //! Simulates a thousand clusters with faults.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use simulator::plan::{Fault, Plan};
+use simulator::rng::Rng;
 use simulator::{Counts, Mutant};
 
 const SEEDS: u64 = 1000;
 
 /// Runs a thousand seeds, and returns their counts or the first failure.
 fn run_seeds(mutant: Option<Mutant>) -> Result<Counts, String> {
-    let next = AtomicU64::new(0);
+    run_each(&Vec::from_iter(0..SEEDS), mutant)
+}
+
+fn run_each(seeds: &[u64], mutant: Option<Mutant>) -> Result<Counts, String> {
+    let next = AtomicUsize::new(0);
     let worker = || {
         let mut counts = Counts::default();
         loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= SEEDS {
+            let Some(&seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) else {
                 return Ok(counts);
-            }
+            };
             let outcome = simulator::run(seed, mutant, false);
             counts.add(&outcome.counts);
             if let Some(failure) = outcome.failure {
-                next.store(SEEDS, Ordering::Relaxed);
+                next.store(seeds.len(), Ordering::Relaxed);
                 return Err(format!("seed {seed}: {failure}"));
             }
         }
@@ -59,9 +64,17 @@ fn mutant_early_acknowledgement_is_found() {
     assert!(failure(Mutant::EarlyAcknowledgement).is_some());
 }
 
+/// Only a leader that is paused in the middle of a read shows this bug, and only if clients give up on it and
+/// write elsewhere. A thousand arbitrary seeds may lack that case.
 #[test]
 fn mutant_reused_read_context_is_found() {
-    let failure = failure(Mutant::ReusedReadContext).expect("a stale read");
+    let provokes = |seed: &u64| {
+        let plan = Plan::new(&mut Rng::new(*seed).fork());
+        let is_reading = plan.readers >= 8 && plan.think_us <= 500 && plan.timeout_us <= 100_000;
+        plan.members == 3 && plan.faults.contains(&Fault::Pause) && plan.faults.len() <= 4 && is_reading
+    };
+    let seeds = Vec::from_iter((0..).filter(provokes).take(SEEDS as usize));
+    let failure = run_each(&seeds, Some(Mutant::ReusedReadContext)).expect_err("a stale read");
     assert!(failure.contains("a stale read"), "{failure}");
 }
 
