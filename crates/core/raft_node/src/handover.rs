@@ -164,7 +164,7 @@ impl HandoverMonitor {
 
     fn accept_operators_choice(&mut self, now_ms: u64) {
         if let Some(leader) = &mut self.leader {
-            leader.accept_operators_choice(now_ms, self.local.disk_ms(now_ms));
+            leader.accept_operators_choice(now_ms);
         }
     }
 

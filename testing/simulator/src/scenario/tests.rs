@@ -186,6 +186,23 @@ fn leader_that_an_operator_chose_stays_until_it_is_clearly_worse() {
 }
 
 #[test]
+fn slow_syncs_at_an_operators_choice_do_not_excuse_a_later_fault() {
+    for impairment in [Delay(50), Disk(100)] {
+        let mut scenario = Scenario::new(1, 3);
+        scenario.move_leader(3);
+        scenario.run(&[CLIENT], 500);
+        (2..=3).for_each(|id| scenario.impair(id, Disk(100), Links::All));
+        scenario.move_leader(1);
+        scenario.run(&[], 2000);
+        scenario.heal();
+
+        scenario.impair(1, impairment, Links::All);
+        scenario.run(&[CLIENT], 15_000);
+        assert_eq!(scenario.handovers(), 1, "{impairment:?}");
+    }
+}
+
+#[test]
 fn handovers_are_limited_for_the_whole_cluster() {
     let mut scenario = Scenario::new(1, 3);
     let mut impair_leader = |impairment, links: fn(u64) -> Links| {

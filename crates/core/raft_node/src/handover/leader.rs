@@ -19,7 +19,7 @@ const SURVEY_PERIODS: u64 = 2;
 const FRUITLESS_PERIODS: u64 = 10;
 /// The length of that pause. It ends early if the leader's figures change clearly.
 const PAUSE_PERIODS: u64 = 30;
-/// After an operator's choice, the leader's times are recorded for this many intervals. That is longer than a
+/// After an operator's choice, the leader's times are recorded after this many intervals. That is more than a
 /// period, so that a link that is already cut shows.
 const RECORDING_INTERVALS: u64 = 6;
 /// A transfer counts as failed after this many periods. Raft abandons it after an election timeout too, but
@@ -39,8 +39,6 @@ struct Surveying {
 /// How the leader performed when an operator chose it.
 struct OperatorsChoice {
     recording_until_ms: u64,
-    /// The time of its disk before the transfer.
-    disk_ms: u64,
     times: WriteTimes,
 }
 
@@ -68,9 +66,9 @@ impl LeaderMonitor {
         }
     }
 
-    pub(super) fn accept_operators_choice(&mut self, now_ms: u64, disk_ms: u64) {
+    pub(super) fn accept_operators_choice(&mut self, now_ms: u64) {
         let recording_until_ms = now_ms + RECORDING_INTERVALS * self.config.interval_ms();
-        self.choice = Some(OperatorsChoice { recording_until_ms, disk_ms, times: Vec::new() });
+        self.choice = Some(OperatorsChoice { recording_until_ms, times: Vec::new() });
         self.verdicts.clear();
     }
 
@@ -93,10 +91,11 @@ impl LeaderMonitor {
         let mut successors = Vec::new();
         match &mut self.choice {
             Some(choice) if now_ms < choice.recording_until_ms => {
-                let chosen = self.voters.facts(now_ms, own, choice.disk_ms, starved_ms);
-                let times = steady_times(chosen, self.config);
-                choice.times.resize(times.len(), 0);
-                choice.times.iter_mut().zip(times).for_each(|(accepted, ms)| *accepted = ms.max(*accepted));
+                // The operator has accepted this member's own handicap. Slow disks of the followers, or a few
+                // slow syncs as after a start, must not excuse a later fault.
+                let mut chosen = self.voters.facts(now_ms, own, local.best_disk_ms(), starved_ms);
+                chosen.followers.values_mut().for_each(|follower| follower.disk_ms = 0);
+                choice.times = steady_times(chosen, self.config);
             }
             choice => {
                 let accepted = choice.as_ref().map(|choice| choice.times.as_slice());

@@ -66,6 +66,11 @@ impl LocalTimes {
         median(self.appends.latest(self.period_ms)).max(waiting_ms)
     }
 
+    /// The time of the fastest among the latest appends.
+    pub(super) fn best_disk_ms(&self) -> u64 {
+        self.appends.latest(2 * self.period_ms).min().unwrap_or(0)
+    }
+
     /// Whether [`disk_ms`](Self::disk_ms) is based on an append of the last period.
     pub(super) fn has_written(&self, now_ms: u64) -> bool {
         self.timed_append.is_some() || self.appends.within(now_ms, self.period_ms).next().is_some()
