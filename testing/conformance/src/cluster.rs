@@ -1,4 +1,4 @@
-//! What the trials do to a [`testkit::Cluster`] under load, and the data that it must keep.
+//! Faults for a [`testkit::Cluster`] under load, and the data that the cluster must keep.
 
 pub mod faults;
 pub mod kept_data;

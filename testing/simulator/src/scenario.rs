@@ -25,7 +25,7 @@ pub struct Writer {
     pub pause_ms: u64,
 }
 
-/// What the writers have seen. All times are virtual.
+/// The results of the writers. All times are virtual.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Writes {
     pub failed: u64,

@@ -63,7 +63,7 @@ pub enum LocalData {
     Used,
 }
 
-/// How the flags differ from what the data directory has recorded about its own member.
+/// The difference between the flags and the data directory's record of its own member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
     AsRecorded,

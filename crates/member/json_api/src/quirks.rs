@@ -3,7 +3,7 @@
 use http::HeaderMap;
 use http::header::USER_AGENT;
 
-/// What a client needs beyond etcd's behavior. Other clients must not get these changes: they may reject
+/// A client's deviations from etcd's responses. Other clients must not get these changes: they may reject
 /// unknown fields, and a closed connection would hide the reason from them.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientQuirks {

@@ -6,7 +6,7 @@ use state_machine::Effect;
 use store::{Backlog, Store};
 use types::Index;
 
-/// What [`complete_batch`] needs from the apply loop, for one batch.
+/// The operations of the apply loop that [`complete_batch`] calls for one batch.
 pub trait ApplyDriver {
     fn store(&self) -> &Store;
 

@@ -24,7 +24,7 @@ pub enum LogError {
     Wal(WriteError),
 }
 
-/// What [`write_group`] needs from the log loop.
+/// The operations of the log loop that [`write_group`] calls.
 pub trait LogDriver {
     fn wal(&mut self) -> &mut Wal;
 

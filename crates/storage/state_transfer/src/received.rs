@@ -97,7 +97,7 @@ impl LoadError {
     }
 }
 
-/// What a follower has received of a state, until its store adopts that.
+/// The parts of a state that a follower has received, but has not yet installed in its store.
 pub struct Received {
     disk: Arc<dyn Disk>,
     store_dir: PathBuf,

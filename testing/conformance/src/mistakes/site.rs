@@ -66,7 +66,7 @@ pub(crate) struct Site {
     /// What the members begin with after the cluster was given up.
     new_beginning: Data,
     backup: Data,
-    /// What the last restore of all members has given them.
+    /// The data from the last restore of all members.
     restored: Option<Data>,
     old_copies: BTreeMap<Member, Data>,
     /// The data that was last copied over the directory of each member.

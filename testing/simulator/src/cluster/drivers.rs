@@ -37,7 +37,7 @@ impl LogGroup<'_> {
         assert!(is_synced, "{} {action} before its log is synced", self.id);
     }
 
-    /// That mutant has acknowledged the group already.
+    /// Whether the mutant `EarlyAcknowledgement` has acknowledged this group before its sync.
     fn is_acknowledged(&self) -> bool {
         self.cluster.mutant == Some(Mutant::EarlyAcknowledgement)
     }

@@ -1,4 +1,4 @@
-//! What a server shows: its log, its health, its metrics and its process.
+//! Reads a server's log, health, metrics and process state.
 
 use std::fs;
 use std::net::SocketAddr;

@@ -3,7 +3,7 @@
 use super::LocalData;
 use crate::lineage::Origin;
 
-/// What a start has found in the data directory, compared with the flags.
+/// The state of the data directory at a start, compared with the flags.
 #[derive(Clone, Copy, Debug)]
 pub struct DirectoryFacts {
     /// The flag `--force-new-cluster`.

@@ -4,7 +4,7 @@ use super::for_all;
 use crate::id_check::{DirectoryFacts, LocalData, UnfinishedBootstrap};
 use crate::lineage::Origin;
 
-/// How the directory has come about.
+/// The origin of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Past {
     Bootstrapped,

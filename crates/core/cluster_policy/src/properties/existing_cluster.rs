@@ -11,7 +11,7 @@ use crate::lineage::{LineageIdentity, Origin};
 
 const OLD_ID: MemberId = MemberId(3);
 
-/// What the operator is doing.
+/// The operator's action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Intent {
     /// The cluster is to grow, but `member add` was forgotten.

@@ -36,7 +36,7 @@ struct Surveying {
     times: WriteTimes,
 }
 
-/// How the leader performed when an operator chose it.
+/// The leader's write times just after an operator chose it.
 struct OperatorsChoice {
     recording_until_ms: u64,
     times: WriteTimes,

@@ -1,4 +1,4 @@
-//! What each member measures about itself: its disk, and how promptly its process runs.
+//! Measures a member's own disk latency, and the pauses of its process.
 
 use super::HandoverConfig;
 use super::samples::{Samples, median};

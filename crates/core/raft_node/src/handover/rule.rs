@@ -23,7 +23,7 @@ const SLOW_FACTOR: u64 = 3;
 /// Stands for the round trip of a link that does not work. Sums and small multiples of it do not overflow.
 pub(super) const UNREACHABLE_MS: u64 = u32::MAX as u64;
 
-/// What the leader knows about itself and the other voters.
+/// The latencies of the leader, of the other voters, and of the links between them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Facts {
     pub disk_ms: u64,

@@ -1,4 +1,4 @@
-//! What the leader measures about the other voters, and the [`Facts`] that follow from it.
+//! Measures the other voters' latencies on the leader, and turns them into [`Facts`] for the rule.
 //!
 //! A leader has more work than a follower, and its messages wait in queues that its own load has filled. A
 //! successor would get the same load, so these delays must not count against the leader. The higher the

@@ -62,7 +62,7 @@ enum Rank {
     Object,
 }
 
-/// What the cluster has under a key.
+/// The result of looking up a key in the cluster.
 enum Lookup {
     /// The plan writes the key, or the user may not read it.
     Unknown,
