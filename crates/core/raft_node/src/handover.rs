@@ -170,16 +170,16 @@ impl HandoverMonitor {
 
     /// Records that the driver now writes `append`.
     pub(crate) fn appending(&mut self, now_ms: u64, append: &Append) {
-        let Some(last) = append.entries.last() else { return };
-        self.local.appending(now_ms, append.number);
-        if let Some(leader) = &mut self.leader {
+        self.local.appending(now_ms, append);
+        if let (Some(leader), Some(last)) = (&mut self.leader, append.entries.last()) {
             let bytes = append.entries.iter().map(|entry| entry.data().len() as u64).sum();
             leader.voters.appending(now_ms, last.index, append.entries.len() as u64, bytes);
         }
     }
 
-    pub(crate) fn persisted(&mut self, now_ms: u64, number: u64) {
-        self.local.persisted(now_ms, number);
+    /// Records that the appends up to `number` are durable. The next one began at `next_since_ms`.
+    pub(crate) fn persisted(&mut self, now_ms: u64, number: u64, next_since_ms: Option<u64>) {
+        self.local.persisted(now_ms, number, next_since_ms);
     }
 
     pub(crate) fn served_large_read(&mut self, now_ms: u64) {

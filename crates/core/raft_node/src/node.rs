@@ -173,7 +173,8 @@ impl RaftNode {
             Input::Persisted(number) => {
                 let durable = self.appending.partition_point(|append| append.number <= number);
                 self.appending.drain(..durable);
-                self.monitor.persisted(self.now_ms, number);
+                let next_since_ms = self.appending.front().map(|append| append.since_ms);
+                self.monitor.persisted(self.now_ms, number, next_since_ms);
                 self.raft.persisted(number);
             }
             Input::Applied { index, conf_changes } => self.applied(index, &conf_changes),

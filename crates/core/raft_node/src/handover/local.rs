@@ -1,5 +1,7 @@
 //! Measures a member's own disk latency, and the pauses of its process.
 
+use consensus::Append;
+
 use super::HandoverConfig;
 use super::samples::{Samples, median};
 
@@ -13,6 +15,8 @@ pub(super) struct LocalTimes {
     /// The number of the append that is being timed, and when it began.
     timed_append: Option<(u64, u64)>,
     next_timing_ms: u64,
+    /// When the oldest unfinished append began. A disk can hang in any append, not only in a timed one.
+    waiting_since_ms: Option<u64>,
     last_tick_ms: Option<u64>,
     /// By how much each late tick was late.
     pauses: Samples,
@@ -27,20 +31,23 @@ impl LocalTimes {
             appends: Samples::default(),
             timed_append: None,
             next_timing_ms: 0,
+            waiting_since_ms: None,
             last_tick_ms: None,
             pauses: Samples::default(),
             starved_ms: 0,
         }
     }
 
-    pub(super) fn appending(&mut self, now_ms: u64, number: u64) {
-        if self.timed_append.is_none() && now_ms >= self.next_timing_ms {
+    pub(super) fn appending(&mut self, now_ms: u64, append: &Append) {
+        self.waiting_since_ms.get_or_insert(now_ms);
+        if !append.entries.is_empty() && self.timed_append.is_none() && now_ms >= self.next_timing_ms {
             self.next_timing_ms = now_ms + self.period_ms / TIMED_APPENDS_PER_PERIOD;
-            self.timed_append = Some((number, now_ms));
+            self.timed_append = Some((append.number, now_ms));
         }
     }
 
-    pub(super) fn persisted(&mut self, now_ms: u64, number: u64) {
+    pub(super) fn persisted(&mut self, now_ms: u64, number: u64, next_since_ms: Option<u64>) {
+        self.waiting_since_ms = next_since_ms;
         if let Some((_, began_ms)) = self.timed_append.take_if(|(timed, _)| *timed <= number) {
             self.appends.push(now_ms, now_ms - began_ms);
         }
@@ -62,7 +69,7 @@ impl LocalTimes {
 
     /// The time that an append takes. On an idle member, this is the time of its last appends.
     pub(super) fn disk_ms(&self, now_ms: u64) -> u64 {
-        let waiting_ms = self.timed_append.map_or(0, |(_, began_ms)| now_ms - began_ms);
+        let waiting_ms = self.waiting_since_ms.map_or(0, |since_ms| now_ms - since_ms);
         median(self.appends.latest(self.period_ms)).max(waiting_ms)
     }
 
@@ -73,7 +80,7 @@ impl LocalTimes {
 
     /// Whether [`disk_ms`](Self::disk_ms) is based on an append of the last period.
     pub(super) fn has_written(&self, now_ms: u64) -> bool {
-        self.timed_append.is_some() || self.appends.within(now_ms, self.period_ms).next().is_some()
+        self.waiting_since_ms.is_some() || self.appends.within(now_ms, self.period_ms).next().is_some()
     }
 
     /// The mean time for which a message had to wait until this process ran, during the last period.
