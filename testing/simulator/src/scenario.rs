@@ -4,10 +4,10 @@
 //! disks.
 
 use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
-use raft_node::HandoverConfig;
+use raft_node::{HandoverConfig, Input};
 
 use crate::clients::{Request, write};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Task};
 use crate::impairment::{Impairment, Links};
 use crate::plan::Plan;
 use crate::rng::Rng;
@@ -49,8 +49,13 @@ struct Progress {
 impl Scenario {
     /// Starts the members 1 to `members`, and lets an operator choose member 1 as their leader.
     pub fn new(seed: u64, members: u64) -> Self {
+        Self::with_plan(seed, members, |_| {})
+    }
+
+    /// Like [`new`](Self::new), but `adjust` may change the members' settings first.
+    pub(crate) fn with_plan(seed: u64, members: u64, adjust: impl FnOnce(&mut Plan)) -> Self {
         let mut rng = Rng::new(seed);
-        let plan = Plan {
+        let mut plan = Plan {
             members,
             tick_ms: TICK_MS,
             faults: Vec::new(),
@@ -73,6 +78,7 @@ impl Scenario {
             quota_bytes: None,
             ..Plan::new(&mut rng.fork())
         };
+        adjust(&mut plan);
         let mut cluster = Cluster::with_plan(plan, rng, None, Trace::default());
         (1..=members).for_each(|id| cluster.add_host(id, true));
         cluster.become_quiet();
@@ -92,6 +98,11 @@ impl Scenario {
 
     pub fn impair(&mut self, id: u64, impairment: Impairment, links: Links) {
         self.cluster.impair(id, impairment, links);
+    }
+
+    /// Tells the raft node of member `id` that the member has read a part of a backup or of a large list.
+    pub fn serve_large_read(&mut self, id: u64) {
+        self.cluster.task(0, id, 0, Task::Input(Input::ServedLargeRead));
     }
 
     pub fn kill(&mut self, id: u64) {

@@ -54,7 +54,10 @@ pub(crate) fn trials() -> Vec<Trial> {
         replaced("with_delay", DELAY),
         replaced("with_one_cut_link", Fault::OneCut),
         Trial::new("leader_with_wrong_mtu_steps_down_and_doctor_names_it", write_through_wrong_mtu),
-        Trial::new("slow_leader_stays_beside_etcd_members", delay_leader_beside_etcd).with_etcd(),
+        Trial::new("slow_leader_stays_beside_etcd_members", async |tools| {
+            delay_leader_without_reports(&tools.member_binaries(2)).await
+        })
+        .with_etcd(),
     ];
     if std::env::var("KEELSON_CLUSTERS").as_deref() == Ok("all") {
         trials.extend([
@@ -133,9 +136,10 @@ async fn disturb_follower(tools: &Tools, fault: Fault) -> TrialResult {
     }
 }
 
-/// etcd does not report its links, so the leader cannot know that the others are faster.
-async fn delay_leader_beside_etcd(tools: &Tools) -> TrialResult {
-    let mut cluster = Cluster::start_in(Network::relayed()?, &tools.member_binaries(2), &[]).await?;
+/// The second and third member run etcd, or a release that does not report its links. So the leader cannot
+/// know that they are faster.
+pub(crate) async fn delay_leader_without_reports(binaries: &[&Path]) -> TrialResult {
+    let mut cluster = Cluster::start_in(Network::relayed()?, binaries, &[]).await?;
     cluster.move_leader(0).await?;
     // The leader first records how it performs as the operator's choice.
     sleep(Duration::from_secs(2)).await;

@@ -115,6 +115,16 @@ fn leader_that_cannot_commit_stays_if_the_others_cannot_either() {
     });
 }
 
+/// A member times only some of its appends. These disks hang in the append that follows a timed one.
+#[test]
+fn leader_stays_if_the_other_disks_hang_just_after_a_write() {
+    let once = [Writer { host: 1, value_bytes: 10, pause_ms: 60_000 }];
+    assert_leader_stays("hanging disks", &once, |scenario| {
+        scenario.run(&once, 20);
+        (2..=3).for_each(|id| scenario.impair(id, Disk(25_000), Links::All));
+    });
+}
+
 #[test]
 fn leader_stays_if_all_members_are_equally_slow() {
     for impairment in [Delay(30), Delay(300), Loss(3), Bandwidth(200), Disk(100), Disk(700), Disk(1500)] {
@@ -153,6 +163,37 @@ fn leader_stays_if_a_follower_restarts() {
         scenario.run(&[CLIENT], 6000);
         scenario.heal();
     });
+}
+
+#[test]
+fn leader_stays_while_a_follower_receives_a_snapshot() {
+    let mut scenario = Scenario::with_plan(1, 3, |plan| (plan.snapshot_count, plan.catch_up) = (10, 5));
+    scenario.kill(3);
+    scenario.run(&[CLIENT], 6000);
+    scenario.heal();
+    scenario.impair(3, Bandwidth(100), Links::All);
+    scenario.run(&[CLIENT], 20_000);
+    assert!(scenario.cluster.counts.raft_snapshots > 0);
+    assert_eq!((scenario.handovers(), scenario.leader()), (0, Some(1)));
+    scenario.finish();
+}
+
+/// The backup or list occupies the leader's link or disk, and would do the same to a successor.
+#[test]
+fn leader_stays_while_it_serves_large_reads() {
+    for (impairment, links) in [(Delay(100), Links::Outgoing), (Disk(100), Links::All)] {
+        let mut scenario = Scenario::new(1, 3);
+        scenario.impair(1, impairment, links);
+        for _ in 0..20 {
+            scenario.serve_large_read(1);
+            scenario.run(&[CLIENT], 1000);
+        }
+        assert_eq!((scenario.handovers(), scenario.leader()), (0, Some(1)), "{impairment:?}");
+
+        scenario.run(&[CLIENT], 15_000);
+        assert_eq!(scenario.handovers(), 1, "{impairment:?} remains after the reads");
+        scenario.finish();
+    }
 }
 
 #[test]
