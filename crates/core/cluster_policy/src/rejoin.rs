@@ -61,8 +61,12 @@ impl Affiliation {
             return Standing::ClusterIsGone;
         }
 
-        // Ignore reports of unrelated clusters, which may have taken over the address of a former member.
-        let matters = |it: &&PeerReport| it.cluster_id.0 == self.cluster_id || it.owner_of_urls.is_some();
+        // Another cluster counts only if it may have succeeded this member's cluster. One that does not list
+        // this member has only taken over an address. One that has neither served nor been restored consists
+        // of members that were started with a wrong list, perhaps the one that this member has just given up.
+        let may_be_successor =
+            |it: &PeerReport| it.owner_of_urls.is_some() && (it.has_served() || it.is_restored());
+        let matters = |it: &&PeerReport| it.cluster_id.0 == self.cluster_id || may_be_successor(it);
         let reports: Vec<PeerReport> = reports.iter().filter(matters).cloned().collect();
 
         let lineages = || reports.iter().filter_map(|report| report.lineage);
@@ -210,6 +214,24 @@ mod tests {
             assert_eq!(standing(&[own(is_current), unrelated.clone()], &[]), "lost 3");
         }
         assert_eq!(standing(&[unrelated], &[]), "Unknown");
+    }
+
+    #[test]
+    fn rejoin_ignores_another_cluster_that_has_not_begun() {
+        let own = report("a", Some(member(7, false)), false);
+        let of_other_cluster = |origin| PeerReport {
+            cluster_id: ClusterId(9),
+            members: vec![member(8, false), member(2, false)],
+            lineage: Some(LineageIdentity::Bootstrapping(origin)),
+            ..report("c", Some(member(8, false)), false)
+        };
+        let empty = of_other_cluster(Origin::Nothing);
+        assert_eq!(standing(&[own.clone(), empty.clone()], &[]), "added 7");
+        assert_eq!(standing(&[empty.clone(), own], &[]), "added 7");
+        assert_eq!(standing(&[empty], &[]), "Unknown");
+
+        let restored = of_other_cluster(Origin::Backup { revision: 2, keys: 1 });
+        assert_eq!(standing(&[restored], &[]), "added 8");
     }
 
     #[test]

@@ -57,6 +57,8 @@ async fn add_late(tools: &Tools) -> TrialResult {
     let lines = cluster[1].logged("request sent was ignored due to cluster ID mismatch").await?;
     assert_eq!(lines[0]["level"], "error");
 
+    // The second new member still waits while the first joins, and its report lists the first under the ID
+    // that the flags give.
     for number in [1, 2] {
         let added = &cluster[number];
         let urls = format!("--peer-urls={}", added.peer_url());
