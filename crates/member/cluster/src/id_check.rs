@@ -15,7 +15,7 @@ use types::MemberId;
 
 use crate::bootstrap::{is_listed_with_other_urls, other_peer_urls};
 use crate::meetings::cure_for_strangers;
-use crate::reports::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
+use crate::reports::{RUNNING_TIMEOUT, ReportError, ReportQuery, Reports, STARTING_TIMEOUT};
 use crate::waiting::{CATCHING_UP, Reminder, Waiting};
 
 /// The pause between two rounds of requests.
@@ -56,6 +56,9 @@ pub struct IdCheck<'a> {
     urls: BTreeSet<String>,
     /// The last report that [shows an existing cluster](PeerReport::shows_existing_cluster), and its time.
     existing_cluster: Option<(PeerReport, Instant)>,
+    /// Whether this member is new, and a peer has neither responded nor had [`RUNNING_TIMEOUT`] to do so. A
+    /// busy member of an existing cluster responds later than the other new members.
+    awaits_slow_peer: bool,
 }
 
 impl<'a> IdCheck<'a> {
@@ -69,7 +72,9 @@ impl<'a> IdCheck<'a> {
             }
             _ => Vec::new(),
         };
-        IdCheck { replica, waiting, member, urls: urls.into_iter().collect(), existing_cluster: None }
+        let urls = urls.into_iter().collect();
+        let awaits_slow_peer = member.data == LocalData::New;
+        IdCheck { replica, waiting, member, urls, existing_cluster: None, awaits_slow_peer }
     }
 
     pub fn urls(&self) -> Vec<String> {
@@ -118,6 +123,9 @@ impl<'a> IdCheck<'a> {
         let mut received = self.request_reports(timeout).await;
         let members = self.replica.members();
         self.remember_existing_cluster(&members, &mut received);
+        if timeout >= RUNNING_TIMEOUT || received.urls_with(&ReportError::TimedOut).is_empty() {
+            self.awaits_slow_peer = false;
+        }
 
         // This member may learn its lineage during the calls, so it decides again after them.
         let mut decision = self.decide(&members, &senders, &received)?;
@@ -169,6 +177,7 @@ impl<'a> IdCheck<'a> {
             senders: senders.clone(),
             reports: &received.reports,
             without_data: received.without_data(),
+            awaits_slow_peer: self.awaits_slow_peer,
         })
     }
 
@@ -258,7 +267,7 @@ impl<'a> IdCheck<'a> {
 
         let query = ReportQuery {
             recorded_urls,
-            wants_all: self.waits_for_all(),
+            wants_all: self.waits_for_all() || self.awaits_slow_peer && !replica.peers.takes_part(),
             ..ReportQuery::of(replica, timeout, false)
         };
         let urls: Vec<String> = self.urls.iter().chain(recorded_urls).cloned().collect();

@@ -17,6 +17,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http::{Request, Response, StatusCode};
 use initial_cluster::{Url, has_peer_urls, peer_urls};
+use peer::CallError;
 use replica::Replica;
 use serde::{Deserialize, Serialize};
 use state_machine::Member;
@@ -102,6 +103,8 @@ pub enum ReportError {
     NoData,
     #[error("{FORCING}")]
     Forcing,
+    #[error("{}", CallError::TimedOut)]
+    TimedOut,
     #[error(transparent)]
     Other(#[from] RequestError),
 }
@@ -109,7 +112,7 @@ pub enum ReportError {
 impl ReportError {
     pub(crate) fn tls_cure(&self) -> Option<&'static str> {
         match self {
-            Self::NoData | Self::Forcing => None,
+            Self::NoData | Self::Forcing | Self::TimedOut => None,
             Self::Other(error) => error.tls_mismatch.map(settings::PeerMismatch::cure),
         }
     }
@@ -232,11 +235,14 @@ impl<'a> ReportQuery<'a> {
         }))
     }
 
-    async fn get(&self, url: &str, path: &str, timeout: Duration) -> Result<Response<Bytes>, RequestError> {
+    async fn get(&self, url: &str, path: &str, timeout: Duration) -> Result<Response<Bytes>, ReportError> {
         let request = Request::get(path).body(Bytes::new());
         let request = request.map_err(|error| error.to_string())?;
         let response = self.client.call(url, request, timeout, RESPONSE_BYTES_MAX).await;
-        response.map_err(RequestError::from)
+        response.map_err(|error| match error {
+            CallError::TimedOut => ReportError::TimedOut,
+            other => ReportError::Other(other.into()),
+        })
     }
 }
 

@@ -32,6 +32,8 @@ pub struct Facts<'a> {
     pub reports: &'a [PeerReport],
     /// The URLs of the members that have responded that they have no data.
     pub without_data: BTreeSet<String>,
+    /// Whether a peer that has not responded yet may only be slow, and may belong to an existing cluster.
+    pub awaits_slow_peer: bool,
 }
 
 /// The actions of a member whose ID is not refused. It first calls `urls_to_call`, and then applies the other
@@ -110,8 +112,9 @@ pub fn decide<'a>(facts: &Facts<'a>) -> Result<Decision<'a>, IdRefusal> {
     // New members confirm each other, and would serve an empty store beside the cluster that they were meant
     // to join. Once they have served, keeping one more member out would only cost them its vote.
     let cluster_exists = facts.reports.iter().any(|it| it.shows_existing_cluster(member, facts.members));
+    let cluster_may_exist = cluster_exists || facts.awaits_slow_peer;
     let own_has_served = confirmations.iter().any(|it| it.report.has_served());
-    let may_take_part = is_confirmed && (!cluster_exists || own_has_served);
+    let may_take_part = is_confirmed && (!cluster_may_exist || own_has_served);
     Ok(Decision { makes_all_final: facts.may_have_published, urls_to_call, confirmations, may_take_part })
 }
 

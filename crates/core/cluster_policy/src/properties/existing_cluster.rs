@@ -64,6 +64,7 @@ fn new_members_wait_exactly_while_the_cluster_runs_that_they_were_meant_to_join(
         let is_old_running = choices.flag();
         let data = choices.one_of(&[LocalData::New, LocalData::Restored]);
         let peer_has_served = choices.flag();
+        let awaits_slow_peer = !is_old_running && choices.flag();
 
         let members = [
             member(OWN_ID, OWN_NAME, false),
@@ -90,11 +91,12 @@ fn new_members_wait_exactly_while_the_cluster_runs_that_they_were_meant_to_join(
             senders: BTreeSet::new(),
             reports: &reports,
             without_data: BTreeSet::new(),
+            awaits_slow_peer,
         };
 
         let is_meant_to_join =
             matches!(intent, Intent::Grow | Intent::GrowRestored) && data == LocalData::New;
-        let waits = is_meant_to_join && is_old_running && !peer_has_served;
+        let waits = (is_meant_to_join && is_old_running || awaits_slow_peer) && !peer_has_served;
         assert_eq!(decide(&facts).map(|it| it.may_take_part), Ok(!waits), "{intent:?} in {facts:?}");
     });
 }

@@ -154,6 +154,7 @@ impl Case {
             final_confirmers: peer_if(Contact::Accepted),
             senders: peer_if(Contact::HasSent),
             reports: &self.reports(),
+            awaits_slow_peer: false,
             without_data: BTreeSet::from_iter(without_data),
         }))
     }
