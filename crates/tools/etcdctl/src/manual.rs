@@ -4,6 +4,7 @@
 //! the anchor that GitHub and mdBook derive from its heading. A line `<a id="NAME"></a>` before the heading
 //! adds another anchor, which keeps the references in released programs valid after a heading has changed.
 
+mod messages;
 pub mod render;
 pub mod search;
 mod symptoms;

@@ -2,13 +2,15 @@
 //!
 //! The text of a section is scored by BM25: a rare word counts more than a common one, and a short section
 //! ranks above a long one that mentions the word as often. A match in one of the section's *titles* counts
-//! extra. The titles are its heading, and the [symptoms](mod@symptoms) that link to it. Finally, guides and
-//! runbooks are preferred to the reference.
+//! extra. The titles are its heading, the [symptoms](mod@symptoms) that link to it, and those of its
+//! [messages](super::messages) that the query quotes. Finally, guides and runbooks are preferred to the
+//! reference.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::messages::{is_quoted, messages_by_section};
 use super::symptoms::{self, symptoms};
-use super::terms::{synonyms, terms};
+use super::terms::{phrase, synonyms, terms};
 use super::{Page, Section};
 
 /// Further words of a query are ignored, because each word takes a pass over all sections.
@@ -27,7 +29,7 @@ const TITLE_WEIGHT: f64 = 2.0;
 /// A synonym counts this much, relative to the word that was typed.
 const SYNONYM_WEIGHT: f64 = 0.7;
 
-/// The factor for a section that contains the query verbatim, as it does when the query is an error message.
+/// The factor for a section that contains the query verbatim, or explains a message that the query quotes.
 const PHRASE_FACTOR: f64 = 2.0;
 
 /// The factor for each further section of one page, so that one page does not fill the top of the list.
@@ -51,7 +53,7 @@ const PLATFORMS: [(&str, &str); 6] = [
     ("operating/docker", "docker compose swarm container bitnami image"),
     ("operating/kubernetes", "kubernetes k8s helm pod pvc argo"),
     ("operating/takeover", "bitnami apisix milvus mayastor"),
-    ("operating/kubeadm", "kubeadm"),
+    ("operating/kubeadm", "kubeadm kube apiserver kubernetes k8s"),
     ("operating/zeabur", "zeabur"),
     ("operating/patroni", "patroni postgres postgresql spilo"),
 ];
@@ -72,6 +74,7 @@ pub struct Entry<'a> {
     /// The terms of the section's text and of its page's title.
     text: Counts,
     titles: Vec<Counts>,
+    messages: Vec<String>,
 }
 
 /// How often each term occurs in a text.
@@ -89,13 +92,13 @@ impl<'a> Index<'a> {
             pages.iter().find(|page| page.path == symptoms::PATH).map(symptoms).unwrap_or_default();
         let mut entries = Vec::new();
         for page in pages {
-            for section in page.sections() {
+            for (section, messages) in page.sections().into_iter().zip(messages_by_section(page)) {
                 let reference = page.reference(&section);
                 let linking = symptoms.iter().filter(|symptom| symptom.references.contains(&reference));
                 let mut titles = vec![Counts::of(&section.heading)];
                 titles.extend(linking.map(|symptom| Counts::of(&symptom.description)));
                 let text = Counts::of(&format!("{} {}", page.title, section.text));
-                entries.push(Entry { page, section, text, titles });
+                entries.push(Entry { page, section, text, titles, messages });
             }
         }
         let average_len = entries.iter().map(|it| it.text.len).sum::<usize>() as f64 / entries.len() as f64;
@@ -107,13 +110,17 @@ impl<'a> Index<'a> {
         let query = query.to_lowercase();
         let typed: BTreeSet<String> = terms(&query).into_iter().take(WORDS_MAX).collect();
         let words: Vec<Word> = typed.iter().map(|term| self.word(term)).collect();
+        let query_phrase = phrase(&query);
 
         let mut scored = Vec::new();
         for entry in &self.entries {
-            let mut score = self.text_score(&entry.text, &words) + TITLE_WEIGHT * title_score(entry, &words);
+            let quoted = entry.messages.iter().filter(|message| is_quoted(message, &query_phrase));
+            let quoted: Vec<Counts> = quoted.map(|message| Counts::of(message)).collect();
+            let titles = entry.titles.iter().chain(&quoted);
+            let mut score = self.text_score(&entry.text, &words) + TITLE_WEIGHT * title_score(titles, &words);
             score *= page_factor(entry.page, &query, &typed);
             if score > 0.0 {
-                let is_verbatim = entry.section.text.to_lowercase().contains(&query);
+                let is_verbatim = !quoted.is_empty() || entry.section.text.to_lowercase().contains(&query);
                 scored.push((entry, if is_verbatim { score * PHRASE_FACTOR } else { score }));
             }
         }
@@ -154,14 +161,14 @@ impl<'a> Index<'a> {
 
 /// Scores the title that matches best. A title counts more the more of it the query covers, so that one
 /// chance word in a long title counts little.
-fn title_score(entry: &Entry, words: &[Word]) -> f64 {
+fn title_score<'t>(titles: impl Iterator<Item = &'t Counts>, words: &[Word]) -> f64 {
     let score = |title: &Counts| {
         let scores = words.iter().map(|word| word.score(title, |count| count.min(1.0)));
         let matched: Vec<f64> = scores.filter(|score| *score > 0.0).collect();
         let coverage = (matched.len() as f64 / title.len.max(1) as f64).min(1.0);
         matched.iter().sum::<f64>() * coverage.sqrt()
     };
-    entry.titles.iter().map(score).fold(0.0, f64::max)
+    titles.map(score).fold(0.0, f64::max)
 }
 
 fn page_factor(page: &Page, query: &str, typed: &BTreeSet<String>) -> f64 {

@@ -60,6 +60,8 @@ const SYNONYMS: &str = "\
     notify notification warn paged: alert
     ram oom: memory
     limit cap: quota limit
+    mutex: lock
+    subscribe: watch
     big huge large size: size large full
     k8s helm: kubernetes helm
     container: docker container
@@ -90,6 +92,14 @@ pub fn terms(text: &str) -> Vec<String> {
         terms.extend(characters.windows(characters.len().clamp(1, 2)).map(String::from_iter));
     }
     terms
+}
+
+/// Returns the words of a text in lower case, without punctuation, and with a space around each. One phrase
+/// therefore contains another only if whole words match.
+pub fn phrase(text: &str) -> String {
+    let text = text.to_lowercase();
+    let words = text.split(|it: char| !it.is_alphanumeric()).filter(|word| !word.is_empty());
+    format!(" {} ", Vec::from_iter(words).join(" "))
 }
 
 /// Returns the terms that the manual may use instead of this one.

@@ -34,6 +34,22 @@ fn docs_search_follows_the_symptoms_and_prefers_guides_to_the_reference() {
     assert_eq!(references("fan")[..2], ["operating/a#fans", "reference/a#fans"]);
 }
 
+#[test]
+fn docs_search_prefers_the_section_that_explains_a_quoted_message() {
+    let page = |path, markdown| Page { group: "", title: "", path, markdown };
+    let table = "# Errors\n\n| a | b |\n|---|---|\n| `fan: blade … is not balanced` | Stop it. |\n";
+    let pages = [
+        page("docs/operating/a.md", "# Fans\n\nKeep each blade balanced.\n"),
+        page("docs/reference/a.md", table),
+    ];
+    let index = Index::new(&pages);
+    let first = |query| index.search(query)[0].page.topic();
+
+    assert_eq!(first("Error: fan: blade 7 is not balanced"), "reference/a");
+    assert_eq!(first("fan blade"), "reference/a");
+    assert_eq!(first("balance a blade of the fan"), "operating/a");
+}
+
 /// A link through a former anchor would work for a reader, but not for the search.
 #[test]
 fn docs_search_knows_the_section_of_every_symptom() {
