@@ -100,9 +100,9 @@ impl Scenario {
         self.cluster.impair(id, impairment, links);
     }
 
-    /// Tells the raft node of member `id` that the member has read a part of a backup or of a large list.
-    pub fn serve_large_read(&mut self, id: u64) {
-        self.cluster.task(0, id, 0, Task::Input(Input::ServedLargeRead));
+    /// Tells the raft node of member `id` that the member sends a backup or a large list.
+    pub fn serve_large_read(&mut self, id: u64, bytes: u64) {
+        self.cluster.task(0, id, 0, Task::Input(Input::ServedLargeRead { bytes }));
     }
 
     pub fn kill(&mut self, id: u64) {

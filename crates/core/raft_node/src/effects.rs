@@ -90,9 +90,9 @@ pub enum Input {
     /// Transfers the leadership. The result is returned in [`Effects::transfers`]. A leader that was chosen
     /// `by_operator` hands over only if it has become clearly slower since.
     TransferLeader { id: TransferId, to: MemberId, by_operator: bool },
-    /// This member has read a part of a backup, or a large list. Sending the data may slow it down for a
-    /// while, which is no reason to hand over.
-    ServedLargeRead,
+    /// This member sends a backup or a large list of this size. That may slow it down for a while, which is
+    /// no reason to hand over.
+    ServedLargeRead { bytes: u64 },
     /// A message to the given peer was lost.
     Unreachable(MemberId),
     /// The given peer's process has ended: its machine refuses connections. If that peer was the leader, an

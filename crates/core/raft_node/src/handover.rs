@@ -182,9 +182,9 @@ impl HandoverMonitor {
         self.local.persisted(now_ms, number, next_since_ms);
     }
 
-    pub(crate) fn served_large_read(&mut self, now_ms: u64) {
+    pub(crate) fn served_large_read(&mut self, now_ms: u64, bytes: u64) {
         if let Some(leader) = &mut self.leader {
-            leader.voters.served_much_data(now_ms);
+            leader.voters.served_much_data(now_ms, bytes);
         }
     }
 

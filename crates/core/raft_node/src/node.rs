@@ -188,7 +188,7 @@ impl RaftNode {
             Input::SnapshotReplacesLog(metadata) => self.raft.compact(metadata, 0),
             Input::StoreBytes(bytes) => self.raft.set_state_bytes(bytes),
             Input::TransferLeader { id, to, by_operator } => self.transfer_leader(id, to, by_operator),
-            Input::ServedLargeRead => self.monitor.served_large_read(self.now_ms),
+            Input::ServedLargeRead { bytes } => self.monitor.served_large_read(self.now_ms, bytes),
             Input::Unreachable(id) => self.raft.report_unreachable(id),
             Input::ProcessEnded(id) => self.raft.leader_lost(id),
             Input::Prefer(voters) => self.raft.prefer(voters),

@@ -184,7 +184,8 @@ impl Replica {
         let pacer = Pacer::new(&self.status);
         let status = self.status.clone();
         Ok(snapshot.with_pauses(move || {
-            status.record_large_read();
+            // It is not known here how much of the snapshot remains to be sent.
+            status.record_large_read(u64::MAX);
             pacer.pause();
         }))
     }

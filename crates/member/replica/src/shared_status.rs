@@ -34,8 +34,8 @@ pub struct SharedStatus {
     logged_bytes: AtomicU64,
     is_disk_full: AtomicBool,
     is_halted: AtomicBool,
-    /// Whether a part of a backup or a large list was read since the last tick of raft.
-    has_served_large_read: AtomicBool,
+    /// The size of the largest backup or list that was read since the last tick of raft, or 0.
+    large_read_bytes: AtomicU64,
     replicated: RwLock<Arc<Replicated>>,
     has_alarms: AtomicBool,
     auth: RwLock<Arc<Auth>>,
@@ -108,12 +108,12 @@ impl SharedStatus {
     }
 
     /// Records that this member sends much data to a client, so that raft does not take it for a slow leader.
-    pub fn record_large_read(&self) {
-        self.has_served_large_read.store(true, Release);
+    pub fn record_large_read(&self, bytes: u64) {
+        self.large_read_bytes.fetch_max(bytes, Release);
     }
 
-    pub(crate) fn take_large_read(&self) -> bool {
-        self.has_served_large_read.swap(false, Acquire)
+    pub(crate) fn take_large_read(&self) -> Option<u64> {
+        Some(self.large_read_bytes.swap(0, Acquire)).filter(|bytes| *bytes > 0)
     }
 
     /// Only the thread that applies entries may call this. The index must never decrease.

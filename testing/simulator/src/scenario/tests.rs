@@ -71,6 +71,21 @@ fn slow_leader_hands_over_with_few_small_writes() {
 }
 
 #[test]
+fn slow_leader_hands_over_although_a_client_repeats_a_large_list() {
+    for (bytes, interval_ms) in [(600 << 10, 1000), (10 << 20, 5000)] {
+        for impairment in [Delay(100), Disk(100)] {
+            let mut scenario = Scenario::new(1, 3);
+            scenario.impair(1, impairment, Links::All);
+            for _ in 0..15_000 / interval_ms {
+                scenario.serve_large_read(1, bytes);
+                scenario.run(&[CLIENT], interval_ms);
+            }
+            assert_eq!(scenario.handovers(), 1, "{impairment:?} with lists of {bytes} bytes");
+        }
+    }
+}
+
+#[test]
 fn leader_that_cannot_commit_steps_down_and_is_not_elected_again() {
     for seed in 0..5 {
         let mut scenario = Scenario::new(seed, 3);
@@ -97,6 +112,34 @@ fn slow_leader_steps_down_if_its_transfer_does_not_finish() {
     scenario.run(&writers, 12_000);
     assert_eq!(scenario.cluster.counts.stepped_down, 1);
     assert!(scenario.leader().is_some_and(|leader| leader != 1));
+    scenario.finish();
+}
+
+#[test]
+fn failed_transfer_does_not_make_the_leader_step_down_at_a_later_fault() {
+    let mut scenario = Scenario::new(1, 3);
+    for delay_ms in [300, 600, 900] {
+        scenario.impair(1, Delay(delay_ms), Links::All);
+        scenario.run(&[], 1000);
+    }
+    let writers = Vec::from_iter((0..10).map(|n| Writer { host: 1, value_bytes: 10, pause_ms: 150 * n }));
+    for _ in 0..100 {
+        if scenario.handovers() == 0 {
+            scenario.run(&writers, 100);
+        }
+    }
+    // The fault ends too late for this transfer. Large reads hide what is left of it, so the leader stays.
+    scenario.serve_large_read(1, u64::MAX);
+    scenario.run(&writers, 1200);
+    scenario.heal();
+    scenario.run(&[], 1000);
+    scenario.serve_large_read(1, u64::MAX);
+    scenario.run(&[CLIENT], 20_000);
+    assert_eq!((scenario.handovers(), scenario.leader()), (1, Some(1)));
+
+    scenario.impair(1, Delay(100), Links::All);
+    scenario.run(&[CLIENT], 15_000);
+    assert_eq!((scenario.handovers(), scenario.cluster.counts.stepped_down), (2, 0));
     scenario.finish();
 }
 
@@ -185,7 +228,7 @@ fn leader_stays_while_it_serves_large_reads() {
         let mut scenario = Scenario::new(1, 3);
         scenario.impair(1, impairment, links);
         for _ in 0..20 {
-            scenario.serve_large_read(1);
+            scenario.serve_large_read(1, 10 << 20);
             scenario.run(&[CLIENT], 1000);
         }
         assert_eq!((scenario.handovers(), scenario.leader()), (0, Some(1)), "{impairment:?}");
@@ -240,6 +283,23 @@ fn slow_syncs_at_an_operators_choice_do_not_excuse_a_later_fault() {
         scenario.impair(1, impairment, Links::All);
         scenario.run(&[CLIENT], 15_000);
         assert_eq!(scenario.handovers(), 1, "{impairment:?}");
+    }
+}
+
+#[test]
+fn member_that_is_down_at_an_operators_choice_does_not_excuse_a_later_fault() {
+    for impairment in [Cut, Delay(100)] {
+        let mut scenario = Scenario::new(1, 3);
+        scenario.move_leader(3);
+        scenario.kill(2);
+        scenario.move_leader(1);
+        scenario.run(&[], 3000);
+        scenario.heal();
+        scenario.run(&[CLIENT], 3000);
+
+        scenario.impair(1, impairment, Links::With(2));
+        scenario.run(&[CLIENT], 15_000);
+        assert_eq!((scenario.handovers(), scenario.leader()), (1, Some(3)), "{impairment:?}");
     }
 }
 

@@ -25,6 +25,8 @@ const RECORDING_INTERVALS: u64 = 6;
 /// A transfer counts as failed after this many periods. Raft abandons it after an election timeout too, but
 /// counts that in ticks, of which a starved process has few.
 const RETRY_PERIODS: u64 = 2;
+/// A failed transfer is forgotten after this many periods. A later handover then has another cause.
+const ATTEMPT_PERIODS: u64 = 10;
 
 /// Decides when the leader asks for reports.
 #[derive(Default)]
@@ -40,6 +42,20 @@ struct Surveying {
 struct OperatorsChoice {
     recording_until_ms: u64,
     times: WriteTimes,
+}
+
+impl OperatorsChoice {
+    /// Stops excusing an unreachable member once it is back. It was probably only restarted, because that is
+    /// the usual reason for moving the leadership.
+    fn forget_ended_outages(&mut self, present: &WriteTimes) {
+        let mut nearer_ms = 0;
+        for (accepted_ms, present_ms) in self.times.iter_mut().zip(present) {
+            if *accepted_ms >= UNREACHABLE_MS && *present_ms < UNREACHABLE_MS {
+                *accepted_ms = nearer_ms;
+            }
+            nearer_ms = *accepted_ms;
+        }
+    }
 }
 
 pub(super) struct LeaderMonitor {
@@ -70,6 +86,7 @@ impl LeaderMonitor {
         let recording_until_ms = now_ms + RECORDING_INTERVALS * self.config.interval_ms();
         self.choice = Some(OperatorsChoice { recording_until_ms, times: Vec::new() });
         self.verdicts.clear();
+        self.attempted_ms = None;
     }
 
     pub(super) fn is_comparison_due(&self, now_ms: u64) -> bool {
@@ -88,6 +105,7 @@ impl LeaderMonitor {
         let starved_ms = local.starved_ms();
         let facts = self.voters.facts(now_ms, own, local.disk_ms(now_ms), starved_ms);
 
+        let times = steady_times(facts.clone(), self.config);
         let mut successors = Vec::new();
         match &mut self.choice {
             Some(choice) if now_ms < choice.recording_until_ms => {
@@ -98,6 +116,9 @@ impl LeaderMonitor {
                 choice.times = steady_times(chosen, self.config);
             }
             choice => {
+                if let Some(choice) = choice {
+                    choice.forget_ended_outages(&times);
+                }
                 let accepted = choice.as_ref().map(|choice| choice.times.as_slice());
                 successors = rule::successors(&facts, accepted, self.config);
             }
@@ -108,8 +129,12 @@ impl LeaderMonitor {
         let is_outdated = successors.iter().any(is_for_disk) && !local.has_written(now_ms);
         successors.retain(|it| !is_for_disk(it) || self.config.compares_disks && !is_outdated);
 
-        let needs_reports = self.update_survey(now_ms, facts, !successors.is_empty());
-        if !is_outdated {
+        // Neither does one that has ignored most figures because of a large read. Otherwise a client that
+        // repeats such reads would hide every fault.
+        let is_inconclusive = successors.is_empty() && self.voters.is_serving_much_data(now_ms);
+
+        let needs_reports = self.update_survey(now_ms, times, facts.ideal_ms(), !successors.is_empty());
+        if !is_outdated && !is_inconclusive {
             self.verdicts.push(now_ms, successors);
         }
         if needs_reports {
@@ -119,11 +144,9 @@ impl LeaderMonitor {
     }
 
     /// Returns whether the leader needs reports now.
-    fn update_survey(&mut self, now_ms: u64, facts: Facts, has_successor: bool) -> bool {
+    fn update_survey(&mut self, now_ms: u64, times: WriteTimes, ideal_ms: u64, has_successor: bool) -> bool {
         // Half of the margin is enough to ask, because the reports may show more than the leader can see.
         let is_slower = |ms, other_ms| is_clearly_slower(ms, other_ms, self.config.margin_ms / 2);
-        let ideal_ms = facts.ideal_ms();
-        let times = steady_times(facts, self.config);
         let looks_bad = times.iter().any(|ms| is_slower(*ms, ideal_ms));
 
         let (survey, period_ms) = (&mut self.surveying, self.config.period_ms);
@@ -148,6 +171,7 @@ impl LeaderMonitor {
         replication: &Replication<'_>,
         limit: &mut HandoverLimit,
     ) -> Option<Handover> {
+        self.attempted_ms.take_if(|began_ms| now_ms - *began_ms >= ATTEMPT_PERIODS * self.config.period_ms);
         let is_waiting = match self.attempted_ms {
             Some(began_ms) => now_ms - began_ms < RETRY_PERIODS * self.config.period_ms,
             None => replication.status.transferring_to.is_some(),

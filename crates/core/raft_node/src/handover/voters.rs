@@ -20,8 +20,9 @@ const LIGHT_ENTRIES_PER_SECOND: u64 = 200;
 const BULK_BYTES_PER_SECOND: u64 = 4 << 20;
 /// The number of intervals over which the load is measured.
 const LOAD_INTERVALS: usize = 8;
-/// A backup, a large list or a snapshot is assumed to occupy the leader for this many periods after its data
-/// was read.
+/// A large list is assumed to be sent at this rate, and to occupy the leader meanwhile.
+const SERVED_BYTES_PER_PERIOD: u64 = 1 << 20;
+/// The limit of that time. It also applies after each part of a backup or a snapshot.
 const SERVING_PERIODS: u64 = 3;
 /// A report is used for this many periods.
 const REPORT_PERIODS: u64 = 2;
@@ -123,7 +124,7 @@ impl Voters {
             voter.awaits_snapshot = progress.awaits_snapshot;
         }
         if progress.values().any(|progress| progress.awaits_snapshot) {
-            self.served_much_data(now_ms);
+            self.served_much_data(now_ms, u64::MAX);
         }
 
         // Appends that wait for their commit remain part of the load, because their size may be the cause.
@@ -143,8 +144,14 @@ impl Voters {
         }
     }
 
-    pub(super) fn served_much_data(&mut self, now_ms: u64) {
-        self.serves_until_ms = now_ms + SERVING_PERIODS * self.config.period_ms;
+    pub(super) fn served_much_data(&mut self, now_ms: u64, bytes: u64) {
+        let bytes = bytes.min(SERVING_PERIODS * SERVED_BYTES_PER_PERIOD);
+        let serving_ms = bytes * self.config.period_ms / SERVED_BYTES_PER_PERIOD;
+        self.serves_until_ms = self.serves_until_ms.max(now_ms + serving_ms);
+    }
+
+    pub(super) fn is_serving_much_data(&self, now_ms: u64) -> bool {
+        now_ms < self.serves_until_ms
     }
 
     /// Records an append of `entries` entries that ends at index `last`.
@@ -227,7 +234,7 @@ impl Voters {
         let load = self.load(now_ms);
         let mut facts = Facts {
             // Backups and snapshots are read from the leader's disk.
-            disk_ms: if now_ms < self.serves_until_ms { 0 } else { disk_ms },
+            disk_ms: if self.is_serving_much_data(now_ms) { 0 } else { disk_ms },
             starved_ms: if load == Load::Bulk { 0 } else { starved_ms },
             ..Facts::default()
         };
@@ -310,7 +317,7 @@ impl Voters {
         let per_second = |amount: fn(&Appends) -> u64| {
             self.appends.iter().map(amount).sum::<u64>().saturating_mul(1000) / window_ms
         };
-        if now_ms < self.serves_until_ms || per_second(|it| it.bytes) >= BULK_BYTES_PER_SECOND {
+        if self.is_serving_much_data(now_ms) || per_second(|it| it.bytes) >= BULK_BYTES_PER_SECOND {
             Load::Bulk
         } else if per_second(|it| it.entries) > LIGHT_ENTRIES_PER_SECOND
             || self.imitated_bytes() > PADDING_MAX

@@ -114,7 +114,7 @@ impl KvCall<'_> {
                 measure(range.is_ok());
                 access.check_auth_revision(&identity).map_err(status)?;
                 let range = Box::new(range?);
-                replica.status.record_large_read();
+                replica.status.record_large_read(bytes);
                 replica.metrics.mvcc_range_total.inc();
                 return Ok(RangeReply::Long(range));
             }
@@ -190,8 +190,8 @@ impl KvCall<'_> {
         let began = Instant::now();
         let large = reservation.as_ref().filter(|reservation| reservation.is_large());
         let inline_response = match large {
-            Some(_) => {
-                replica.status.record_large_read();
+            Some(large) => {
+                replica.status.record_large_read(large.bytes());
                 None
             }
             None => Some(state_machine::read::txn(&replica.mvcc, &request, Wait::No)),
@@ -298,7 +298,7 @@ async fn read_store(
     }
 
     if is_large {
-        replica.status.record_large_read();
+        replica.status.record_large_read(options.max_bytes);
     }
     let large = if is_large { reservation.as_ref() } else { None };
     let (mvcc, options) = (replica.mvcc.clone(), options.clone());

@@ -226,8 +226,8 @@ impl Driver {
     }
 
     fn tick(&mut self, now_ms: u64) {
-        if self.outputs.status.take_large_read() {
-            self.node.step(now_ms, Input::ServedLargeRead);
+        if let Some(bytes) = self.outputs.status.take_large_read() {
+            self.node.step(now_ms, Input::ServedLargeRead { bytes });
         }
         self.node.step(now_ms, Input::Tick);
         self.next_tick += self.tick;
