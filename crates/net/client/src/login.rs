@@ -242,17 +242,18 @@ impl Login {
     /// the older one, and must not follow a newer one, because a falling index stands for a restore.
     pub(crate) fn end_check(&self, checked: Issue, result: Result<String, Error>) {
         let token = match result {
-            Ok(token) => token,
+            Ok(token) => Some(token),
             // The password is no longer valid. Requests with this token are refused at once, and the renewal
             // that follows reports the reason to their callers.
-            Err(error) if error.kind() == Some(ErrorKind::AuthFailed) => "refused.0".to_owned(),
+            Err(error) if error.kind() == Some(ErrorKind::AuthFailed) => Some("refused.0".to_owned()),
+            Err(error) if error.kind() == Some(ErrorKind::AuthNotEnabled) => None,
             Err(_) => return,
         };
         if let Ok(_one_at_a_time) = self.renewing.try_lock()
             && self.generation() == checked.generation
-            && let Ok(token) = parse(&token)
+            && let Ok(token) = token.as_deref().map(parse).transpose()
         {
-            self.replace(Some(token));
+            self.replace(token);
         }
     }
 }

@@ -25,7 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A login in the background is given up after this time, because its member may hang.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-const VOID: &str = "no response, because the cluster no longer knows the login; it may have been restored";
+const VOID: &str = "no response, because the cluster no longer knows the login; \
+    it may have been restored, or the password was changed";
 
 impl Client {
     /// Waits for the `response` to a request that carries the current token. Fails if that token is void.
