@@ -246,7 +246,8 @@ impl Server {
         self.is_serving.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_serving(&self, is_serving: bool) {
+    /// A [`Cluster`](crate::Cluster) sends its own requests only to members that serve.
+    pub fn set_serving(&self, is_serving: bool) {
         self.is_serving.store(is_serving, Ordering::Relaxed);
     }
 

@@ -23,6 +23,9 @@ const WATCH_TIME: Duration = Duration::from_secs(16);
 /// A starved process is stopped for most of a time that is just below the election timeout.
 const STOPPED: Duration = Duration::from_millis(650);
 const RUNNING: Duration = Duration::from_millis(100);
+/// On a busy machine, an ordinary election can come before the handover. The trial is then repeated.
+const ATTEMPTS: usize = 5;
+const HANDOVERS: &str = "keelson_leader_handovers_total";
 
 #[derive(Clone, Copy)]
 enum Fault {
@@ -80,12 +83,23 @@ pub(crate) fn trials() -> Vec<Trial> {
 }
 
 async fn replace_leader(binaries: &[&Path], fault: Fault) -> TrialResult {
-    let mut cluster = Cluster::start_in(Network::relayed()?, binaries, &[]).await?;
-    let faulty = cluster.leader().await?;
+    for _ in 0..ATTEMPTS {
+        let mut cluster = Cluster::start_in(Network::relayed()?, binaries, &[]).await?;
+        let faulty = cluster.leader().await?;
+        wait_for_other_leader(&mut cluster, faulty, fault).await?;
+        let scrape = Scrape::of(&cluster[faulty]).await?;
+        if scrape.of_family(HANDOVERS).any(|counter| counter.value > 0.0) {
+            return Ok(());
+        }
+    }
+    Err("the leader was only replaced by ordinary elections".into())
+}
+
+async fn wait_for_other_leader(cluster: &mut Cluster, faulty: usize, fault: Fault) -> TrialResult {
     let client = (faulty + 1) % cluster.len();
     let healthy = Vec::from_iter((0..cluster.len()).filter(|number| *number != faulty));
 
-    impair_links(&mut cluster, faulty, client, fault)?;
+    impair_links(cluster, faulty, client, fault)?;
     let acknowledged = Cell::new(0);
     tokio::select! {
         failed = starve_if(&cluster[faulty], fault) => return failed,
@@ -141,7 +155,7 @@ async fn disturb_follower(tools: &Tools, fault: Fault) -> TrialResult {
 pub(crate) async fn delay_leader_without_reports(binaries: &[&Path]) -> TrialResult {
     let mut cluster = Cluster::start_in(Network::relayed()?, binaries, &[]).await?;
     cluster.move_leader(0).await?;
-    // The leader first records how it performs as the operator's choice.
+    // A leader that was moved first records how it performs, and would accept a fault that it has by then.
     sleep(Duration::from_secs(2)).await;
 
     impair_links(&mut cluster, 0, 1, DELAY)?;
@@ -189,7 +203,7 @@ async fn assert_no_handover(leader: &Server, client: &Server) -> TrialResult {
 
     // Other tests share the disk, and can really make it slow for one member.
     let scrape = Scrape::of(leader).await?;
-    let counters = scrape.of_family("keelson_leader_handovers_total");
+    let counters = scrape.of_family(HANDOVERS);
     let counters = Vec::from_iter(counters.filter(|counter| !counter.labels["cause"].contains("disk")));
     assert!(!counters.is_empty() && counters.iter().all(|counter| counter.value == 0.0), "{counters:?}");
     Ok(())

@@ -23,10 +23,8 @@ fn findings(server: &Server) -> Vec<String> {
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     let ids = report["findings"].as_array().unwrap().iter();
     let ids = ids.map(|finding| finding["id"].as_str().unwrap().to_owned());
-    ids.filter(|id| {
-        !["slow-disk", "disk-nearly-full", "volatile-data", "few-open-files"].contains(&id.as_str())
-    })
-    .collect()
+    let of_machine = ["slow-disk", "starved-process", "disk-nearly-full", "volatile-data", "few-open-files"];
+    ids.filter(|id| !of_machine.contains(&id.as_str())).collect()
 }
 
 #[test]

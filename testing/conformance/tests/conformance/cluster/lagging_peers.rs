@@ -20,8 +20,7 @@ pub(crate) async fn join_beside_lagging_member(binaries: [&Path; 5]) -> TrialRes
         cluster.cut(number, LAGGING)?;
     }
     // The process goes on, but `cluster` sends no requests to it.
-    cluster[LAGGING].freeze()?;
-    cluster[LAGGING].thaw()?;
+    cluster[LAGGING].set_serving(false);
 
     cluster.replace_member(REPLACED).await?;
     let added = cluster[REPLACED].id();
@@ -31,7 +30,7 @@ pub(crate) async fn join_beside_lagging_member(binaries: [&Path; 5]) -> TrialRes
     assert!(list.contains(&removed.to_string()), "the first member does not lag: {list}");
     assert!(!list.contains(&added.to_string()), "the first member does not lag: {list}");
     cluster.heal()?;
-    cluster[LAGGING].thaw()?;
+    cluster[LAGGING].set_serving(true);
     cluster.wait_for_equal_hashes().await?;
     Ok(())
 }

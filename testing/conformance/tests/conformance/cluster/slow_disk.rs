@@ -29,11 +29,17 @@ pub(crate) async fn hand_over(tools: &Tools, binaries: [&Path; 3]) -> TrialResul
         slow.set_delay(DELAY_MAX_MS.min(DELAY_MS * (1 + written.get() / WRITES_PER_DELAY) as u32))?;
         written.set(written.get() + 1);
         cluster[1].put_eventually(&format!("key{}", written.get()), "").await?;
+        let has_lost_leadership = cluster.leader().await? != 0;
         if cluster[0].has_logged(HANDED_OVER) {
-            Ok(())
-        } else {
-            Err(format!("{} writes were not enough", written.get()))
+            return Ok(());
         }
+        if has_lost_leadership {
+            // On a busy machine, the leader can change for other reasons. The disk must be fast again before
+            // the transfer, or the operator would accept its delay.
+            slow.set_delay(0)?;
+            cluster.move_leader(0).await?;
+        }
+        Err(format!("{} writes were not enough", written.get()))
     })
     .await?;
     eventually("another member leads", async || match cluster.leader().await? {
