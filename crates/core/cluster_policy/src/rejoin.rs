@@ -64,8 +64,10 @@ impl Affiliation {
         // Another cluster counts only if it may have succeeded this member's cluster. One that does not list
         // this member has only taken over an address. One that has neither served nor been restored consists
         // of members that were started with a wrong list, perhaps the one that this member has just given up.
-        let may_be_successor =
-            |it: &PeerReport| it.owner_of_urls.is_some() && (it.has_served() || it.is_restored());
+        // A lagging member of a cluster that has begun counts too, because it may know of a vote.
+        let has_begun =
+            |id| reports.iter().any(|it| it.cluster_id == id && (it.has_served() || it.is_restored()));
+        let may_be_successor = |it: &PeerReport| it.owner_of_urls.is_some() && has_begun(it.cluster_id);
         let matters = |it: &&PeerReport| it.cluster_id.0 == self.cluster_id || may_be_successor(it);
         let reports: Vec<PeerReport> = reports.iter().filter(matters).cloned().collect();
 
