@@ -2,16 +2,17 @@
 
 use std::path::PathBuf;
 
-use cluster_policy::id_check::IdRefusal;
+use cluster_policy::id_check::{IdRefusal, Reason};
 use thiserror::Error;
 use types::MemberId;
-use types::advice::REPLACE_MEMBER;
+use types::advice::{NO_QUORUM, REPLACE_MEMBER};
 
 #[derive(Debug, Error)]
 pub enum Unfit {
     #[error(
         "--force-new-cluster would remove the other members, but they have a quorum, as {url} reports; \
-         nothing was changed. Remove the flag, and start the member again"
+         nothing was changed. Remove the flag, and start the member again. But if those members have lost \
+         their data, stop them, and keep the flag"
     )]
     ForcedBesideQuorum { url: String },
     #[error(
@@ -35,7 +36,7 @@ pub enum Unfit {
         state_machine::OLDEST.major_minor()
     )]
     OtherMemberTooOld { id: MemberId, version: String },
-    #[error(transparent)]
+    #[error("{0}{advice}", advice = advice_without_quorum(.0))]
     Id(Box<IdRefusal>),
     #[error("{0} failed to fetch hash ({1})")]
     NoHash(MemberId, mvcc::RangeError),
@@ -57,4 +58,12 @@ pub enum Unfit {
          If this file system changes inode numbers by itself, set --unsafe-no-inode-check"
     )]
     FilesExchanged(PathBuf),
+}
+
+/// All other refusals advise commands that change the members of the running cluster.
+fn advice_without_quorum(refusal: &IdRefusal) -> String {
+    match refusal.reason {
+        Reason::MadeForAnother(_) => String::new(),
+        _ => format!(". These commands need a quorum. {NO_QUORUM}"),
+    }
 }

@@ -6,9 +6,10 @@
 use conformance::mistakes::single::{self, Combination};
 use conformance::trial::Trial;
 
-/// Each of these once gave two clusters, or two processes under one ID.
-const USUAL: [&str; 4] = [
+/// Each of these once gave two clusters, two processes under one ID, or advice that did not work.
+const USUAL: [&str; 5] = [
     "restored_for_another::static::one_at_once",
+    "restored_for_another::grown::last_two_rolling",
     "force_rolled_out::static::all_at_once",
     "force_rolled_out::static::all_rolling",
     "add_forgotten::single::two_rolling",
