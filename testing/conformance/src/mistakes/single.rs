@@ -82,7 +82,7 @@ async fn check_rules(site: &mut Site, split: Split, on_etcd: bool) -> Option<&'s
     site.faults.extend(ids.err());
 
     let mut undetected = None;
-    let found = find_split(site, split == Split::Reported).await;
+    let found = find_split(site, split).await;
     let is_split = found.is_some();
     if let Some((sides, is_reported)) = found {
         let sides = sides.iter().map(|side| names(side)).collect::<Vec<_>>().join(" and on ");
@@ -125,16 +125,19 @@ async fn check_running_ids(site: &Site) -> Result<(), String> {
 }
 
 /// Returns the groups of members that serve different histories, and whether any member reports that.
-async fn find_split(site: &Site, awaits_report: bool) -> Option<(Vec<Vec<Member>>, bool)> {
+async fn find_split(site: &Site, expected: Split) -> Option<(Vec<Vec<Member>>, bool)> {
     let deadline = Instant::now() + TIMEOUT / 4;
     loop {
         let sides = serving_sides(site).await;
-        if sides.len() < 2 {
+        let is_last_try = Instant::now() > deadline;
+        if sides.len() >= 2 {
+            let is_reported = join_all(site.machines.iter().map(reports_split)).await.contains(&true);
+            if is_reported || expected != Split::Reported || is_last_try {
+                return Some((sides, is_reported));
+            }
+        } else if is_last_try || !matches!(expected, Split::Undetected(_)) {
+            // A split that is expected gets further tries, because one side may have been too slow.
             return None;
-        }
-        let is_reported = join_all(site.machines.iter().map(reports_split)).await.contains(&true);
-        if is_reported || !awaits_report || Instant::now() > deadline {
-            return Some((sides, is_reported));
         }
         sleep(10 * POLL_INTERVAL).await;
     }

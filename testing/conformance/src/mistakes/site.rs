@@ -1,7 +1,7 @@
 //! The machines of one sequence, and the steps of a plan that an operator carries out on them.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::ops::{Index, IndexMut};
 use std::path::{Path, PathBuf};
@@ -59,6 +59,8 @@ pub(crate) struct Site {
     pub client_checks: usize,
     /// Whether all members run Go's etcd, whatever the plan says. Then nothing is checked.
     is_go_only: bool,
+    /// The number of machines that belong to the cluster. The others were never added.
+    cluster_size: usize,
     go_etcdutl: PathBuf,
     twin_ports: Ports,
     /// The token of the last bootstrap or restore.
@@ -71,6 +73,8 @@ pub(crate) struct Site {
     old_copies: BTreeMap<Member, Data>,
     /// The data that was last copied over the directory of each member.
     merged: BTreeMap<Member, Data>,
+    /// The members that a [`Step::Run`] has removed, and that none has added since.
+    removed: BTreeSet<Member>,
     epoch: Instant,
     /// It has the disks, the backup and the old copies, and is removed after the processes have ended.
     directory: TempDir,
@@ -120,6 +124,7 @@ impl Site {
             faults: Vec::new(),
             client_checks: 0,
             is_go_only,
+            cluster_size: plan.cluster_size,
             go_etcdutl: tools.etcdutl.clone(),
             token,
             new_beginning: Data::default(),
@@ -128,6 +133,7 @@ impl Site {
             restored: None,
             old_copies: BTreeMap::new(),
             merged: BTreeMap::new(),
+            removed: BTreeSet::new(),
             epoch,
             directory,
         })
@@ -275,9 +281,10 @@ impl Site {
         }
     }
 
-    /// Runs a command against the other member that has served last. A failure is only noted.
+    /// Runs a command against the other member that has served last. A removed member does not count, because
+    /// it may serve a cluster of its own. A failure is only noted.
     async fn run(&mut self, command: Command, member: Member) {
-        let others = self.members().into_iter().filter(|it| *it != member);
+        let others = self.members().into_iter().filter(|it| *it != member && !self.removed.contains(it));
         let at = others.max_by_key(|it| self[*it].last_write_time()).unwrap_or(member);
         let deadline = Instant::now() + TIMEOUT / 2;
         let result = loop {
@@ -294,13 +301,17 @@ impl Site {
             sleep(POLL_INTERVAL).await;
         };
 
-        if let Err(error) = result {
-            self.note(error);
-            // The operator overlooks the error, and goes on as after a success.
-            if command == Command::Add {
+        match (result, command) {
+            (Ok(()), Command::Add) => drop(self.removed.remove(&member)),
+            (Ok(()), Command::Remove) => drop(self.removed.insert(member)),
+            (Ok(()), Command::Update) => {}
+            (Err(error), Command::Add) => {
+                self.note(error);
+                // The operator overlooks the error, and goes on as after a success.
                 self[member].settings.initial_cluster = self.initial_cluster(&self.members());
                 self[member].settings.state = ClusterState::Existing;
             }
+            (Err(error), _) => self.note(error),
         }
     }
 
@@ -514,7 +525,8 @@ impl Site {
     }
 
     async fn restore_all(&mut self, how: Restore) -> Result<(), String> {
-        let (all, mut data) = (self.members(), self.backup.clone());
+        let all = self.members()[..self.cluster_size].to_vec();
+        let mut data = self.backup.clone();
         self.token += if how.has_new_token { "-restored" } else { "" };
         self.ledger.borrow_mut().order(&mut data);
         if !how.updates_flags {
