@@ -282,6 +282,19 @@ impl HandoverMonitor {
         leader.decide(now_ms, replication, &mut self.limit)
     }
 
+    /// Whether the cluster's limit allows another handover for a fault that stops writes.
+    pub(crate) fn allows_outage_handover(&self, now_ms: u64) -> bool {
+        self.limit.allows(now_ms, true)
+    }
+
+    /// Counts a handover that was not proposed by [`decide`](Self::decide). One beyond the limit does not
+    /// postpone the limit's recovery.
+    pub(crate) fn count_outage_handover(&mut self, now_ms: u64) {
+        if self.allows_outage_handover(now_ms) {
+            self.limit.count(now_ms);
+        }
+    }
+
     /// Whether voter `id` acknowledges appends clearly sooner than after `waiting_ms`.
     pub(crate) fn writes_faster(&self, id: MemberId, waiting_ms: u64) -> bool {
         let its_ms = self.leader.as_ref().map_or(0, |leader| leader.voters.acknowledgement_ms(id));

@@ -482,6 +482,9 @@ impl RaftNode {
             return;
         };
 
+        if handover.cause == HandoverCause::DiskHangs {
+            self.monitor.count_outage_handover(self.now_ms);
+        }
         self.monitor.transferring(self.now_ms, handover.to, false);
         if handover.steps_down {
             self.raft.step_down(handover.to);
@@ -492,13 +495,17 @@ impl RaftNode {
     }
 
     /// A leader that can't write its log or store still commits what the followers have written, but applies
-    /// nothing, so no lease expires. This handover is therefore neither optional nor limited.
+    /// nothing, so no lease expires. This handover is therefore not optional. Once the cluster has reached its
+    /// limit of handovers, it waits until requests time out.
     fn handover_for_hanging_disk(&self, replication: &Replication<'_>) -> Option<Handover> {
         let now_ms = self.now_ms;
         let older_than = |age_ms| self.appending.iter().take_while(move |it| now_ms - it.since_ms >= age_ms);
         let store_hangs = now_ms - self.applying.1 >= self.config.request_timeout_ms;
         let waiting_ms = self.appending.front().map_or(0, |append| now_ms - append.since_ms);
-        let hangs = store_hangs || waiting_ms >= self.config.disk_timeout_ms;
+        let is_early_allowed = self.monitor.allows_outage_handover(now_ms);
+        let hangs = store_hangs
+            || waiting_ms >= self.config.request_timeout_ms
+            || (is_early_allowed && waiting_ms >= self.config.disk_timeout_ms);
         if !hangs || replication.status.transferring_to.is_some() {
             return None;
         }

@@ -319,6 +319,20 @@ fn handovers_are_limited_for_the_whole_cluster() {
 }
 
 #[test]
+fn handovers_for_briefly_hanging_disks_are_limited_too() {
+    let mut scenario = Scenario::new(1, 3);
+    let mut hang_leaders_disk = |delay_ms| {
+        scenario.impair(scenario.leader().unwrap(), Disk(delay_ms), Links::All);
+        scenario.run(&[Writer { pause_ms: 60_000, ..CLIENT }], delay_ms);
+        scenario.heal();
+        scenario.run(&[CLIENT], 2 * delay_ms);
+        scenario.handovers()
+    };
+    assert_eq!([1500; 8].map(&mut hang_leaders_disk), [1, 2, 3, 4, 5, 6, 6, 6]);
+    assert_eq!(hang_leaders_disk(9000), 7, "a disk that stays silent always counts");
+}
+
+#[test]
 fn idle_cluster_sends_only_heartbeats() {
     let heartbeats_and_responses = 10 * 2 * 2;
     let mut scenario = Scenario::new(1, 3);
