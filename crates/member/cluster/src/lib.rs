@@ -87,6 +87,8 @@ pub struct Context {
     /// The client for requests to other members.
     pub client: peer::Client,
     pub waiting: Waiting,
+    /// A random number by which the starting member recognizes its own responses.
+    pub process: u64,
     /// Records in the audit log a membership change that this member has made without a client's request.
     pub audit: Arc<dyn Fn(&MemberChange) + Send + Sync>,
 }

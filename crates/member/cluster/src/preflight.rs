@@ -208,6 +208,7 @@ mod tests {
             config: Arc::default(),
             client: peer::Client::new(None, Duration::from_secs(1)),
             waiting: Default::default(),
+            process: 1,
             audit: Arc::new(|_| {}),
         };
         let member = |id, url| Member { id: MemberId(id), peer_urls: vec![url], ..Member::default() };

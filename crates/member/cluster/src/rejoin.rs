@@ -547,6 +547,7 @@ mod tests {
             config: Arc::new(Config { join_timeout, ..Config::default() }),
             client: peer::Client::new(None, REQUEST_TIMEOUT),
             waiting: Default::default(),
+            process: 1,
             audit: Arc::new(|_| {}),
         };
         let mut driver = Driver {

@@ -32,9 +32,13 @@ use crate::versions::DOWNGRADE_ENABLED;
 /// A member without data responds to every request with status 503 and this body while it waits.
 pub const NO_DATA: &str = "this member has no data, and waits for its cluster";
 
+const FORCING: &str = "this member is starting with --force-new-cluster";
+
 /// A member with `--force-new-cluster` responds to every request with status 503 and this body while it asks
-/// the others.
-pub const FORCING: &str = "this member is starting with --force-new-cluster";
+/// the others. It includes the random number of the `process`, because a wrong URL can lead back to it.
+pub fn forcing_response(process: u64) -> String {
+    format!("{FORCING} (process {process:x})")
+}
 
 /// A request to this path returns the `Contacts` of a member. etcd members respond with 404.
 pub const CONTACTS_PATH: &str = "/keelson/contacts";
@@ -80,7 +84,7 @@ pub(crate) struct ReportQuery<'a> {
     /// too.
     pub recorded_urls: &'a [String],
     /// The random number of this process, by which it recognizes a response from itself.
-    pub process: Option<u64>,
+    pub process: u64,
     /// The timeout of each request.
     pub timeout: Duration,
     /// Whether to wait for a report that is up to date.
@@ -154,7 +158,7 @@ impl<'a> ReportQuery<'a> {
             client: &context.client,
             peer_urls: &context.config.initial_advertise_peer_urls,
             recorded_urls: &[],
-            process: None,
+            process: context.process,
             timeout,
             wants_current,
             wants_all: false,
@@ -166,7 +170,7 @@ impl<'a> ReportQuery<'a> {
             client: replica.peers.client(),
             peer_urls: &replica.config.initial_advertise_peer_urls,
             recorded_urls: &[],
-            process: Some(replica.instance),
+            process: replica.instance,
             timeout,
             wants_current,
             wants_all: false,
@@ -207,13 +211,16 @@ impl<'a> ReportQuery<'a> {
         // `has_replayed`.
         let contacts = self.get(url, CONTACTS_PATH, self.timeout).await?;
         let response = self.get(url, "/members", self.timeout).await?;
+        if *response.body() == forcing_response(self.process) {
+            return Ok(None);
+        }
         let (cluster_id, members) = read_members(&response)?;
 
         let contacts = Some(contacts)
             .filter(|response| response.status() == StatusCode::OK)
             .and_then(|response| serde_json::from_slice::<Contacts>(response.body()).ok());
         let process = contacts.as_ref().map(|contacts| contacts.process);
-        if process.is_some() && process == self.process {
+        if process == Some(self.process) {
             return Ok(None);
         }
 
@@ -273,7 +280,7 @@ fn read_members(response: &Response<Bytes>) -> Result<(ClusterId, Vec<Member>), 
     if response.body() == NO_DATA {
         return Err(ReportError::NoData);
     }
-    if response.body() == FORCING {
+    if response.body().starts_with(FORCING.as_bytes()) {
         return Err(ReportError::Forcing);
     }
     if response.status() != StatusCode::OK {

@@ -19,7 +19,7 @@ pub struct EarlyEndpoints {
     metrics: Arc<Metrics>,
     started: Arc<OnceLock<HttpEndpoints>>,
     /// If set, every request gets status 503 with this text.
-    only: Option<&'static str>,
+    only: Option<Arc<str>>,
 }
 
 impl EarlyEndpoints {
@@ -28,8 +28,9 @@ impl EarlyEndpoints {
     }
 
     /// Returns endpoints that answer every request with status 503 and `text`.
-    pub fn with_only(&self, text: &'static str) -> Self {
-        EarlyEndpoints { only: Some(text), ..EarlyEndpoints::new(self.waiting.clone(), self.metrics.clone()) }
+    pub fn with_only(&self, text: &str) -> Self {
+        let only = Some(text.into());
+        EarlyEndpoints { only, ..EarlyEndpoints::new(self.waiting.clone(), self.metrics.clone()) }
     }
 
     /// Hands all further requests to the started member's `endpoints`. Only the first call has an effect.
@@ -42,8 +43,8 @@ impl EarlyEndpoints {
     }
 
     pub fn respond(&self, request: &Parts) -> HttpResponse {
-        if let Some(only) = self.only {
-            return text(StatusCode::SERVICE_UNAVAILABLE, only);
+        if let Some(only) = &self.only {
+            return text(StatusCode::SERVICE_UNAVAILABLE, only.to_string());
         }
         let path = request.uri.path();
         let reason = health::starting(self.waiting.reason().as_deref().unwrap_or(CATCHING_UP));

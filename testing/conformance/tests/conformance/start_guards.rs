@@ -10,6 +10,7 @@ const CLUSTER_EXISTS: &str = "does not begin a second, empty one";
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("second_forced_member_is_refused_until_the_first_stops", force_two_members),
+        Trial::new("forced_member_starts_although_a_peer_url_leads_to_itself", force_beside_own_address),
         Trial::new("new_members_wait_beside_a_single_member_until_they_are_added", add_late),
         Trial::new("new_members_wait_beside_a_single_member_until_it_is_wiped", give_up_single_member),
         Trial::new("new_token_begins_a_larger_cluster_beside_a_single_member", extend_with_a_new_token),
@@ -29,6 +30,21 @@ async fn force_two_members(tools: &Tools) -> TrialResult {
     cluster[0].kill();
     cluster[1].launch().await?;
     assert_eq!(cluster[1].get("old").await?.as_deref(), Some("kept"));
+    Ok(())
+}
+
+/// A `member add` with a wrong URL has cost a single member its quorum.
+async fn force_beside_own_address(tools: &Tools) -> TrialResult {
+    let mut cluster = Cluster::start(&[&tools.ours], &[]).await?;
+    let member = &mut cluster[0];
+    member.put("old", "kept").await?;
+    let urls = format!("--peer-urls={}", member.peer_url().replace("127.0.0.1", "localhost"));
+    member.etcdctl(tools, &["member", "add", "second", &urls]).await?;
+    member.kill();
+
+    member.add_flag(FORCE);
+    member.launch().await?;
+    assert_eq!(member.get("old").await?.as_deref(), Some("kept"));
     Ok(())
 }
 

@@ -15,7 +15,7 @@ use call_middleware::{audit, first_user};
 use cluster::id_check::{IdCheck, wait_for_stalled_bootstrap};
 use cluster::lost_files::{self, Stop};
 use cluster::refetch::{self, FetchStore};
-use cluster::reports::{FORCING, NO_DATA, STARTING_TIMEOUT};
+use cluster::reports::{NO_DATA, STARTING_TIMEOUT, forcing_response};
 use cluster::waiting::{CATCHING_UP, OPENING, Waiting};
 use cluster::{
     Context, bootstrap, corruption, empty_data_dir, lineage, meetings, preflight, rejoin, scale_down,
@@ -94,6 +94,7 @@ impl Shell {
                 config: config.clone(),
                 client: process.client.clone(),
                 waiting,
+                process: random_seed(),
                 audit: Arc::new(move |change| {
                     audit_log.iter().for_each(|log| audit::add_own_change(log, change))
                 }),
@@ -207,13 +208,13 @@ async fn respond_while_waiting(
     tokio::time::sleep(LONG_WAIT).await;
     listeners.refuse_clients();
     let reason = if !has_data {
-        NO_DATA
+        NO_DATA.to_owned()
     } else if shell.context.config.force_new_cluster {
-        FORCING
+        forcing_response(shell.context.process)
     } else {
-        OPENING
+        OPENING.to_owned()
     };
-    let endpoints = shell.early.with_only(reason);
+    let endpoints = shell.early.with_only(&reason);
     ports.serve_peers(&mut listeners.clone(), &Router::early(endpoints));
     pending().await
 }
