@@ -25,9 +25,12 @@ use crate::{Config, Incoming, PeerMetrics};
 
 /// The maximum number of concurrent POST requests with messages to one peer, the same as in etcd.
 const POSTS_MAX: usize = 4;
-/// The maximum number of messages per queue that wait to be sent by POST or are being sent, the same as in
-/// etcd. POST is used only during the short time in which no stream is open.
+/// The maximum number of messages that wait to be sent by POST or are being sent, the same as in etcd. POST
+/// is used only while no stream is open.
 const POST_QUEUE_MESSAGES: usize = 64;
+/// The same for heartbeats and their responses, which are sent one at a time. If a POST takes longer than the
+/// heartbeat interval, this queue stays full, and each read on the leader waits for all of its messages.
+const URGENT_POST_QUEUE_MESSAGES: usize = 4;
 /// The timeout for sending a message by POST: long enough for a large message on a slow connection, and short
 /// enough that a silent host doesn't block the queue.
 const POST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,9 +103,9 @@ struct PostQueue {
 }
 
 impl PostQueue {
-    fn new(request_permits: usize) -> Self {
+    fn new(message_permits: usize, request_permits: usize) -> Self {
         PostQueue {
-            message_permits: Arc::new(Semaphore::new(POST_QUEUE_MESSAGES)),
+            message_permits: Arc::new(Semaphore::new(message_permits)),
             request_permits: Arc::new(Semaphore::new(request_permits)),
         }
     }
@@ -141,8 +144,8 @@ impl Peer {
             urls: Mutex::new(Urls { all: urls.to_vec(), current: 0 }),
             message: Outbox::new(write_timeout),
             msgapp: Outbox::new(write_timeout),
-            post_queue: PostQueue::new(POSTS_MAX),
-            urgent_post_queue: PostQueue::new(1),
+            post_queue: PostQueue::new(POST_QUEUE_MESSAGES, POSTS_MAX),
+            urgent_post_queue: PostQueue::new(URGENT_POST_QUEUE_MESSAGES, 1),
             activity: Mutex::default(),
             stopped: watch::Sender::new(false),
             logged_errors: Mutex::default(),
