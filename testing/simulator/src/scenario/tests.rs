@@ -71,6 +71,12 @@ fn slow_leader_hands_over_with_few_small_writes() {
 }
 
 #[test]
+fn slow_leader_hands_over_with_values_that_are_larger_than_a_ping() {
+    let writer = Writer { value_bytes: 100_000, ..CLIENT };
+    assert_leader_is_replaced(3, writer, Bandwidth(2000), Links::Outgoing);
+}
+
+#[test]
 fn slow_leader_hands_over_although_a_client_repeats_a_large_list() {
     for (bytes, interval_ms) in [(600 << 10, 1000), (10 << 20, 5000)] {
         for impairment in [Delay(100), Disk(100)] {
@@ -179,11 +185,13 @@ fn leader_stays_if_all_members_are_equally_slow() {
 
 #[test]
 fn leader_stays_if_clients_overload_every_member() {
-    let writers =
-        Vec::from_iter((0..9).map(|n| Writer { host: n % 3 + 1, value_bytes: 10_000, pause_ms: 0 }));
-    assert_leader_stays("narrow links", &writers, |scenario| {
-        (1..=3).for_each(|id| scenario.impair(id, Bandwidth(1000), Links::All));
-    });
+    for (clients, value_bytes, kbit) in [(9, 10_000, 1000), (1, 100_000, 2000), (9, 100_000, 4000)] {
+        let writers =
+            Vec::from_iter((0..clients).map(|n| Writer { host: n % 3 + 1, value_bytes, pause_ms: 0 }));
+        assert_leader_stays(&format!("{clients} clients write {value_bytes} bytes"), &writers, |scenario| {
+            (1..=3).for_each(|id| scenario.impair(id, Bandwidth(kbit), Links::All));
+        });
+    }
 }
 
 #[test]

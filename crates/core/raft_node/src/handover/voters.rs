@@ -16,6 +16,8 @@ use super::{HandoverConfig, Replication};
 
 /// The load is light up to this many entries per second, if the pings can imitate the size of the appends.
 const LIGHT_ENTRIES_PER_SECOND: u64 = 200;
+/// Pings can imitate appends of up to this size. Beyond [`PADDING_MAX`], their times are scaled up.
+const IMITATED_BYTES_MAX: u64 = 4 * PADDING_MAX;
 /// From this rate of appended bytes on, the leader may fill its link by itself.
 const BULK_BYTES_PER_SECOND: u64 = 4 << 20;
 /// The number of intervals over which the load is measured.
@@ -251,7 +253,7 @@ impl Voters {
                 // A ping and its response each carry the appends of one interval. If they take longer than
                 // two intervals, the link could not keep up with this load.
                 let is_unusable = u64::from(link.highest_ms) >= self.config.period_ms
-                    || u64::from(link.mean_ms) >= 2 * self.config.interval_ms();
+                    || u64::from(link.mean_ms) * size_factor >= 2 * self.config.interval_ms();
                 let scaled = |ms: u32| if is_unusable { UNREACHABLE_MS } else { u64::from(ms) * size_factor };
                 let other = MemberId(link.to);
                 let known: &mut Link = facts.links.entry((other.min(*id), other.max(*id))).or_default();
@@ -320,7 +322,7 @@ impl Voters {
         if self.is_serving_much_data(now_ms) || per_second(|it| it.bytes) >= BULK_BYTES_PER_SECOND {
             Load::Bulk
         } else if per_second(|it| it.entries) > LIGHT_ENTRIES_PER_SECOND
-            || self.imitated_bytes() > PADDING_MAX
+            || self.imitated_bytes() > IMITATED_BYTES_MAX
         {
             Load::Heavy
         } else {
