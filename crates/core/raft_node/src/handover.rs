@@ -41,7 +41,8 @@ use self::probes::{Probe, Prober};
 
 pub(crate) use self::probes::is_probe;
 
-/// The shortest period. Without it, a short election timeout would turn every hiccup into a handover.
+/// The minimum of [`HandoverConfig::period_ms`]. Without it, a short election timeout would turn every brief
+/// delay into a handover.
 const PERIOD_MIN_MS: u64 = 1000;
 /// Differences below this are common between healthy members, and hardly matter to clients.
 const MARGIN_MS: u64 = 20;
@@ -56,7 +57,8 @@ pub struct HandoverConfig {
     pub is_enabled: bool,
     /// Whether a slow disk is a reason to hand over.
     pub compares_disks: bool,
-    /// The unit of all waiting times in this module.
+    /// The *period*, which is the unit of all waiting times in this module. It equals the election timeout,
+    /// unless that is very short.
     pub period_ms: u64,
     /// A write must take at least this much longer to count as clearly slower.
     pub margin_ms: u64,
@@ -72,7 +74,7 @@ impl HandoverConfig {
         }
     }
 
-    /// The time between two probes of a link, and between two comparisons.
+    /// The *interval*, which is the time between two probes of a link, and between two comparisons.
     fn interval_ms(&self) -> u64 {
         self.period_ms / 4
     }
@@ -87,7 +89,7 @@ pub struct Handover {
     pub steps_down: bool,
     /// The estimated time of a write under this member. If the cause is the disk, the time of an append.
     pub local_ms: u64,
-    /// The same time for the successor.
+    /// The corresponding time for the successor.
     pub successor_ms: u64,
 }
 
@@ -122,7 +124,7 @@ pub(crate) struct HandoverMonitor {
     leader: Option<LeaderMonitor>,
     /// The leader whose timestamp the next heartbeat response returns, and that timestamp.
     echo: Option<(MemberId, u64)>,
-    /// The term that this member leads because of an operator's transfer, if it wins that election.
+    /// The term of the election that this member has started because an operator chose it as the leader.
     chosen_for: Option<Term>,
     /// Whether the last transfer that this member began was requested by an operator.
     is_transfer_by_operator: bool,

@@ -511,8 +511,8 @@ impl RaftNode {
         }
 
         // The successor must have acknowledged the overdue entries. A member whose disk also hangs still
-        // responds to heartbeats, but acknowledges no entries. One whose disk is just as slow may have
-        // finished a moment earlier.
+        // responds to heartbeats, but acknowledges no entries. The successor must also be clearly faster,
+        // because a member whose disk is just as slow may merely have finished a moment earlier.
         let overdue = older_than(self.config.disk_timeout_ms / 2).last();
         let overdue = overdue.map_or(replication.status.applied + 1, |append| append.last);
         let own = self.config.raft.id;

@@ -7,7 +7,7 @@ use types::MemberId;
 use super::Consensus;
 
 /// A leader that has stepped down leaves the elections to the others for this many election timeouts. That is
-/// enough for two attempts of theirs. If they fail, any leader is better than none.
+/// enough for two elections. If both fail, it campaigns again, because a slow leader is better than none.
 const ABSTAINING_TIMEOUTS: usize = 5;
 
 /// The schedule for campaigning after the leader's process has exited. The remaining voters take turns, at

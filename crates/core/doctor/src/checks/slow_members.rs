@@ -1,4 +1,4 @@
-//! Finds members and links that work, but badly.
+//! Finds slow links, links that lose large messages, and processes that wait for a CPU.
 
 use super::each_member;
 use crate::facts::{ClusterFacts, MemberFacts};
@@ -19,7 +19,7 @@ struct Pair<'a> {
     reports: Vec<&'a Link>,
 }
 
-/// Only a note, because a cluster may have a distant member on purpose.
+/// A slow link is only a note, because a cluster may have a distant member on purpose.
 pub(super) fn links(facts: &ClusterFacts) -> Vec<Finding> {
     let mut pairs = pairs(facts);
     let Some(fastest_ms) = pairs.iter().filter_map(Pair::round_trip_ms).min() else {

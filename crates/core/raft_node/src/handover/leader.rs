@@ -1,4 +1,5 @@
-//! The leader's part during one term: when to survey, when to compare, and how to hand over.
+//! Decides, during one term of a leader, when it asks for reports, when it compares itself with the other
+//! voters, and how it hands over.
 
 use types::MemberId;
 
@@ -14,13 +15,13 @@ use super::{Handover, HandoverCause, HandoverConfig, Replication};
 /// show in every comparison.
 const SURVEY_PERIODS: u64 = 2;
 /// A survey that has found no better voter for this many periods is paused. A cluster with distant members or
-/// a dead one would otherwise probe all the time. It is longer than the time that a report covers, so that
-/// the results of an earlier fault have expired.
+/// a dead one would otherwise probe all the time. This time is longer than the time that a report covers, so
+/// that the results of an earlier fault have expired.
 const FRUITLESS_PERIODS: u64 = 10;
 /// The length of that pause. It ends early if the leader's figures change clearly.
 const PAUSE_PERIODS: u64 = 30;
 /// After an operator's choice, the leader's times are recorded after this many intervals. That is more than a
-/// period, so that a link that is already cut shows.
+/// period, so that the times include a link that was already cut.
 const RECORDING_INTERVALS: u64 = 6;
 /// A transfer counts as failed after this many periods. Raft abandons it after an election timeout too, but
 /// counts that in ticks, of which a starved process has few.
@@ -109,8 +110,9 @@ impl LeaderMonitor {
         let mut successors = Vec::new();
         match &mut self.choice {
             Some(choice) if now_ms < choice.recording_until_ms => {
-                // The operator has accepted this member's own handicap. Slow disks of the followers, or a few
-                // slow syncs as after a start, must not excuse a later fault.
+                // The operator has accepted only what is slow about this member itself. So the recorded times
+                // leave out the followers' disks and occasional slow syncs, which would otherwise hide a
+                // later fault.
                 let mut chosen = self.voters.facts(now_ms, own, local.best_disk_ms(), starved_ms);
                 chosen.followers.values_mut().for_each(|follower| follower.disk_ms = 0);
                 choice.times = steady_times(chosen, self.config);
@@ -124,7 +126,8 @@ impl LeaderMonitor {
             }
         }
 
-        // Without a new write, the disk's time says nothing new. So the comparison counts for neither side.
+        // Without a recent write, the disk's time is outdated. So a comparison that blames the disk counts
+        // neither for nor against a handover.
         let is_for_disk = |successor: &Successor| successor.cause == HandoverCause::SlowDisk;
         let is_outdated = successors.iter().any(is_for_disk) && !local.has_written(now_ms);
         successors.retain(|it| !is_for_disk(it) || self.config.compares_disks && !is_outdated);
@@ -145,7 +148,8 @@ impl LeaderMonitor {
 
     /// Returns whether the leader needs reports now.
     fn update_survey(&mut self, now_ms: u64, times: WriteTimes, ideal_ms: u64, has_successor: bool) -> bool {
-        // Half of the margin is enough to ask, because the reports may show more than the leader can see.
+        // Half of the margin is enough to ask for reports, because the reports may show more than the leader
+        // can see.
         let is_slower = |ms, other_ms| is_clearly_slower(ms, other_ms, self.config.margin_ms / 2);
         let looks_bad = times.iter().any(|ms| is_slower(*ms, ideal_ms));
 

@@ -1,23 +1,24 @@
 //! Limits the handovers of the whole cluster, because each new leader extends all leases.
 //!
-//! Each handover adds [`COST_MS`] to the time until the allowance is whole again. A leader passes that time
-//! on with its heartbeats and to its successor, so the limit holds wherever the leadership goes.
+//! The limit is a leaky bucket: each handover adds [`COST_MS`] to the time until the bucket is empty. A
+//! leader sends that time with its heartbeats and to its successor, so the limit also holds for later
+//! leaders.
 
 const COST_MS: u64 = 20 * 60 * 1000;
 /// The number of handovers that may follow each other at once.
 const BURST: u64 = 3;
-/// The larger number that applies if clients cannot write at all. So handovers for mere slowness never use up
-/// the cure for an outage.
+/// The larger number that applies if clients cannot write at all. So a handover can still end an outage after
+/// slow leaders have used up [`BURST`].
 const OUTAGE_BURST: u64 = 6;
 
 #[derive(Default)]
 pub(super) struct HandoverLimit {
-    /// When the allowance is whole again.
+    /// The time at which the bucket is empty.
     recovered_at_ms: u64,
 }
 
 impl HandoverLimit {
-    /// The time until the allowance is whole again.
+    /// The time until the bucket is empty.
     pub(super) fn recovery_ms(&self, now_ms: u64) -> u64 {
         self.recovered_at_ms.saturating_sub(now_ms)
     }

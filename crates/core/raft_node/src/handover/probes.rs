@@ -16,7 +16,8 @@ use super::HandoverConfig;
 use super::local::LocalTimes;
 use super::samples::{Samples, mean};
 
-/// A ping does not fit into one packet of a usual network, so it is lost on a link with a wrong MTU.
+/// With this much padding, a ping does not fit into one packet of a usual network. So it is lost on a link
+/// with a wrong MTU.
 pub(super) const PADDING_MIN: u64 = 2 << 10;
 /// Limits the traffic of a survey.
 pub(super) const PADDING_MAX: u64 = 64 << 10;
@@ -76,7 +77,8 @@ pub(super) struct ReportedLink {
     pub mean_ms: u32,
     #[prost(uint32, tag = "4")]
     pub highest_ms: u32,
-    /// The time of that voter's disk, as of its last response. The leader may be cut off from its reports.
+    /// That voter's disk latency, as of its last response. It is passed on because the voter's own reports
+    /// may not reach the leader.
     #[prost(uint32, optional, tag = "5")]
     pub disk_ms: Option<u32>,
 }
@@ -88,7 +90,7 @@ pub(super) struct Ping {
     sent_ms: u64,
     #[prost(bytes = "bytes", tag = "2")]
     padding: Bytes,
-    /// In a response, the time of its sender's disk.
+    /// In a response, the disk latency of the responding member.
     #[prost(uint32, tag = "3")]
     disk_ms: u32,
 }

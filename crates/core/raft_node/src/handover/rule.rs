@@ -1,13 +1,14 @@
-//! The rule: which voters would serve clearly better than the leader?
+//! Decides which voters would serve clearly better than the leader.
 //!
 //! A write through a follower takes one round trip to the leader, and then the commit. The commit waits for
 //! the leader's process and disk, and for the links and disks of the nearest followers that form a quorum.
 //! This module estimates that time for a client of each member, first under the present leader and then under
 //! each other voter.
 //!
-//! The estimates are compared by rank, from the nearest member to the farthest. A member that is slow or dead
-//! is far from every leader, so it makes no difference. A voter is better if it is clearly faster at one
-//! rank, and clearly slower at none. Ranks before the one that completes a quorum are ignored.
+//! Each leader's estimates are sorted from the nearest member to the farthest, and those at the same
+//! position, or *rank*, are compared. A member that is slow or dead is far from every leader, so it makes no
+//! difference. A voter is better if it is clearly faster at one rank, and clearly slower at none. Ranks
+//! before the one that completes a quorum are ignored.
 //!
 //! Beyond that rank, a single link decides. One lossy follower sometimes responds quickly to one member and
 //! slowly to another. So there the leader's best round trip is compared with the other voter's worst.
@@ -120,7 +121,7 @@ pub(super) fn is_clearly_slower(ms: u64, other_ms: u64, margin_ms: u64) -> bool 
     ms >= other_ms.saturating_mul(SLOW_FACTOR) && ms >= other_ms + margin_ms
 }
 
-/// The way from a leader to one of its followers.
+/// The latencies between a leader's append and one follower's acknowledgement.
 #[derive(Clone, Copy)]
 struct Path {
     round_trip_ms: u64,

@@ -1,4 +1,4 @@
-//! The results of the recent comparisons. They tell a lasting fault from a short one.
+//! Keeps the results of the recent comparisons, in order to distinguish a lasting fault from a short one.
 
 use std::collections::VecDeque;
 
@@ -7,13 +7,14 @@ use types::MemberId;
 use super::rule::Successor;
 
 /// A voter must have been better for this many periods, in three quarters of the comparisons. A fault of two
-/// seconds shows for up to five, because TCP backs off and the measurements look back.
+/// seconds affects the comparisons for up to five seconds, because TCP backs off and each measurement covers
+/// the recent past.
 const SLOW_PERIODS: u64 = 6;
-/// It must also have been better in this many comparisons. One slow write shows in four at most, so a cluster
-/// with few writes needs three slow ones.
+/// The voter must also have been better in this many comparisons. One slow write affects at most four
+/// comparisons, so a cluster with few writes needs three slow writes.
 const SLOW_COMPARISONS: usize = 9;
-/// Clients cannot write at all once a link has not worked for this many periods. After a cut of two seconds,
-/// TCP resumes within less. A lease of ten seconds survives the wait.
+/// A link that has not worked for this many periods counts as an outage. That is long enough for TCP to
+/// resume after a cut of two seconds, and short enough for a lease of ten seconds to survive.
 const OUTAGE_PERIODS: u64 = 4;
 /// During an outage, a voter must have been better in every comparison of this many periods.
 const OUTAGE_EVIDENCE_PERIODS: u64 = 2;

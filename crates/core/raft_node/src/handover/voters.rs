@@ -34,7 +34,7 @@ const LOST_ENTRIES_PERIODS: u64 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Load {
-    /// All round trips count, so that packet loss and low bandwidth show.
+    /// All round trips count, so that packet loss and low bandwidth are noticed.
     Light,
     /// Only the best round trip of a heartbeat counts, which has waited least in queues.
     Heavy,
@@ -50,7 +50,7 @@ struct Appends {
     largest_bytes: u64,
 }
 
-/// Measures for how long an index has not advanced although it lags.
+/// Measures for how long an index has not advanced although it is below the leader's last index.
 #[derive(Clone, Copy, Default)]
 struct Standstill {
     index: Index,
@@ -235,7 +235,7 @@ impl Voters {
     pub(super) fn facts(&self, now_ms: u64, own: MemberId, disk_ms: u64, starved_ms: u64) -> Facts {
         let load = self.load(now_ms);
         let mut facts = Facts {
-            // Backups and snapshots are read from the leader's disk.
+            // Reading a backup or a snapshot slows the leader's disk, so the disk is not judged meanwhile.
             disk_ms: if self.is_serving_much_data(now_ms) { 0 } else { disk_ms },
             starved_ms: if load == Load::Bulk { 0 } else { starved_ms },
             ..Facts::default()
