@@ -279,7 +279,7 @@ impl PeerReport {
         self.id.is_none_or(|id| id == listed.id).then_some(listed.id)
     }
 
-    /// Whether this report shows that the cluster exists already which a new member is about to bootstrap
+    /// Whether this report comes from a running cluster that a new member would duplicate by bootstrapping
     /// with `bootstrap_members`. That happens if an operator extends `--initial-cluster` instead of adding
     /// members.
     pub fn shows_existing_cluster(&self, member: &UnconfirmedMember, bootstrap_members: &[Member]) -> bool {
@@ -287,7 +287,8 @@ impl PeerReport {
             return false;
         }
 
-        // Any other name or URL shows that an unrelated server has the address. DNS gives no names.
+        // The reporter must have the name and the URL of a bootstrap member, or it is an unrelated server at
+        // that address. With DNS discovery, bootstrap members have no names.
         let Some(reporter) = self.reporter().and_then(|id| self.find(id)) else {
             return false;
         };
