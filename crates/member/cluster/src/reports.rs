@@ -34,8 +34,9 @@ pub const NO_DATA: &str = "this member has no data, and waits for its cluster";
 
 const FORCING: &str = "this member is starting with --force-new-cluster";
 
-/// A member with `--force-new-cluster` responds to every request with status 503 and this body while it asks
-/// the others. It includes the random number of the `process`, because a wrong URL can lead back to it.
+/// A member with `--force-new-cluster` responds to every request with status 503 and this body until it has
+/// asked the others and opened its data. The body includes the random number of the `process`, because a
+/// wrong URL can lead back to that process.
 pub fn forcing_response(process: u64) -> String {
     format!("{FORCING} (process {process:x})")
 }

@@ -90,7 +90,7 @@ pub async fn publish(replica: Arc<Replica>) {
 /// The result of an attempt to publish this member that has not failed.
 enum Attempt {
     Published,
-    /// Nothing is known yet, and the next attempt can begin at once.
+    /// The member may still be unpublished, and the next attempt can begin at once.
     Retry,
 }
 

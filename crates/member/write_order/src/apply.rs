@@ -12,8 +12,8 @@ pub trait ApplyDriver {
 
     fn mvcc(&self) -> &Mvcc;
 
-    /// Passes the changes of the batch, which may be none, to the watchers, and has the store synced later.
-    /// `backlog` is what the store has not synced yet.
+    /// Passes the changes of the batch, which may be none, to the watchers, and schedules a sync of the
+    /// store. `backlog` is what the store has not synced yet.
     fn announce_changes(&mut self, revision: i64, changes: Vec<Change>, backlog: Backlog);
 
     /// Passes the effect of an entry to the parts of the member that it concerns.
@@ -25,12 +25,13 @@ pub trait ApplyDriver {
     /// Responds to the requests that wait for the entries of the batch.
     fn return_results(&mut self);
 
-    /// Passes an [`Input::Applied`] to raft. If it `is_awaited`, it should not wait for raft's next round.
+    /// Passes an [`Input::Applied`] to raft. If `is_awaited` is set, requests wait for this input, so raft
+    /// should get it at once.
     fn report_applied(&mut self, applied: Input, is_awaited: bool);
 }
 
-/// Makes a batch visible, and then tells everyone who waits for it. `effects` are those of the batch's
-/// entries, each with the index of its entry.
+/// Makes a batch visible, and then notifies watchers, reads, writes and raft. `effects` are those of the
+/// batch's entries, each with the index of its entry.
 pub fn complete_batch(driver: &mut impl ApplyDriver, batch: SealedBatch, effects: Vec<(Index, Effect)>) {
     let index = batch.commit.applied_index;
     let revision = batch.commit.revision;

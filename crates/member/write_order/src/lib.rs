@@ -8,7 +8,7 @@
 //!
 //! The server (crate `replica`) and the simulator both call these functions, so the simulator checks the
 //! order that the server uses. Each of them supplies a driver for what differs: queues, sockets, metrics and
-//! clocks. A step whose position matters for the guarantees belongs here, and not into a driver.
+//! clocks. A step whose position matters for the guarantees belongs here, and not in a driver.
 
 mod apply;
 mod log;

@@ -52,7 +52,7 @@ impl Client {
         self.core.login.renew(token_generation, sign_in).await
     }
 
-    /// Makes a single attempt to get a token, without using that token.
+    /// Makes a single attempt to log in, and returns the new token without storing it.
     pub(crate) async fn log_in_once(&self, request: &AuthenticateRequest) -> Result<String, Error> {
         let call = Call::new(PATH, request, Retry::Always);
         let response = self.attempt(&call, None, &Route::default()).await?;
@@ -238,13 +238,14 @@ impl Login {
         Some(AuthenticateRequest { name: name.clone(), password: password.clone() })
     }
 
-    /// Replaces the `checked` token by the result of a check. A renewal takes precedence: its token may be
-    /// the older one, and must not follow a newer one, because a falling index stands for a restore.
+    /// Replaces the `checked` token by the result of a check. The result is dropped if a renewal is in
+    /// progress or has finished. The renewal's token may be older, and if it replaced a newer token, its
+    /// lower index would be mistaken for a restore.
     pub(crate) fn end_check(&self, checked: Issue, result: Result<String, Error>) {
         let token = match result {
             Ok(token) => Some(token),
-            // The password is no longer valid. Requests with this token are refused at once, and the renewal
-            // that follows reports the reason to their callers.
+            // The password is no longer valid, so store a made-up token that every member refuses at once.
+            // The renewal after that refusal reports the reason to the caller.
             Err(error) if error.kind() == Some(ErrorKind::AuthFailed) => Some("refused.0".to_owned()),
             Err(error) if error.kind() == Some(ErrorKind::AuthNotEnabled) => None,
             Err(_) => return,

@@ -20,7 +20,7 @@ use crate::Client;
 use crate::hedge::SILENCE;
 use crate::login::Issue;
 
-/// How often a silent request looks for the result of the login.
+/// How often a request without a response checks whether the background login has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A login in the background is given up after this time, because its member may hang.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,7 +66,7 @@ impl Client {
         });
     }
 
-    /// A token from [`Client::on_behalf_of`] is left to its owner.
+    /// Returns `None` for a token from [`Client::on_behalf_of`], because this client cannot renew it.
     fn own_token_issue(&self) -> Option<Issue> {
         if self.token.is_some() { None } else { self.core.login.issue() }
     }

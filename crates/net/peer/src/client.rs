@@ -33,7 +33,8 @@ pub const IDLE_CONNECTIONS_MAX: usize = 64;
 
 /// How long a query goes on in the background after its caller has timed out.
 const LATE_RESPONSE_WAIT: Duration = Duration::from_secs(5);
-/// A query whose response may be larger than this does not go on, because it would occupy the slow link.
+/// A query whose response may be larger than this is canceled at its timeout, because the response would
+/// occupy the slow link.
 const LATE_RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// How long a connection waits for the name servers if it has the last known addresses instead. It is short,

@@ -144,8 +144,8 @@ pub(crate) fn check(
     result
 }
 
-/// Logs it if the member at `url` has refused a request because it has another cluster ID. Tools search for
-/// the level and the message, which are etcd's.
+/// Logs an error if the member at `url` has refused a request because it has another cluster ID. Tools search
+/// for the level and the message, which are etcd's.
 pub(crate) fn log_cluster_mismatch(
     config: &Config,
     url: &str,

@@ -106,7 +106,7 @@ impl Client {
     }
 }
 
-/// `members` are trusted in addition to the system's authorities.
+/// With [`Trust::System`], the authorities in `members` are trusted in addition to the system's.
 fn load(
     settings: &Settings,
     identity: Option<&Identity>,

@@ -61,8 +61,8 @@ impl KvCall<'_> {
         let _admitted = self.check_changes(&request, &identity).await?;
         let reservation = self.reserve(requester, bytes).await?;
 
-        // The turn comes last. It is a place among the writes in progress, and a write that held one while it
-        // waited for memory would keep other writes from being proposed.
+        // The write waits for its turn last. Only a limited number of writes have a turn at a time, so one
+        // that held its turn while it waited for memory would keep other writes from being proposed.
         let cost = request.cost();
         let frees_space = cost == 0;
         let queued_at = (cost >= TIMED_BYTES_MIN).then(Instant::now);

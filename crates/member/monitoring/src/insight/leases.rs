@@ -18,8 +18,8 @@ use types::LeaseId;
 use crate::response::json;
 use crate::routes::LEASE_REPORTS_PATH;
 
-/// Shorter than the default `--command-timeout`, also with the usual allowance for slow links, so that a hung
-/// peer does not hide the others' reports.
+/// This is shorter than the default `--command-timeout`, so that a hung peer does not hide the others'
+/// reports. It leaves room for the time that the peer client adds for slow links.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Responds to a peer with this member's reports of the leases in the parameter `ids`.

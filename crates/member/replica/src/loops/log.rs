@@ -160,7 +160,8 @@ impl LogLoop {
         true
     }
 
-    /// Has the maintenance loop free the space of segments. `removed` is the result of their removal.
+    /// Asks the maintenance loop to free the space of removed segments. `removed` is the result of the
+    /// removal.
     fn free_removed_segments(&self, removed: std::io::Result<usize>) {
         match removed {
             Ok(0) => {}

@@ -122,7 +122,7 @@ impl MaintenanceLoop {
                 self.prepare_log(&mut maintenance, started);
             }
 
-            // Warn once, when the disk begins to lack the room for it.
+            // Warn only when the disk begins to lack room for the next log file.
             let lacks_room = self.needs_log_file && !self.replica.log_preparer.has_room();
             if lacks_room && !lacked_room {
                 warn!("the disk has no room for the next log file; free some space, or the member will stop");

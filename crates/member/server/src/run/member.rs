@@ -505,7 +505,8 @@ fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
         End::Refused(refusal, urls) => {
             let is_empty = matches!(refusal.member.data, LocalData::Empty | LocalData::New) && !is_written;
             match refusal.reason {
-                // In these two cases the directory is wrong, and its ID says nothing about this member.
+                // In these two cases the directory belongs to another member, so the refusal of its ID does
+                // not mean that this member has lost its data.
                 Reason::MadeForAnother(_) => return Err(cluster::Unfit::Id(refusal.into()).into()),
                 Reason::RunsAlready(..) => return Err(RunError::Bootstrap(refusal.into())),
                 _ if is_empty => bootstrap::affiliate_refused(&refusal, urls),

@@ -1,4 +1,4 @@
-//! Tells the volumes of a container from its own file system, which is removed with the container.
+//! Distinguishes the volumes of a container from its own file system, which is removed with the container.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

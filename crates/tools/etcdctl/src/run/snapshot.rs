@@ -263,7 +263,7 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
     }
 
     if let (Target::File(path), Some(temporary)) = (target, temporary) {
-        // `file` stays open until then, because only the first close reports a failed upload.
+        // `file` must stay open until it is published, because only the first close reports a failed upload.
         temporary.publish(path, IfTaken::Replace).map_err(write(Some(received)))?;
         return Ok(version);
     }

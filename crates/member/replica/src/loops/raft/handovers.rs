@@ -1,4 +1,4 @@
-//! Tells operators why a leader has handed over, in the log and in a metric.
+//! Records the cause of each handover in the log and in a metric.
 
 use metrics::Metrics;
 use raft_node::{Handover, HandoverCause};
