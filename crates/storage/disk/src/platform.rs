@@ -38,8 +38,8 @@ mod calls {
         rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len)
     }
 
-    /// Whether the file is known to be on one of this machine's own disks, or in its memory. The file systems
-    /// that are trusted with synced writes are the common ones of that kind.
+    /// Whether the file is known to be on one of this machine's own disks, or in its memory. This reuses the
+    /// list of file systems that make synced writes durable, because that list has the common local ones.
     pub(crate) fn is_local(file: &File) -> bool {
         rustix::fs::fstatfs(file).is_ok_and(|system| makes_writes_durable(system.f_type as u64))
     }

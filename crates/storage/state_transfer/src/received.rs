@@ -41,7 +41,7 @@ pub struct Handled {
     pub position: Revision,
     /// The `MsgSnap` for raft, if the request has completed the state.
     pub message: Option<Message>,
-    /// Set if the records from a torn or damaged one on were removed, so that they have to be sent again.
+    /// Set if a torn or damaged record and all later records were removed. The leader has to send them again.
     pub dropped: Option<Damage>,
 }
 
@@ -103,7 +103,7 @@ pub struct Received {
     store_dir: PathBuf,
     files: RequestFiles,
     /// The staged segments, once they have been read. Locked while a request is handled or a state is
-    /// installed, so that the requests of two leaders interleave neither with each other nor with that.
+    /// installed, so that only one request or installation uses them at a time.
     staging: Mutex<Option<Staging>>,
     progress: Mutex<Option<TransferProgress>>,
 }
@@ -225,8 +225,8 @@ impl Received {
         self.remove_everything(&mut self.staging.lock())
     }
 
-    /// Takes the staged segments out of `slot`, or reads them from the disk. Damage that would cost the
-    /// change at `needed` is an error. Other damage is removed.
+    /// Takes the staged segments out of `slot`, or reads them from the disk. Damaged records are removed,
+    /// unless that would lose the change at `needed`, which is an error.
     fn take_staging(
         &self,
         slot: &mut Option<Staging>,
@@ -293,7 +293,7 @@ impl Received {
 
     fn remove_everything(&self, slot: &mut Option<Staging>) -> io::Result<()> {
         *slot = None;
-        // The ends go first, because each promises that its changes are there.
+        // The saved last requests are removed first, because each promises that its changes exist.
         self.files.remove_all()?;
         Staging::remove_all(&*self.disk, &self.store_dir)
     }

@@ -1,4 +1,4 @@
-//! The directory in which a follower saves the last request of each transfer.
+//! The directory in which a follower saves the last request of each transfer, which is called its *end*.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -14,8 +14,8 @@ use crate::format::{FormatError, LastRequest, Request, RequestKind, decode};
 /// The subdirectory of the store's directory that holds the files.
 const DIR: &str = "received";
 
-/// The ending of a saved end. Releases up to 0.9.0 use [`OLDER_END`], and must not recognize this file,
-/// because they can't find its changes.
+/// The file extension of a saved end. Releases up to 0.9.0 use [`OLDER_END`], and must not recognize this
+/// file, because they can't find its changes.
 const END: &str = ".state";
 const OLDER_END: &str = ".end";
 
@@ -73,7 +73,7 @@ impl RequestFiles {
         disk::replace_file(&*self.disk, &path, &[IoSlice::new(request)]).map_err(error_at(&path))
     }
 
-    /// Durably gives the ends that an older release has saved today's names.
+    /// Durably changes the extension of the ends that an older release has saved to [`END`].
     pub(crate) fn rename_older_ends(&self) -> io::Result<()> {
         for name in self.names()?.iter().filter(|name| name.ends_with(OLDER_END)) {
             let Some(index) = index_of(name) else {

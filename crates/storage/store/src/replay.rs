@@ -91,7 +91,8 @@ pub(crate) struct Limits {
     pub dead: BitSet,
     /// The segment's changes from the index checkpoint. If present, the segment is not read.
     pub changes: Option<SegmentChanges>,
-    /// The segment as it was received. If that still has its keys, the segment is not read.
+    /// The staged segment, if this one was received from another member. If its keys are still in memory, the
+    /// file is not read.
     pub staged: Option<StagedSegment>,
 }
 

@@ -22,7 +22,7 @@ pub(crate) struct StagedSegment {
     pub segment: Segment,
     /// The keys of all changes, or `None` if they were dropped to save memory.
     pub keys: Option<SegmentKeys>,
-    /// The length of the dictionary's first part, which consists of changes in this segment.
+    /// How many bytes at the start of the dictionary have been recognized as changes of this segment.
     dictionary_found: usize,
 }
 
@@ -140,13 +140,14 @@ impl StagedSegment {
     }
 }
 
-/// Returns how many bytes at the start of `dictionary` are a copy of `kv`. A dictionary is a row of whole
-/// `KeyValue`s in revision order, of which the last may be cut off.
+/// Returns how many bytes at the start of `dictionary` are a copy of `kv`. A dictionary is a sequence of
+/// whole `KeyValue`s in revision order, of which the last may be cut off.
 fn sample_len(dictionary: &[u8], kv: &[u8]) -> usize {
     if kv.starts_with(dictionary) {
         return dictionary.len();
     }
-    // The next byte tells a whole sample from a put that merely begins like the tombstone of its key.
+    // A tombstone is a prefix of each put of the same key. So `kv` is a whole sample only if another
+    // `KeyValue` begins right after it.
     let is_sample = dictionary.strip_prefix(kv).is_some_and(|rest| rest.first() == Some(&KEY_TAG));
     if is_sample { kv.len() } else { 0 }
 }

@@ -5,7 +5,7 @@
 //! them, so each record is written once.
 //!
 //! Only the last segment can have unsynced bytes, because each is synced before the next one is created. So
-//! after a crash, the records up to the first broken one are still a gapless row, and the transfer continues
+//! after a crash, the records up to the first broken one still have no gap, and the transfer continues
 //! after them. The same rule removes damage, since the other member still has the records.
 
 use std::io;
@@ -79,7 +79,7 @@ impl Staging {
             return Err(OpenError::Damaged(damage.clone()).into());
         }
 
-        // The later segments go before the broken record does, so that a crash leaves no gap.
+        // The later segments are removed before the broken record is cut off, so that a crash leaves no gap.
         firsts[staging.segments.len()..].iter().rev().try_for_each(|first| staging.remove_file(*first))?;
         if !firsts.is_empty() {
             disk.sync_dir(dir).map_err(DiskError::at("syncing", dir))?;
@@ -157,7 +157,8 @@ impl Staging {
         if source.len() > DICTIONARY_MAX {
             return Err(StageError::Invalid("the dictionary is too large"));
         }
-        // Syncing only now has let the disk write the previous records while these were on their way.
+        // The previous records are synced only now, so that the disk could write them while these records
+        // were being transferred.
         self.sync()?;
 
         // A transaction never spans two segments, so the rest of the last one goes where its beginning is.
@@ -291,7 +292,8 @@ impl Staging {
             encode_again(records, source, last.dictionary()).and_then(|records| last.append(&records))
         };
 
-        // The files are put in order here, or each attempt on a full disk would read all of them again.
+        // Undo a failed write at once. Otherwise the staging would have to be opened again, and each attempt
+        // on a full disk would read all of its files.
         if written.is_err() {
             let first = last.segment.first;
             let is_empty = last.last().is_none();
