@@ -109,7 +109,8 @@ pub fn command_to_repeat(test: &str) -> String {
     words.join(" ")
 }
 
-/// Tells the runner of trials that this thread begins another test, whose command the runner itself prints.
+/// The runner of trials calls this when a thread begins another test. The runner prints the command that
+/// repeats that test, so this module must not.
 pub fn begin_trial() {
     CURRENT_SEED.set(None);
     HAS_PRINTED.set(true);

@@ -31,7 +31,7 @@ def free_urls(count: int) -> list[str]:
 
 
 def make_certificates(directory: Path, names: str) -> None:
-    """Writes ca.crt, and member.crt with member.key. These have no common name, which the proxy refuses."""
+    """Writes ca.crt, member.crt and member.key. member.crt has no common name, as the proxy requires."""
     openssl = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc"
     for options in (
         "-subj /CN=ca -out ca.crt -keyout ca.key -addext keyUsage=keyCertSign",

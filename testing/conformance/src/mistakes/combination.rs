@@ -152,8 +152,8 @@ impl Combination {
             return matches!(extent, Extent::First | Extent::FirstTwo);
         }
 
-        // One member has no order of restarts. And only in a grown cluster does the first member differ from
-        // the last.
+        // A rolling restart of one member equals a restart at once. And only in a grown cluster does the
+        // first member differ from the last.
         let is_one = matches!(extent, Extent::First | Extent::Last);
         let is_from_end = matches!(extent, Extent::Last | Extent::LastTwo);
         let is_distinct = match cluster {
@@ -241,7 +241,8 @@ impl Combination {
         positions.map(Member).collect()
     }
 
-    /// Builds the cluster and gives it a past. For a mistake at a first start, it ends before that start.
+    /// Builds the cluster, and saves the copies or the backup that the mistake needs. For a mistake at a
+    /// first start, it ends before that start.
     fn build_cluster(self) -> Vec<Step> {
         let all = self.members();
         let is_first_start = matches!(self.mistake, Mistake::FirstFlag(_));

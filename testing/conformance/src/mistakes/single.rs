@@ -31,7 +31,7 @@ use crate::trial::{self, TrialError, TrialResult};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The ports of the runs that have ended, because tests have too few for all runs.
+/// The ports of the runs that have ended. They are reused, because there are too few ports for all runs.
 static FREE_PORTS: Mutex<Vec<SitePorts>> = Mutex::new(Vec::new());
 
 /// Runs the combination on the server under test, or with `on_etcd` on the real etcd. The last rule is not

@@ -486,7 +486,7 @@ impl Site {
         self.create_data_on(member, is_by_go, command, member, bootstrap_members).await
     }
 
-    /// The same, but into the data directory of `machine`.
+    /// Runs the command that creates the data of `member`, but in the data directory of `machine`.
     async fn create_data_on(
         &self,
         machine: Member,

@@ -64,7 +64,7 @@ async fn stalled_backup(tools: &Tools) -> TrialResult {
 }
 
 /// A log file has 64 MB, and the next one is created ahead of time. With the alarm, the puts would fail.
-/// Without `--max-wals=0`, the first log file would make room.
+/// Without `--max-wals=0`, the member would make room by removing the first log file.
 async fn next_log_file(tools: &Tools) -> TrialResult {
     let member = Member::start(tools, "--full-disk-alarm=false --max-wals=0").await?;
     wait_for_prepared_log_file(&member.disk).await?;

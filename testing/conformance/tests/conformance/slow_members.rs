@@ -18,9 +18,10 @@ use tokio::time::{sleep, timeout};
 /// A write of this value does not fit into one packet.
 const VALUE: [u8; 3000] = [b'v'; 3000];
 const WRITE_PAUSE: Duration = Duration::from_millis(200);
-/// A leader counts as staying if it has not handed over after this time, which is twice what it needs.
+/// A leader counts as staying if it has not handed over after this time, which is twice the usual delay of a
+/// handover.
 const WATCH_TIME: Duration = Duration::from_secs(16);
-/// A starved process is stopped for most of a time that is just below the election timeout.
+/// A starved process alternates between these two times. Its pause stays below the election timeout.
 const STOPPED: Duration = Duration::from_millis(650);
 const RUNNING: Duration = Duration::from_millis(100);
 /// On a busy machine, an ordinary election can come before the handover. The trial is then repeated.

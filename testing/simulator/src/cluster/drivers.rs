@@ -1,7 +1,8 @@
 //! Connects the server's [`write_order`] to the simulated cluster.
 //!
 //! No simulated time passes within a turn of a loop, but in the server, another thread or member may act on
-//! each step at once. So each step that tells somebody something first checks that it is true already.
+//! each step at once. So each step that announces a write first checks that the write is already durable or
+//! visible.
 
 use std::io;
 

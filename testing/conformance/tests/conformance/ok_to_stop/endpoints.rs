@@ -50,7 +50,8 @@ pub(super) async fn change_to_jwt(tools: &Tools) -> TrialResult {
     members.servers.set_variable("ETCD_ROOT_PASSWORD", "secret");
     members.servers.launch().await?;
 
-    // With one token for all, a repeated check can pass by luck. So the reasons for waiting count too.
+    // If the command sent one token to all members, one of its attempts could still pass by luck. So the
+    // output must not show a refused token either.
     let consent = members.run_on(1, &["member", "ok-to-stop", "m1", "--user=root:secret", WAIT]).await?;
     assert!(consent.status == Some(0) && !consent.text.contains("status 401"), "{consent:?}");
     Ok(())
