@@ -117,6 +117,21 @@ async fn peer_messages_are_posted_while_there_is_no_stream() {
     one.wait_for(Event::Served("/raft".into(), StatusCode::NO_CONTENT)).await;
 }
 
+/// A linearizable read waits for a new heartbeat response, and so for all that are queued before it.
+#[tokio::test]
+async fn peer_heartbeats_do_not_pile_up_while_there_is_no_stream() {
+    let (one, mut two) = (Node::start(ONE).await, Node::start(TWO).await);
+    one.add(&two);
+    let response = |term| message(MessageType::MsgHeartbeatResp, ONE, TWO, term);
+    one.transport.send((1..=20).map(response).collect());
+    for term in 1..=4 {
+        assert_eq!(two.message().await, response(term));
+    }
+
+    one.transport.send(vec![response(21)]);
+    assert_eq!(two.message().await, response(21));
+}
+
 #[tokio::test]
 async fn peer_is_notified_that_it_was_removed() {
     let (mut one, two) = (Node::start(ONE).await, Node::start(TWO).await);
