@@ -495,8 +495,8 @@ impl RaftNode {
     }
 
     /// A leader that can't write its log or store still commits what the followers have written, but applies
-    /// nothing, so no lease expires. This handover is therefore not optional. Once the cluster has reached its
-    /// limit of handovers, it waits until requests time out.
+    /// nothing, so no lease expires. This handover is therefore not optional. Once the cluster has reached
+    /// its limit of handovers, it waits until requests time out.
     fn handover_for_hanging_disk(&self, replication: &Replication<'_>) -> Option<Handover> {
         let now_ms = self.now_ms;
         let older_than = |age_ms| self.appending.iter().take_while(move |it| now_ms - it.since_ms >= age_ms);
