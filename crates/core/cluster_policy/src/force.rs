@@ -6,13 +6,18 @@
 
 use std::collections::BTreeSet;
 
+use types::Index;
+
 use crate::id_check::PeerReport;
+use crate::lineage::LineageIdentity;
 use crate::removal::StoredMember;
 
 /// A start with `--force-new-cluster`, and what the other members in its data directory have responded.
 #[derive(Debug)]
 pub struct ForcedStart<'a> {
     pub member: StoredMember,
+    /// The last entry in the member's log.
+    pub last_index: Index,
     /// Whether the flags have other peer URLs than the data directory.
     pub has_moved: bool,
     pub reports: &'a [PeerReport],
@@ -28,6 +33,9 @@ pub enum Objection<'a> {
     /// The cluster has removed this member, and has a quorum. Usually another member was forced first.
     Removed(&'a str),
     AlsoForced(&'a str),
+    /// A member has applied entries that this member's log lacks. During a rollout of the flag, that happens
+    /// to a member that was refused at first, and that its supervisor restarts while another one is down.
+    Ahead(&'a str),
     /// A member still replays its log, which may end with the removal of this member. Ask it again.
     Replaying(&'a str),
 }
@@ -53,9 +61,19 @@ impl<'a> ForcedStart<'a> {
         if let Some(url) = self.also_forced.first() {
             return Some(Objection::AlsoForced(url));
         }
+        if let Some(report) = self.reports.iter().find(|it| counts_on_member(it) && self.is_behind(it)) {
+            return Some(Objection::Ahead(&report.url));
+        }
         let is_replaying =
             |it: &&PeerReport| it.cluster_id == member.cluster_id && it.has_replayed == Some(false);
         self.reports.iter().find(is_replaying).map(|it| Objection::Replaying(&it.url))
+    }
+
+    fn is_behind(&self, report: &PeerReport) -> bool {
+        // The indexes of different lineages are unrelated.
+        let own = self.member.lineage.map_or(LineageIdentity::Unknown, LineageIdentity::Known);
+        let is_of_other_lineage = report.lineage.is_some_and(|other| other.differs_from(own));
+        !is_of_other_lineage && report.applied.is_some_and(|applied| applied > self.last_index)
     }
 
     /// Returns the URL of a member that has a quorum, considering only the reports that `counts` selects.

@@ -36,7 +36,7 @@ use std::fmt;
 
 use crate::lineage::{LineageIdentity, Origin};
 use state_machine::Member;
-use types::{ClusterId, MemberId};
+use types::{ClusterId, Index, MemberId};
 
 mod confirmers;
 mod decision;
@@ -155,6 +155,9 @@ pub struct PeerReport {
     /// Whether the reporting member has applied all committed entries that its log had when it started. etcd
     /// members and older releases do not report this.
     pub has_replayed: Option<bool>,
+    /// The last log entry that the reporting member has applied. etcd members and older releases do not
+    /// report it.
+    pub applied: Option<Index>,
     /// The URL that the report comes from.
     pub url: String,
     /// Whether a majority had just confirmed that the reporting member is up to date.

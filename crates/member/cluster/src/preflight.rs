@@ -128,12 +128,19 @@ async fn check_force(
         }
 
         let also_forced = received.urls_with(&ReportError::Forcing);
-        let start = ForcedStart { member, has_moved, reports: &received.reports, also_forced: &also_forced };
+        let start = ForcedStart {
+            member,
+            last_index: logged.last_index,
+            has_moved,
+            reports: &received.reports,
+            also_forced: &also_forced,
+        };
         match start.objection() {
             None => return Ok(()),
             Some(Objection::Quorum(url)) => return Err(Unfit::ForcedBesideQuorum { url: url.to_owned() }),
             Some(Objection::Removed(url)) => return Err(Unfit::ForcedAfterRemoval { url: url.to_owned() }),
             Some(Objection::AlsoForced(url)) => return Err(Unfit::ForcedTwice { url: url.to_owned() }),
+            Some(Objection::Ahead(url)) => return Err(Unfit::ForcedBehindPeer { url: url.to_owned() }),
             Some(Objection::Replaying(url)) => {
                 if context.waiting.set(AWAITS_REPLAY) {
                     tracing::info!(
@@ -224,7 +231,13 @@ mod tests {
             tokio::spawn(serve_members(listener, members.clone(), missed));
         }
 
-        let logged = LoggedCluster { id: MemberId(1), cluster_id: ClusterId(7), members, is_restored: false };
+        let logged = LoggedCluster {
+            id: MemberId(1),
+            cluster_id: ClusterId(7),
+            members,
+            last_index: 3,
+            is_restored: false,
+        };
         check_force(&context, &logged, None).await
     }
 

@@ -21,7 +21,7 @@ use peer::CallError;
 use replica::Replica;
 use serde::{Deserialize, Serialize};
 use state_machine::Member;
-use types::{ClusterId, MemberId};
+use types::{ClusterId, Index, MemberId};
 
 use crate::Context;
 use crate::member_client::{RESPONSE_BYTES_MAX, RequestError};
@@ -72,6 +72,8 @@ struct Contacts {
     lineage: Option<LineageIdentity>,
     /// See [`PeerReport::has_replayed`].
     has_replayed: Option<bool>,
+    /// See [`PeerReport::applied`].
+    applied: Option<Index>,
     #[serde(flatten)]
     state: PeerState,
 }
@@ -237,6 +239,7 @@ impl<'a> ReportQuery<'a> {
             connected: to_ids(contacts.connected),
             lineage: contacts.lineage,
             has_replayed: contacts.has_replayed,
+            applied: contacts.applied,
             url: url.to_owned(),
             is_current,
             is_at_recorded_url: self.recorded_urls.iter().any(|recorded| recorded == url),
@@ -272,6 +275,7 @@ pub fn contacts(replica: &Replica) -> Response<Bytes> {
         connected: members.filter(|id| replica.peers.active_since(MemberId(*id)).is_some()).collect(),
         lineage: Some(replica.lineages.identity()),
         has_replayed: Some(replica.has_replayed()),
+        applied: Some(replica.status.applied()),
         state: PeerState::own(replica),
     };
     response::json(replica, &contacts)

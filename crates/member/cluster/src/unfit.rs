@@ -31,6 +31,13 @@ pub enum Unfit {
     )]
     ForcedTwice { url: String },
     #[error(
+        "--force-new-cluster could lose acknowledged writes, because the member at {url} has newer data than \
+         this member; nothing was changed. Remove the flag, and start the member again. If the cluster has \
+         lost its quorum for good, set the flag on that member instead. To give up the newer data, stop that \
+         member, and keep the flag"
+    )]
+    ForcedBehindPeer { url: String },
+    #[error(
         "member {id} runs etcd {version}, which cannot read this member's log entries; upgrade all members \
          to {} first, or stop the older members until they are replaced",
         state_machine::OLDEST.major_minor()

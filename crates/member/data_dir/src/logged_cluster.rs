@@ -8,7 +8,7 @@ use disk::Disk;
 use proto::raftpb::Entry;
 use snapshot_db::v2store;
 use state_machine::{Member, MemberChange};
-use types::{ClusterId, MemberId};
+use types::{ClusterId, Index, MemberId};
 
 use crate::survey::ReadLog;
 use crate::{BOOTSTRAP_TERM, DataDir, RESTORED_VOTE, StorageError, metadata_of, raft_group};
@@ -19,6 +19,8 @@ pub struct LoggedCluster {
     /// The members at the end of the log. If there is no `.snap` file, the members that were added before the
     /// snapshot are missing.
     pub members: Vec<Member>,
+    /// The last entry in the log, whether or not it is committed.
+    pub last_index: Index,
     /// Whether this is a restored backup that has not taken part in an election.
     pub is_restored: bool,
 }
@@ -41,6 +43,7 @@ impl LoggedCluster {
             id: log.id,
             cluster_id: log.cluster_id,
             members: members_after(earlier, &replay.entries),
+            last_index: replay.entries.last().map_or(start, |entry| entry.index),
             is_restored: start > 0 && (replay.hard_state.term == BOOTSTRAP_TERM || has_placeholder_vote),
         }
     }

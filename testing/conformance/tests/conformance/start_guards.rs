@@ -10,6 +10,7 @@ const CLUSTER_EXISTS: &str = "does not begin a second, empty one";
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("second_forced_member_is_refused_until_the_first_stops", force_two_members),
+        Trial::new("forced_member_is_refused_beside_a_member_with_newer_data", force_lagging_member),
         Trial::new("forced_member_starts_although_a_peer_url_leads_to_itself", force_beside_own_address),
         Trial::new("new_members_wait_beside_a_single_member_until_they_are_added", add_late),
         Trial::new("new_members_wait_beside_a_single_member_until_it_is_wiped", give_up_single_member),
@@ -30,6 +31,23 @@ async fn force_two_members(tools: &Tools) -> TrialResult {
     cluster[0].kill();
     cluster[1].launch().await?;
     assert_eq!(cluster[1].get("old").await?.as_deref(), Some("kept"));
+    Ok(())
+}
+
+/// The flag is rolled out, and a supervisor restarts the first member while the second is down.
+async fn force_lagging_member(tools: &Tools) -> TrialResult {
+    let mut cluster = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    cluster[0].kill();
+    cluster[2].put_eventually("new", "kept").await?;
+    cluster[1].kill();
+
+    cluster[0].add_flag(FORCE);
+    assert_contains(&cluster[0].refusal().await?, "has newer data than this member");
+
+    cluster[2].kill();
+    cluster[2].add_flag(FORCE);
+    cluster[2].launch().await?;
+    assert_eq!(cluster[2].get("new").await?.as_deref(), Some("kept"));
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use state_machine::Member;
-use types::{ClusterId, MemberId};
+use types::{ClusterId, Index, MemberId};
 
 use super::{Descent, OWN_CLUSTER, OWN_ID, OWN_LINEAGE, for_all};
 use crate::force::{ForcedStart, Objection};
@@ -11,11 +11,16 @@ use crate::id_check::PeerReport;
 use crate::removal::StoredMember;
 
 const URLS: [&str; 3] = ["a", "b", "c"];
+const LAST_INDEX: Index = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Other {
     Down,
     WithoutLeader,
+    /// It has no leader, and has applied an entry that the forced member lacks.
+    Ahead,
+    /// It has no leader, and has applied more entries, but of a restored backup.
+    RestoredAndAhead,
     WithQuorum,
     /// An unrelated cluster has taken over the address.
     Unrelated,
@@ -42,11 +47,15 @@ fn report(position: usize, state: Other, is_clone: bool) -> Option<PeerReport> {
         lineage: Descent::Own.identity(),
         url: URLS[position].into(),
         is_current: true,
+        applied: Some(LAST_INDEX),
         ..PeerReport::default()
     };
     let alone =
         PeerReport { members: vec![report.members[position].clone()], owner_of_urls: None, ..report.clone() };
+    let ahead = PeerReport { is_current: false, applied: Some(LAST_INDEX + 1), ..report.clone() };
     match state {
+        Other::Ahead => Some(ahead),
+        Other::RestoredAndAhead => Some(PeerReport { lineage: Descent::Restored.identity(), ..ahead }),
         Other::Down | Other::Forcing => None,
         Other::Replaying => Some(PeerReport { is_current: false, has_replayed: Some(false), ..report }),
         Other::Forced => Some(alone),
@@ -58,10 +67,12 @@ fn report(position: usize, state: Other, is_clone: bool) -> Option<PeerReport> {
 }
 
 #[test]
-fn force_new_cluster_is_refused_exactly_if_its_cluster_goes_on_without_it() {
+fn force_new_cluster_is_refused_exactly_if_its_cluster_has_gone_on_without_it() {
     let states = [
         Other::Down,
         Other::WithoutLeader,
+        Other::Ahead,
+        Other::RestoredAndAhead,
         Other::WithQuorum,
         Other::Unrelated,
         Other::Forcing,
@@ -78,11 +89,20 @@ fn force_new_cluster_is_refused_exactly_if_its_cluster_goes_on_without_it() {
         let member = StoredMember { id: OWN_ID, cluster_id: OWN_CLUSTER, lineage: Some(OWN_LINEAGE) };
         let forcing = (1..).zip(others).filter(|(_, state)| *state == Other::Forcing);
         let also_forced = BTreeSet::from_iter(forcing.map(|(at, _)| URLS[at].to_owned()));
-        let start = ForcedStart { member, has_moved: is_clone, reports: &reports, also_forced: &also_forced };
+        let start = ForcedStart {
+            member,
+            last_index: LAST_INDEX,
+            has_moved: is_clone,
+            reports: &reports,
+            also_forced: &also_forced,
+        };
 
-        let is_leaderless = |it: &Other| matches!(it, Other::WithoutLeader | Other::Replaying);
+        let is_leaderless =
+            |it: &Other| matches!(it, Other::WithoutLeader | Other::Replaying | Other::RestoredAndAhead);
         let goes_on = others.iter().all(is_leaderless)
-            || [Other::WithQuorum, Other::Forcing, Other::Forced].iter().any(|it| others.contains(it));
+            || [Other::WithQuorum, Other::Forcing, Other::Forced, Other::Ahead]
+                .iter()
+                .any(|it| others.contains(it));
         let is_right = match start.objection() {
             None => is_clone || !goes_on && !others.contains(&Other::Replaying),
             Some(Objection::Replaying(_)) => !is_clone && !goes_on && others.contains(&Other::Replaying),
