@@ -70,7 +70,7 @@ pub enum Place {
     /// The flags have other peer URLs.
     Moved,
     /// The flags have the name and the peer URLs of another member in the directory's list. The value is the
-    /// name of the directory's own member.
+    /// name of the directory's own member, or its peer URLs if the list has no names.
     OfOtherMember(String),
 }
 

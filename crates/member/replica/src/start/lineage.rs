@@ -93,8 +93,13 @@ pub fn place_of(config: &Config, id: MemberId, members: &[Member]) -> Place {
         return Place::AsRecorded;
     };
 
-    let mut namesakes = members.iter().filter(|member| member.id != id && member.name == config.name);
-    if namesakes.any(has_flag_urls) { Place::OfOtherMember(own.name.clone()) } else { Place::Moved }
+    // A directory that etcd's `etcdutl` has restored lists the members without their names.
+    let may_have_flag_name = |member: &Member| member.name.is_empty() || member.name == config.name;
+    if members.iter().any(|member| member.id != id && may_have_flag_name(member) && has_flag_urls(member)) {
+        Place::OfOtherMember(if own.name.is_empty() { own.peer_urls.join(",") } else { own.name.clone() })
+    } else {
+        Place::Moved
+    }
 }
 
 struct LineageFacts<'a> {
@@ -200,6 +205,20 @@ mod tests {
     use state_machine::membership::bootstrap_entries;
 
     use super::*;
+
+    #[test]
+    fn directory_of_another_member_is_recognized_without_names() {
+        let url = |id: u64| format!("http://127.0.0.1:{id}");
+        let members =
+            [1, 2].map(|id| Member { id: MemberId(id), peer_urls: vec![url(id)], ..Member::default() });
+        let place_at = |id| {
+            let initial_advertise_peer_urls = vec![Url::parse(&url(id)).unwrap()];
+            place_of(&Config { initial_advertise_peer_urls, ..Config::default() }, MemberId(1), &members)
+        };
+        assert_eq!(place_at(1), Place::AsRecorded);
+        assert_eq!(place_at(2), Place::OfOtherMember(url(1)));
+        assert_eq!(place_at(3), Place::Moved);
+    }
 
     #[test]
     fn copy_of_another_member_is_checked_although_a_crash_has_left_the_store_empty() {
