@@ -56,9 +56,29 @@ pub struct IdCheck<'a> {
     urls: BTreeSet<String>,
     /// The last report that [shows an existing cluster](PeerReport::shows_existing_cluster), and its time.
     existing_cluster: Option<(PeerReport, Instant)>,
-    /// Whether this member is new, and a peer has neither responded nor had [`RUNNING_TIMEOUT`] to do so. A
-    /// busy member of an existing cluster responds later than the other new members.
-    awaits_slow_peer: bool,
+    slow_peers: SlowPeerWait,
+}
+
+/// A new member waits until each peer has responded, or has had [`RUNNING_TIMEOUT`] to do so. A busy member
+/// of an existing cluster responds later than the other new members.
+struct SlowPeerWait {
+    /// `None` if this member does not wait, or no longer waits.
+    began: Option<Instant>,
+}
+
+impl SlowPeerWait {
+    fn is_waiting(&self) -> bool {
+        self.began.is_some()
+    }
+
+    /// A request can time out long before the round's `timeout`, because opening a connection has a shorter
+    /// limit. So the elapsed time counts too.
+    fn end_round(&mut self, timeout: Duration, has_silent_peer: bool, now: Instant) {
+        let has_waited = |began: Instant| timeout >= RUNNING_TIMEOUT && now - began >= RUNNING_TIMEOUT;
+        if !has_silent_peer || self.began.is_some_and(has_waited) {
+            self.began = None;
+        }
+    }
 }
 
 impl<'a> IdCheck<'a> {
@@ -73,8 +93,8 @@ impl<'a> IdCheck<'a> {
             _ => Vec::new(),
         };
         let urls = urls.into_iter().collect();
-        let awaits_slow_peer = member.data == LocalData::New;
-        IdCheck { replica, waiting, member, urls, existing_cluster: None, awaits_slow_peer }
+        let slow_peers = SlowPeerWait { began: (member.data == LocalData::New).then(Instant::now) };
+        IdCheck { replica, waiting, member, urls, existing_cluster: None, slow_peers }
     }
 
     pub fn urls(&self) -> Vec<String> {
@@ -123,9 +143,8 @@ impl<'a> IdCheck<'a> {
         let mut received = self.request_reports(timeout).await;
         let members = self.replica.members();
         self.remember_existing_cluster(&members, &mut received);
-        if timeout >= RUNNING_TIMEOUT || received.urls_with(&ReportError::TimedOut).is_empty() {
-            self.awaits_slow_peer = false;
-        }
+        let has_silent_peer = !received.urls_with(&ReportError::TimedOut).is_empty();
+        self.slow_peers.end_round(timeout, has_silent_peer, Instant::now());
 
         // This member may learn its lineage during the calls, so it decides again after them.
         let mut decision = self.decide(&members, &senders, &received)?;
@@ -177,7 +196,7 @@ impl<'a> IdCheck<'a> {
             senders: senders.clone(),
             reports: &received.reports,
             without_data: received.without_data(),
-            awaits_slow_peer: self.awaits_slow_peer,
+            awaits_slow_peer: self.slow_peers.is_waiting(),
         })
     }
 
@@ -267,7 +286,7 @@ impl<'a> IdCheck<'a> {
 
         let query = ReportQuery {
             recorded_urls,
-            wants_all: self.waits_for_all() || self.awaits_slow_peer && !replica.peers.takes_part(),
+            wants_all: self.waits_for_all() || self.slow_peers.is_waiting() && !replica.peers.takes_part(),
             ..ReportQuery::of(replica, timeout, false)
         };
         let urls: Vec<String> = self.urls.iter().chain(recorded_urls).cloned().collect();
@@ -300,4 +319,23 @@ pub fn wait_for_stalled_bootstrap(replica: &Replica) -> LocalBoxFuture<'_, ()> {
         }
         std::future::pending().await
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_member_keeps_waiting_if_a_connection_times_out_early() {
+        let began = Instant::now();
+        let waits_after = |timeout, has_silent_peer, elapsed| {
+            let mut wait = SlowPeerWait { began: Some(began) };
+            wait.end_round(timeout, has_silent_peer, began + elapsed);
+            wait.is_waiting()
+        };
+        assert!(waits_after(RUNNING_TIMEOUT, true, RUNNING_TIMEOUT / 2));
+        assert!(waits_after(STARTING_TIMEOUT, true, RUNNING_TIMEOUT));
+        assert!(!waits_after(RUNNING_TIMEOUT, true, RUNNING_TIMEOUT));
+        assert!(!waits_after(STARTING_TIMEOUT, false, Duration::ZERO));
+    }
 }
