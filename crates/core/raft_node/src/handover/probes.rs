@@ -21,6 +21,10 @@ use super::samples::{Samples, mean};
 pub(super) const PADDING_MIN: u64 = 2 << 10;
 /// Limits the traffic of a survey.
 pub(super) const PADDING_MAX: u64 = 64 << 10;
+/// From this much padding on, pings could fill a narrow link, and hold up the entries that share it.
+const LARGE_PADDING: usize = 16 << 10;
+/// After a large ping, a link is left free for this many times that ping's round trip.
+const IDLE_ROUND_TRIPS: u64 = 3;
 /// A follower stops probing if the leader has not repeated its survey for this many periods.
 const SURVEY_PERIODS: u64 = 2;
 /// The number of periods that a report covers. A lossy link is often quick for a second, but not for so long.
@@ -135,10 +139,19 @@ impl Report {
 #[derive(Default)]
 struct ProbedLink {
     round_trips: Samples,
-    /// When the ping was sent whose response is awaited. One ping at a time cannot congest a link.
+    /// When the ping was sent whose response is awaited.
     unanswered_ms: Option<u64>,
     next_ping_ms: u64,
     disk_ms: Option<u32>,
+}
+
+impl ProbedLink {
+    fn record(&mut self, now_ms: u64, round_trip_ms: u64, padding_bytes: usize) {
+        self.round_trips.push(now_ms, round_trip_ms);
+        if padding_bytes >= LARGE_PADDING {
+            self.next_ping_ms = self.next_ping_ms.max(now_ms + IDLE_ROUND_TRIPS * round_trip_ms);
+        }
+    }
 }
 
 /// Pings the other voters while the leader asks for that.
@@ -172,7 +185,7 @@ impl Prober {
         let timeout_ms = self.config.period_ms;
         for (id, link) in &mut self.links {
             if link.unanswered_ms.take_if(|sent_ms| now_ms - *sent_ms >= timeout_ms).is_some() {
-                link.round_trips.push(now_ms, timeout_ms);
+                link.record(now_ms, timeout_ms, self.padding_bytes);
             }
             if link.unanswered_ms.is_none() && now_ms >= link.next_ping_ms {
                 link.unanswered_ms = Some(now_ms);
@@ -186,7 +199,7 @@ impl Prober {
     pub(super) fn responded(&mut self, now_ms: u64, from: MemberId, pong: &Ping) {
         let Some(link) = self.links.get_mut(&from) else { return };
         if let Some(sent_ms) = link.unanswered_ms.take_if(|sent_ms| *sent_ms == pong.sent_ms) {
-            link.round_trips.push(now_ms, (now_ms - sent_ms).min(self.config.period_ms));
+            link.record(now_ms, (now_ms - sent_ms).min(self.config.period_ms), self.padding_bytes);
             link.disk_ms = Some(pong.disk_ms);
         }
     }
@@ -215,4 +228,33 @@ impl Prober {
 
 fn narrow(ms: u64) -> u32 {
     u32::try_from(ms).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the share of 20 seconds, in percent, in which a ping with this padding is under way.
+    fn busy_percent(padding_bytes: u64, round_trip_ms: u64) -> u64 {
+        let (own, other) = (MemberId(1), MemberId(2));
+        let survey = Survey { voters: vec![other.0], padding_bytes: narrow(padding_bytes) };
+        let mut prober = Prober::new(HandoverConfig::new(1000));
+        let mut pings = Vec::new();
+        for now_ms in (0..20_000).step_by(100) {
+            if let Some((_, Probe::Ping(ping))) = pings.last()
+                && ping.sent_ms + round_trip_ms == now_ms
+            {
+                prober.responded(now_ms, other, ping);
+            }
+            prober.continue_survey(now_ms, own, &survey);
+            prober.tick(now_ms, &mut pings);
+        }
+        pings.len() as u64 * round_trip_ms / 200
+    }
+
+    #[test]
+    fn large_pings_leave_a_narrow_link_mostly_free() {
+        assert_eq!(busy_percent(PADDING_MAX, 500), 25);
+        assert_eq!(busy_percent(PADDING_MIN, 500), 100);
+    }
 }
