@@ -78,7 +78,7 @@ fn slow_leader_hands_over_with_values_that_are_larger_than_a_ping() {
 
 #[test]
 fn slow_leader_hands_over_although_a_client_repeats_a_large_list() {
-    for (bytes, interval_ms) in [(600 << 10, 1000), (10 << 20, 5000)] {
+    for (bytes, interval_ms) in [(600 << 10, 1000), (1500 << 10, 1000), (10 << 20, 5000)] {
         for impairment in [Delay(100), Disk(100)] {
             let mut scenario = Scenario::new(1, 3);
             scenario.impair(1, impairment, Links::All);
@@ -225,6 +225,22 @@ fn leader_stays_while_a_follower_receives_a_snapshot() {
     scenario.impair(3, Bandwidth(100), Links::All);
     scenario.run(&[CLIENT], 20_000);
     assert!(scenario.cluster.counts.raft_snapshots > 0);
+    assert_eq!((scenario.handovers(), scenario.leader()), (0, Some(1)));
+    scenario.finish();
+}
+
+#[test]
+fn leader_stays_through_short_cuts_while_it_serves_large_reads() {
+    let mut scenario = Scenario::new(1, 3);
+    for second in 0..60 {
+        match second % 10 {
+            0 => scenario.impair(1, Cut, Links::With(3)),
+            2 => scenario.heal(),
+            _ => {}
+        }
+        scenario.serve_large_read(1, 10 << 20);
+        scenario.run(&[CLIENT], 1000);
+    }
     assert_eq!((scenario.handovers(), scenario.leader()), (0, Some(1)));
     scenario.finish();
 }

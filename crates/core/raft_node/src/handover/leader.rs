@@ -137,7 +137,10 @@ impl LeaderMonitor {
         let is_inconclusive = successors.is_empty() && self.voters.is_serving_much_data(now_ms);
 
         let needs_reports = self.update_survey(now_ms, times, facts.ideal_ms(), !successors.is_empty());
-        if !is_outdated && !is_inconclusive {
+        if is_inconclusive {
+            // Even this comparison would have shown a cut link. Separate short cuts must not add up.
+            self.verdicts.forget_outages();
+        } else if !is_outdated {
             self.verdicts.push(now_ms, successors);
         }
         if needs_reports {

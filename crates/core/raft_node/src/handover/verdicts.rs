@@ -48,6 +48,12 @@ impl Verdicts {
         self.verdicts.clear();
     }
 
+    /// Forgets the verdicts that were due to a link that had stopped working.
+    pub(super) fn forget_outages(&mut self) {
+        let is_outage = |successor: &Successor| successor.outage_ms >= self.period_ms;
+        self.verdicts.retain(|verdict| !verdict.successors.iter().any(is_outage));
+    }
+
     /// The voters that were better in the comparison at `now_ms`, the fastest first.
     pub(super) fn current(&self, now_ms: u64) -> &[Successor] {
         match self.verdicts.front() {

@@ -18,13 +18,11 @@ use super::{HandoverConfig, Replication};
 const LIGHT_ENTRIES_PER_SECOND: u64 = 200;
 /// Pings can imitate appends of up to this size. Beyond [`PADDING_MAX`], their times are scaled up.
 const IMITATED_BYTES_MAX: u64 = 4 * PADDING_MAX;
-/// From this rate of appended bytes on, the leader may fill its link by itself.
+/// From this rate of appended or served bytes on, the leader may fill its link by itself.
 const BULK_BYTES_PER_SECOND: u64 = 4 << 20;
 /// The number of intervals over which the load is measured.
 const LOAD_INTERVALS: usize = 8;
-/// A large list is assumed to be sent at this rate, and to occupy the leader meanwhile.
-const SERVED_BYTES_PER_PERIOD: u64 = 1 << 20;
-/// The limit of that time. It also applies after each part of a backup or a snapshot.
+/// A large list, or a part of a backup or a snapshot, occupies the leader for at most this many periods.
 const SERVING_PERIODS: u64 = 3;
 /// A report is used for this many periods.
 const REPORT_PERIODS: u64 = 2;
@@ -147,8 +145,8 @@ impl Voters {
     }
 
     pub(super) fn served_much_data(&mut self, now_ms: u64, bytes: u64) {
-        let bytes = bytes.min(SERVING_PERIODS * SERVED_BYTES_PER_PERIOD);
-        let serving_ms = bytes * self.config.period_ms / SERVED_BYTES_PER_PERIOD;
+        let sending_ms = bytes.saturating_mul(1000) / BULK_BYTES_PER_SECOND;
+        let serving_ms = sending_ms.min(SERVING_PERIODS * self.config.period_ms);
         self.serves_until_ms = self.serves_until_ms.max(now_ms + serving_ms);
     }
 
