@@ -140,11 +140,15 @@ impl<'a> IdCheck<'a> {
     pub async fn run_once(&mut self, timeout: Duration) -> Result<(), IdRefusal> {
         // The senders are read first, because only a report that follows a raft message is final.
         let senders = self.replica.lineages.confirmers().senders();
+        // Until the bootstrap entries are applied, a round leaves out the peers that they add.
+        let asks_all_peers = self.replica.has_replayed();
         let mut received = self.request_reports(timeout).await;
         let members = self.replica.members();
         self.remember_existing_cluster(&members, &mut received);
-        let has_silent_peer = !received.urls_with(&ReportError::TimedOut).is_empty();
-        self.slow_peers.end_round(timeout, has_silent_peer, Instant::now());
+        if asks_all_peers {
+            let has_silent_peer = !received.urls_with(&ReportError::TimedOut).is_empty();
+            self.slow_peers.end_round(timeout, has_silent_peer, Instant::now());
+        }
 
         // This member may learn its lineage during the calls, so it decides again after them.
         let mut decision = self.decide(&members, &senders, &received)?;
