@@ -520,6 +520,9 @@ impl Site {
         data.is_isolated = bootstrap_members.len() == 1;
         data.has_other_bootstrap_members =
             self[Member(0)].settings.initial_cluster != self.initial_cluster(bootstrap_members);
+        if !data.is_isolated && self.restored.is_none() {
+            self.restored = Some(data.clone());
+        }
         self[member].set_data(data);
         checks::accept_disk(&mut self[member])
     }
