@@ -66,6 +66,15 @@ struct SlowPeerWait {
     began: Option<Instant>,
 }
 
+/// How a round of requests for reports went.
+#[derive(Clone, Copy)]
+struct Round {
+    timeout: Duration,
+    /// Until the bootstrap entries are applied, a round leaves out the peers that they add.
+    asked_all_peers: bool,
+    has_silent_peer: bool,
+}
+
 impl SlowPeerWait {
     fn is_waiting(&self) -> bool {
         self.began.is_some()
@@ -73,9 +82,9 @@ impl SlowPeerWait {
 
     /// A request can time out long before the round's `timeout`, because opening a connection has a shorter
     /// limit. So the elapsed time counts too.
-    fn end_round(&mut self, timeout: Duration, has_silent_peer: bool, now: Instant) {
-        let has_waited = |began: Instant| timeout >= RUNNING_TIMEOUT && now - began >= RUNNING_TIMEOUT;
-        if !has_silent_peer || self.began.is_some_and(has_waited) {
+    fn end_round(&mut self, round: Round, now: Instant) {
+        let has_waited = |began: Instant| round.timeout >= RUNNING_TIMEOUT && now - began >= RUNNING_TIMEOUT;
+        if round.asked_all_peers && (!round.has_silent_peer || self.began.is_some_and(has_waited)) {
             self.began = None;
         }
     }
@@ -140,15 +149,12 @@ impl<'a> IdCheck<'a> {
     pub async fn run_once(&mut self, timeout: Duration) -> Result<(), IdRefusal> {
         // The senders are read first, because only a report that follows a raft message is final.
         let senders = self.replica.lineages.confirmers().senders();
-        // Until the bootstrap entries are applied, a round leaves out the peers that they add.
-        let asks_all_peers = self.replica.has_replayed();
+        let asked_all_peers = self.replica.has_replayed();
         let mut received = self.request_reports(timeout).await;
         let members = self.replica.members();
         self.remember_existing_cluster(&members, &mut received);
-        if asks_all_peers {
-            let has_silent_peer = !received.urls_with(&ReportError::TimedOut).is_empty();
-            self.slow_peers.end_round(timeout, has_silent_peer, Instant::now());
-        }
+        let has_silent_peer = !received.urls_with(&ReportError::TimedOut).is_empty();
+        self.slow_peers.end_round(Round { timeout, asked_all_peers, has_silent_peer }, Instant::now());
 
         // This member may learn its lineage during the calls, so it decides again after them.
         let mut decision = self.decide(&members, &senders, &received)?;
@@ -329,17 +335,27 @@ pub fn wait_for_stalled_bootstrap(replica: &Replica) -> LocalBoxFuture<'_, ()> {
 mod tests {
     use super::*;
 
+    const SILENT: Round = Round { timeout: RUNNING_TIMEOUT, asked_all_peers: true, has_silent_peer: true };
+    const COMPLETE: Round = Round { has_silent_peer: false, ..SILENT };
+
+    fn waits_after(round: Round, elapsed: Duration) -> bool {
+        let began = Instant::now();
+        let mut wait = SlowPeerWait { began: Some(began) };
+        wait.end_round(round, began + elapsed);
+        wait.is_waiting()
+    }
+
     #[test]
     fn new_member_keeps_waiting_if_a_connection_times_out_early() {
-        let began = Instant::now();
-        let waits_after = |timeout, has_silent_peer, elapsed| {
-            let mut wait = SlowPeerWait { began: Some(began) };
-            wait.end_round(timeout, has_silent_peer, began + elapsed);
-            wait.is_waiting()
-        };
-        assert!(waits_after(RUNNING_TIMEOUT, true, RUNNING_TIMEOUT / 2));
-        assert!(waits_after(STARTING_TIMEOUT, true, RUNNING_TIMEOUT));
-        assert!(!waits_after(RUNNING_TIMEOUT, true, RUNNING_TIMEOUT));
-        assert!(!waits_after(STARTING_TIMEOUT, false, Duration::ZERO));
+        assert!(waits_after(SILENT, RUNNING_TIMEOUT / 2));
+        assert!(waits_after(Round { timeout: STARTING_TIMEOUT, ..SILENT }, RUNNING_TIMEOUT));
+        assert!(!waits_after(SILENT, RUNNING_TIMEOUT));
+    }
+
+    #[test]
+    fn new_member_keeps_waiting_after_a_round_that_left_out_a_peer() {
+        assert!(waits_after(Round { asked_all_peers: false, ..COMPLETE }, Duration::ZERO));
+        assert!(waits_after(Round { asked_all_peers: false, ..SILENT }, RUNNING_TIMEOUT));
+        assert!(!waits_after(COMPLETE, Duration::ZERO));
     }
 }

@@ -6,6 +6,7 @@ use testkit::{Cluster, eventually, text};
 
 const FORCE: &str = "--force-new-cluster";
 const CLUSTER_EXISTS: &str = "does not begin a second, empty one";
+const UNCONFIRMED: &str = "no other member has confirmed the ID of this one";
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
@@ -14,6 +15,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("forced_member_starts_although_a_peer_url_leads_to_itself", force_beside_own_address),
         Trial::new("new_members_wait_beside_a_single_member_until_they_are_added", add_late),
         Trial::new("new_members_wait_beside_a_single_member_until_it_is_wiped", give_up_single_member),
+        Trial::new("new_members_wait_for_the_report_of_a_slow_single_member", start_beside_slow_member),
         Trial::new("new_token_begins_a_larger_cluster_beside_a_single_member", extend_with_a_new_token),
     ]
 }
@@ -112,6 +114,24 @@ async fn give_up_single_member(tools: &Tools) -> TrialResult {
     cluster[0].spawn()?;
     cluster.ready().await?;
     assert_eq!(cluster[1].get("old").await?, None);
+    Ok(())
+}
+
+/// The new members respond to each other long before the existing member responds to them.
+async fn start_beside_slow_member(tools: &Tools) -> TrialResult {
+    let mut cluster = single_member_and_two_machines(tools).await?;
+    cluster[0].freeze()?;
+    for number in [1, 2] {
+        cluster[number].spawn()?;
+    }
+    for number in [1, 2] {
+        cluster[number].wait_for_health(&[UNCONFIRMED]).await?;
+    }
+
+    cluster[0].thaw()?;
+    for number in [1, 2] {
+        cluster[number].wait_for_health(&[CLUSTER_EXISTS]).await?;
+    }
     Ok(())
 }
 
