@@ -503,6 +503,18 @@ mod tests {
     }
 
     #[test]
+    fn expired_lease_is_returned_once_per_millisecond_without_a_retry_delay() {
+        let mut lessor = Lessor::new(Config { min_ttl_secs: 2, revoke_retry_ms: 0 });
+        lessor.promote(0, 0);
+        lessor.grant(id(1), 5, 0).unwrap();
+
+        assert_eq!(lessor.expired(5000, 10), [id(1)]);
+        assert_eq!(lessor.expired(5000, 10), [], "no time has passed");
+        assert_eq!(lessor.expired(5001, 10), [id(1)]);
+        lessor.check().unwrap();
+    }
+
+    #[test]
     fn checkpoint_sets_the_ttl_on_a_new_leader_until_renewal() {
         let mut lessor = lessor();
         lessor.grant(id(1), 600, 0).unwrap();
