@@ -26,6 +26,7 @@ mod lagging_peers;
 mod migration;
 mod missing_changes;
 mod older_etcd;
+mod partitions;
 mod renewals;
 mod slow_disk;
 mod users;
@@ -73,6 +74,7 @@ fn default_trials() -> Vec<Trial> {
     trials.extend(crowded_store::trials());
     trials.extend(older_etcd::trials());
     trials.extend(elections::trials());
+    trials.extend(partitions::trials());
     trials.extend(health::trials());
     trials.extend(renewals::trials());
     trials.push(fill_store("full_store_opens_again_by_itself", 3));
