@@ -9,6 +9,7 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tempfile::TempDir;
 use testkit::Server;
 use testkit::binaries::write_script;
+use testkit::server::full_size_log_command;
 
 use crate::trial::TrialError;
 
@@ -44,7 +45,7 @@ impl SmallDisks {
         );
         self.commands += 1;
         let path = self.directory.path().join(format!("etcd-{}", self.commands));
-        write_script(&path, &script)?;
+        write_script(&path, &(full_size_log_command() + &script))?;
         match Command::new(&path).env("BINARY", "true").status() {
             Ok(status) if status.success() => Ok(path),
             _ => Err(TrialError::Unsupported("this user may not mount a file system in a namespace".into())),

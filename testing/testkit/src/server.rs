@@ -29,6 +29,16 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Gives a debug build log segments of 2 MB instead of 64 MB. Otherwise a start spends most of its CPU time
+/// on reading and writing zeros.
+const SMALL_LOG_VARIABLE: &str = "KEELSON_TEST_SMALL_LOG";
+
+/// Returns a line for a script that starts a server. With it, the log's segments have their production size,
+/// which tests of a member's disk or memory need.
+pub fn full_size_log_command() -> String {
+    format!("unset {SMALL_LOG_VARIABLE}\n")
+}
+
 thread_local! {
     static LOG_DIRECTORY: RefCell<Option<PathBuf>> = const { RefCell::new(None) };
 }
@@ -203,6 +213,7 @@ impl Server {
             .arg(format!("--initial-advertise-peer-urls={}", self.peer_url()))
             .arg(format!("--listen-metrics-urls=http://{}", self.metrics_address()))
             .args(self.flags.iter().map(|flag| tools::flag_for(&self.binary, flag)))
+            .env(SMALL_LOG_VARIABLE, "1")
             .envs(self.variables.iter().cloned())
             .stdin(Stdio::null())
             .stdout(Stdio::null())

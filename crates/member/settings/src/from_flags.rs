@@ -68,6 +68,7 @@ impl Config {
             nospace_clear_delay: positive(flags.nospace_clear_delay),
             confine_files: flags.confine_files,
             is_embedded: false,
+            tests_want_small_log: false,
             console: flags.console,
             console_hosts: flags.console_hosts.0.clone(),
             console_writes: flags.console_writes,

@@ -180,6 +180,8 @@ pub struct Config {
     /// Whether the member runs inside another program, without a peer port. It then leaves the process's
     /// limits and environment alone, and takes few threads and little disk space. It is not a flag.
     pub is_embedded: bool,
+    /// Whether our own tests have asked for small log segments. Only a debug build offers that.
+    pub tests_want_small_log: bool,
     /// Whether the metrics port serves the web console.
     pub console: bool,
     /// Host names in lower case that the console accepts beside the member's own (`--console-hosts`).
@@ -374,7 +376,7 @@ impl Config {
 
     /// Embedded members and those that do not sync have small log segments, because tests start many of them.
     pub fn has_small_log_segments(&self) -> bool {
-        self.is_embedded || !self.fsync
+        self.is_embedded || !self.fsync || self.tests_want_small_log
     }
 
     /// The election timeout in ticks.

@@ -127,6 +127,7 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         },
         tracing: tracing(flags)?,
         threads: settings::Threads::from_environment(),
+        tests_want_small_log: cfg!(debug_assertions) && std::env::var_os("KEELSON_TEST_SMALL_LOG").is_some(),
         ..unchecked
     })
 }

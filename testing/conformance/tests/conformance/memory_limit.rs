@@ -25,6 +25,7 @@ use proto::etcdserverpb::{
 use serde_json::json;
 use testkit::binaries::write_script;
 use testkit::grpc::channel;
+use testkit::server::full_size_log_command;
 use testkit::tools::Tools;
 use testkit::{Server, eventually, raw_grpc};
 use tonic::transport::Channel;
@@ -80,7 +81,8 @@ async fn run_members(tools: &Tools, group: &Cgroup) -> TrialResult {
     let directory = tempfile::tempdir()?;
     let script = directory.path().join("etcd");
     let (path, binary) = (group.0.display(), tools.ours.display());
-    write_script(&script, &format!("echo $$ >'{path}/cgroup.procs' && exec '{binary}' \"$@\""))?;
+    let command = format!("echo $$ >'{path}/cgroup.procs' && exec '{binary}' \"$@\"");
+    write_script(&script, &(full_size_log_command() + &command))?;
     let mut server = Server::start(&script, &[]).await?;
     let limit = server.metric("keelson_memory_limit_bytes").await?;
     assert_eq!(limit, LIMIT_BYTES as f64);

@@ -13,6 +13,7 @@ use testkit::certificates::{self, Authority, Template};
 use testkit::command::run;
 use testkit::grpc::{channel, with_timeout};
 use testkit::ports::Ports;
+use testkit::server::full_size_log_command;
 use testkit::tools::Tools;
 use testkit::{Server, eventually, text};
 use tls::{Settings, Trust};
@@ -62,7 +63,8 @@ pub(crate) async fn check(tools: &Tools) -> TrialResult {
 /// certificate for clients, and creates one for members.
 async fn start(tools: &Tools, secret: &Secret, port: u16) -> TrialResult<Server> {
     let binary = secret.root.join("etcd");
-    write_script(&binary, &format!("umask 0\nexec {} \"$@\"", tools.ours.display()))?;
+    let script = format!("umask 0\nexec {} \"$@\"", tools.ours.display());
+    write_script(&binary, &(full_size_log_command() + &script))?;
     let mut server = Server::alone(&binary, &[])?;
     server.use_tls_for_peers();
     let (plain, tls) = (server.address(), server.ports.at(port));
