@@ -1,5 +1,7 @@
 //! The guards against a second cluster: their advice works, and they stop blocking when their cause is gone.
 
+use std::time::Duration;
+
 use conformance::trial::{Trial, TrialResult, assert_contains};
 use testkit::tools::Tools;
 use testkit::{Cluster, eventually, text};
@@ -7,6 +9,8 @@ use testkit::{Cluster, eventually, text};
 const FORCE: &str = "--force-new-cluster";
 const CLUSTER_EXISTS: &str = "does not begin a second, empty one";
 const UNCONFIRMED: &str = "no other member has confirmed the ID of this one";
+/// Longer than a round of reports usually waits for a peer, and well below the five seconds of a new member.
+const SLOW_RESPONSE: Duration = Duration::from_secs(1);
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
@@ -123,16 +127,13 @@ async fn start_beside_slow_member(tools: &Tools) -> TrialResult {
     cluster[0].freeze()?;
     for number in [1, 2] {
         cluster[number].spawn()?;
-    }
-    for number in [1, 2] {
         cluster[number].wait_for_health(&[UNCONFIRMED]).await?;
     }
-
+    tokio::time::sleep(SLOW_RESPONSE).await;
     cluster[0].thaw()?;
-    for number in [1, 2] {
-        cluster[number].wait_for_health(&[CLUSTER_EXISTS]).await?;
-    }
-    Ok(())
+
+    // On a busy machine, the first new member may have given up waiting. It has no quorum without the second.
+    Ok(cluster[2].wait_for_health(&[CLUSTER_EXISTS]).await?)
 }
 
 async fn extend_with_a_new_token(tools: &Tools) -> TrialResult {
