@@ -66,7 +66,7 @@ struct SlowPeerWait {
     began: Option<Instant>,
 }
 
-/// How a round of requests for reports went.
+/// The timeout and the outcome of one round of report requests.
 #[derive(Clone, Copy)]
 struct Round {
     timeout: Duration,

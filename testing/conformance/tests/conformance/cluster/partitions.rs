@@ -1,4 +1,4 @@
-//! What a member shows after it was cut off from the other members.
+//! Tests that an isolated member catches up after the network heals.
 
 use conformance::trial::{Trial, TrialResult};
 use proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
