@@ -8,6 +8,7 @@
 
 use std::io::{self, Read};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use types::{ErrorKind, text};
 
@@ -23,6 +24,10 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Explains an invisible difference that may be the reason if the login is refused.
 static LOGIN_HINT: OnceLock<String> = OnceLock::new();
+
+/// As in etcd, an empty password means that the client does not log in. The server then reports a missing
+/// user name, which would mislead someone who has given one.
+static PASSWORD_IS_EMPTY: AtomicBool = AtomicBool::new(false);
 
 /// Reads the password from `--password-file`.
 pub fn from_file(global: &Global) -> Result<String, Failure> {
@@ -65,6 +70,7 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
 
 /// Remembers what is unusual about the password of a login.
 pub fn note_login(password: &str) {
+    PASSWORD_IS_EMPTY.fetch_or(password.is_empty(), Ordering::Relaxed);
     if let Some(oddity) = invisible_part(password) {
         LOGIN_HINT.get_or_init(|| {
             format!("The password {oddity}, which counts as part of it. If that is a mistake, remove it.")
@@ -74,6 +80,9 @@ pub fn note_login(password: &str) {
 
 /// Returns a possible cause, if `failure` is a refused login.
 pub fn login_hint(failure: &Failure) -> Option<&'static str> {
+    if failure.text.contains(ErrorKind::UserEmpty.text()) && PASSWORD_IS_EMPTY.load(Ordering::Relaxed) {
+        return Some("The password was empty, so etcdctl did not log in. Give the user's password.");
+    }
     let is_refused_login = failure.text.contains(ErrorKind::AuthFailed.text());
     if is_refused_login { LOGIN_HINT.get().map(String::as_str) } else { None }
 }

@@ -47,3 +47,24 @@ fn password_from_a_saved_file_is_the_one_that_is_typed() {
     assert!(refused.contains(REFUSAL) && refused.contains("carriage return"), "{refused}");
     succeeds(&["get", "a", "--user=root:pä"], b"");
 }
+
+#[test]
+fn empty_password_is_named_as_the_cause_of_a_missing_login() {
+    const HINT: &str = "The password was empty";
+    let (_runtime, _server, endpoint) = server();
+    let get = |flags: &[&str]| {
+        let mut command = etcdctl(&endpoint, &["get", "a"]);
+        command.args(flags);
+        with_input(command, b"\n")
+    };
+    assert!(get(&["--user=root"]).status.success(), "authentication is still disabled");
+    assert!(output(&endpoint, &["user", "add", "root:secret"]).status.success());
+    assert!(output(&endpoint, &["auth", "enable"]).status.success());
+
+    for flag in ["--user=root", "--user=root:"] {
+        let refused = stderr(&get(&[flag]));
+        assert!(refused.contains("user name is empty") && refused.contains(HINT), "{flag}: {refused}");
+    }
+    let anonymous = stderr(&get(&[]));
+    assert!(anonymous.contains("user name is empty") && !anonymous.contains(HINT), "{anonymous}");
+}
