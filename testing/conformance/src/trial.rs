@@ -24,7 +24,7 @@ use std::sync::{Arc, LazyLock};
 use libtest_mimic::{Arguments, Completion, Failed};
 use testkit::network::namespaces::Namespaces;
 use testkit::tools::{RECORDED_VERSION, Tools};
-use testkit::{seeds, server};
+use testkit::{Network, seeds, server};
 use tokio::runtime::Runtime;
 
 /// Trials spend most of their time waiting for the timers of servers.
@@ -161,6 +161,12 @@ fn run_one(name: &str, work: Work, tools: &Tools) -> Result<Completion, Failed> 
             .into())
         }
     }
+}
+
+/// Returns a network in which a trial can cut and delay connections. The trial counts as ignored if this
+/// machine does not support relays.
+pub fn relayed_network() -> TrialResult<Network> {
+    Network::relayed().map_err(TrialError::Unsupported)
 }
 
 /// Runs a part of a trial in a network of its own, and blocks until it ends. The trial counts as ignored if

@@ -5,8 +5,10 @@ use std::path::Path;
 use proto::authpb::Permission;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb::*;
-use testkit::{Cluster, Network};
+use testkit::Cluster;
 use tonic::Status;
+
+use crate::trial::{TrialResult, relayed_network};
 
 pub const ROLES: [&str; 2] = ["many", "few"];
 
@@ -20,8 +22,8 @@ const FLAGS: [&str; 1] = ["--bcrypt-cost=4"];
 
 /// Starts a cluster with authentication enabled. The first two users have the first role, the last two the
 /// second.
-pub async fn with_users(binaries: &[&Path]) -> Result<Cluster, String> {
-    let cluster = Cluster::start_in(Network::relayed()?, binaries, &FLAGS).await?;
+pub async fn with_users(binaries: &[&Path]) -> TrialResult<Cluster> {
+    let cluster = Cluster::start_in(relayed_network()?, binaries, &FLAGS).await?;
     cluster.leader().await?;
     let created = async {
         for name in USERS.into_iter().chain(["root"]) {

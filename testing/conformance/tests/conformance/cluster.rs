@@ -14,7 +14,7 @@
 use conformance::cluster::faults::NetworkKind::{Namespaces, Relays};
 use conformance::cluster::faults::{self, ALL_FAULTS, Fault, Members, NetworkKind, SOME_FAULTS};
 use conformance::script;
-use conformance::trial::{self, Trial, TrialResult};
+use conformance::trial::{self, Trial, TrialResult, relayed_network};
 use testkit::tools::Tools;
 use testkit::{Network, seeds};
 
@@ -185,7 +185,7 @@ fn run_with_faults(
         let seed = seeds::seed();
         let faults = faults(seed)?;
         match network {
-            Relays => inject(tools, Network::relayed()?, members, &faults, seed).await,
+            Relays => inject(tools, relayed_network()?, members, &faults, seed).await,
             Namespaces => trial::in_namespaces(async |namespaces| {
                 inject(tools, Network::Namespaces(namespaces), members, &faults, seed).await
             }),

@@ -7,12 +7,12 @@ use std::cell::Cell;
 use std::path::Path;
 use std::time::Duration;
 
-use conformance::trial::{Trial, TrialResult};
+use conformance::trial::{Trial, TrialResult, relayed_network};
 use testkit::command::doctor_on_thread;
 use testkit::metrics::Scrape;
 use testkit::network::relays::LinkState;
 use testkit::tools::Tools;
-use testkit::{Cluster, Network, Server, ensure, eventually};
+use testkit::{Cluster, Server, ensure, eventually};
 use tokio::time::{sleep, timeout};
 
 /// A write of this value does not fit into one packet.
@@ -85,7 +85,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 
 async fn replace_leader(binaries: &[&Path], fault: Fault) -> TrialResult {
     for _ in 0..ATTEMPTS {
-        let mut cluster = Cluster::start_in(Network::relayed()?, binaries, &[]).await?;
+        let mut cluster = Cluster::start_in(relayed_network()?, binaries, &[]).await?;
         let faulty = cluster.leader().await?;
         wait_for_other_leader(&mut cluster, faulty, fault).await?;
         let scrape = Scrape::of(&cluster[faulty]).await?;
@@ -120,7 +120,7 @@ async fn wait_for_other_leader(cluster: &mut Cluster, faulty: usize, fault: Faul
 
 /// The write goes to the leader itself. So all heartbeats arrive, and only the entry does not.
 async fn write_through_wrong_mtu(tools: &Tools) -> TrialResult {
-    let mut cluster = Cluster::start_in(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, &tools.member_binaries(3), &[]).await?;
     let faulty = cluster.leader().await?;
     let healthy = [(faulty + 1) % 3, (faulty + 2) % 3];
 
@@ -140,7 +140,7 @@ async fn write_through_wrong_mtu(tools: &Tools) -> TrialResult {
 }
 
 async fn disturb_follower(tools: &Tools, fault: Fault) -> TrialResult {
-    let mut cluster = Cluster::start_in(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, &tools.member_binaries(3), &[]).await?;
     let leader = cluster.leader().await?;
     let (faulty, client) = ((leader + 1) % 3, (leader + 2) % 3);
 
@@ -154,7 +154,7 @@ async fn disturb_follower(tools: &Tools, fault: Fault) -> TrialResult {
 /// The second and third member run etcd, or a release that does not report its links. So the leader cannot
 /// know that they are faster.
 pub(crate) async fn delay_leader_without_reports(binaries: &[&Path]) -> TrialResult {
-    let mut cluster = Cluster::start_in(Network::relayed()?, binaries, &[]).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, binaries, &[]).await?;
     cluster.move_leader(0).await?;
     // A leader that was moved first records how it performs, and would accept a fault that it has by then.
     sleep(Duration::from_secs(2)).await;

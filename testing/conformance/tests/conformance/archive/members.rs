@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use conformance::trial::TrialResult;
+use conformance::trial::{TrialResult, relayed_network};
 use testkit::command::etcdctl;
 use testkit::tools::Tools;
-use testkit::{Cluster, Network, ensure, eventually};
+use testkit::{Cluster, ensure, eventually};
 
 use super::Place;
 
@@ -17,7 +17,7 @@ const SLOW_LINK: Duration = Duration::from_millis(1100);
 /// The directory is missing at a start, as if its volume were not mounted, and a member is added meanwhile.
 pub(crate) async fn lose_the_volume(tools: &Tools) -> TrialResult {
     let place = Place::directory(tools)?;
-    let mut cluster = Cluster::start_in(Network::relayed()?, &[tools.ours.as_path()], &[]).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, &[tools.ours.as_path()], &[]).await?;
     cluster[0].stop().await?;
     place.add_to(&mut cluster[0]);
     cluster[0].launch().await?;

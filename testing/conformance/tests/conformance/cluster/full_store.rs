@@ -5,12 +5,12 @@
 
 use std::path::Path;
 
-use conformance::trial::TrialResult;
+use conformance::trial::{TrialResult, relayed_network};
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::*;
 use testkit::command::{doctor_on_thread, run};
 use testkit::tools::Tools;
-use testkit::{Cluster, Network, eventually};
+use testkit::{Cluster, eventually};
 use tonic::Code;
 
 const FLAGS: [&str; 3] =
@@ -24,7 +24,7 @@ const BLOCKED: &str = "alarm NOSPACE stays until this member is a tenth below it
 /// Fills the store of three members, `binaries`, and empties it.
 pub(crate) async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
     let flags: Vec<_> = FLAGS.iter().map(|flag| (*flag).to_owned()).collect();
-    let mut cluster = Cluster::start_in(Network::relayed()?, &binaries, &flags).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, &binaries, &flags).await?;
     for (number, binary) in binaries.iter().enumerate() {
         if *binary == tools.ours {
             cluster[number].add_flag(CLEAR_DELAY);
@@ -60,7 +60,7 @@ pub(crate) async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> Trial
 pub(crate) async fn fill_with_compressible_data(tools: &Tools) -> TrialResult {
     // Each raft snapshot makes a member look for segments to compress.
     let flags = [FLAGS[0], "--snapshot-count=2"].map(str::to_owned);
-    let mut cluster = Cluster::start_in(Network::relayed()?, &[tools.ours.as_path(); 5], &flags).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, &[tools.ours.as_path(); 5], &flags).await?;
     for lagging in [3, 4] {
         cluster[lagging].stop().await?;
         cluster[lagging].add_flag("--snapshot-count=10000");
@@ -108,7 +108,7 @@ pub(crate) async fn fill_with_compressible_data(tools: &Tools) -> TrialResult {
 /// Fills and empties the stores of two of our members, while the third is down.
 pub(crate) async fn fill_and_empty_while_a_member_is_down(tools: &Tools) -> TrialResult {
     let flags: Vec<_> = FLAGS.into_iter().chain([CLEAR_DELAY]).map(str::to_owned).collect();
-    let mut cluster = Cluster::start_in(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, &tools.member_binaries(3), &flags).await?;
     cluster.move_leader(0).await?;
     cluster[2].stop().await?;
     fill(&cluster).await?;

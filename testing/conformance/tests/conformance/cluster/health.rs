@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use conformance::trial::{Trial, TrialResult};
+use conformance::trial::{Trial, TrialResult, relayed_network};
 use proto::etcdserverpb::RangeRequest;
 use testkit::slow_disk::AdjustableDisk;
 use testkit::tools::Tools;
-use testkit::{Cluster, Network, eventually, http};
+use testkit::{Cluster, eventually, http};
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
@@ -22,7 +22,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 }
 
 async fn restart_lagging_member(tools: &Tools) -> TrialResult {
-    let mut cluster = Cluster::start_in(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, &tools.member_binaries(3), &[]).await?;
     cluster.move_leader(0).await?;
     cluster[2].stop().await?;
     let mut written = 0;
@@ -49,7 +49,7 @@ async fn hang_disks(tools: &Tools, working: usize, hanging: usize) -> TrialResul
     let mut binaries: Vec<&Path> = vec![&tools.ours; working];
     binaries.extend(disks.iter().map(|disk| &*disk.binary));
     // The leader must keep its leadership on a busy machine.
-    let cluster = Cluster::start_in(Network::relayed()?, &binaries, &["--election-timeout=2000"]).await?;
+    let cluster = Cluster::start_in(relayed_network()?, &binaries, &["--election-timeout=2000"]).await?;
     cluster.move_leader(0).await?;
     disks.iter().try_for_each(|disk| disk.set_delay(u32::MAX))?;
     eventually("a write fails", async || match cluster[0].put("key", "v").await {

@@ -2,18 +2,18 @@
 
 use std::path::Path;
 
-use conformance::trial::TrialResult;
+use conformance::trial::{TrialResult, relayed_network};
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::*;
 use testkit::tools::Tools;
-use testkit::{Cluster, Network, http};
+use testkit::{Cluster, http};
 
 /// A member is replaced at the same address, and starts with an empty directory. The first member that it
 /// asks lags, and only knows the member that was removed.
 pub(crate) async fn join_beside_lagging_member(binaries: [&Path; 5]) -> TrialResult {
     const LAGGING: usize = 0;
     const REPLACED: usize = 4;
-    let mut cluster = Cluster::start_in(Network::relayed()?, &binaries, &[]).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, &binaries, &[]).await?;
     cluster.move_leader(1).await?;
     let removed = cluster[REPLACED].id();
     for number in 1..REPLACED {
@@ -41,7 +41,7 @@ pub(crate) async fn receive_snapshot_from_replaying_leader(tools: &Tools) -> Tri
     const OURS: usize = 2;
     let binaries = [tools.reference.as_path(), &tools.reference, &tools.ours];
     let mut cluster = Cluster::start_in(
-        Network::relayed()?,
+        relayed_network()?,
         &binaries,
         &["--snapshot-count=5", "--experimental-snapshot-catchup-entries=5"],
     )
@@ -76,7 +76,7 @@ pub(crate) async fn receive_snapshot_from_replaying_leader(tools: &Tools) -> Tri
 /// snapshot.
 pub(crate) async fn catch_up_from_restarted_leader(binaries: [&Path; 3]) -> TrialResult {
     const LAGGING: usize = 2;
-    let mut cluster = Cluster::start_in(Network::relayed()?, &binaries, &[]).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, &binaries, &[]).await?;
     cluster[LAGGING].stop().await?;
     for number in 0..20 {
         cluster[0].put_eventually(&format!("large/{number}"), vec![number; 1 << 20]).await?;

@@ -5,14 +5,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use conformance::trial::TrialResult;
+use conformance::trial::{TrialResult, relayed_network};
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::*;
 use testkit::grpc::channel;
 use testkit::metrics::Scrape;
 use testkit::pods::{mix, pod};
 use testkit::tools::Tools;
-use testkit::{Cluster, Network, eventually, http};
+use testkit::{Cluster, eventually, http};
 
 /// The log keeps only a few entries before its last snapshot. The leader must stay, also while large values
 /// hold up its heartbeats on a busy machine.
@@ -73,7 +73,7 @@ pub(crate) async fn send_to_ours(tools: &Tools) -> TrialResult {
 /// leader reports the progress.
 pub(crate) async fn send_to_new(tools: &Tools) -> TrialResult {
     let flags = FLAGS.map(str::to_owned);
-    let mut cluster = Cluster::start_in(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, &tools.member_binaries(3), &flags).await?;
     cluster.move_leader(0).await?;
     for number in 0..SHARED {
         put(&cluster, number).await?;
@@ -118,7 +118,7 @@ pub(crate) async fn send_compressed(tools: &Tools) -> TrialResult {
     const VALUES: usize = 200;
     const PODS: u64 = 30;
     let flags = FLAGS.map(str::to_owned);
-    let mut cluster = Cluster::start_in(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, &tools.member_binaries(3), &flags).await?;
     let mut bytes = 0;
     for number in 0..VALUES {
         let value: Vec<u8> = (0..PODS).flat_map(|n| pod(number as u64 * PODS + n)).collect();
@@ -156,7 +156,7 @@ pub(crate) async fn send_to_etcd(tools: &Tools) -> TrialResult {
 /// Starts a cluster that number 0 leads, and stops member `stopped` while the others write and compact.
 async fn stop_until_compacted(binaries: [&Path; 3], stopped: usize) -> TrialResult<(Cluster, usize)> {
     let flags = FLAGS.map(str::to_owned);
-    let mut cluster = Cluster::start_in(Network::relayed()?, &binaries, &flags).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, &binaries, &flags).await?;
     cluster.move_leader(0).await?;
     for number in 0..SHARED {
         put(&cluster, number).await?;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use conformance::cluster::kept_data::KeptData;
-use conformance::trial::{Trial, TrialError, TrialResult};
+use conformance::trial::{Trial, TrialError, TrialResult, relayed_network};
 use disk::RealDisk;
 use futures_util::future::try_join_all;
 use grpc::etcdserverpb::cluster_client::ClusterClient;
@@ -16,7 +16,7 @@ use testkit::command::member_flags;
 use testkit::command::{convert_to_etcd, run_on_thread};
 use testkit::ports::Ports;
 use testkit::tools::Tools;
-use testkit::{Cluster, Network, Server, binaries, eventually, http};
+use testkit::{Cluster, Server, binaries, eventually, http};
 use wal::{SnapDir, Wal};
 
 /// etcd 3.5 keeps this many entries before its raft snapshot. A member that needs more gets the snapshot.
@@ -52,7 +52,7 @@ fn program(debian_release: u32, name: &str) -> TrialResult<PathBuf> {
 async fn cluster_with_a_past(tools: &Tools, flags: &[&str]) -> TrialResult<(Cluster, KeptData)> {
     let (etcd_3_4, etcd_3_5) = (program(12, "etcd")?, program(13, "etcd")?);
     let flags: Vec<String> = flags.iter().chain(&["--bcrypt-cost=4"]).map(ToString::to_string).collect();
-    let mut cluster = Cluster::start_in(Network::relayed()?, &[&etcd_3_4, &etcd_3_4], &flags).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, &[&etcd_3_4, &etcd_3_4], &flags).await?;
     let added = cluster.add_learner(&etcd_3_4).await?;
     cluster.promote(added).await?;
     let kept_data = KeptData::create(tools, &cluster).await?;
@@ -76,7 +76,7 @@ async fn cluster_with_a_past(tools: &Tools, flags: &[&str]) -> TrialResult<(Clus
 /// etcd 3.4.23 accepts a permission for an empty range, and drops a deletion at the compact revision, as the
 /// first releases of 3.5 do.
 async fn keep_what_later_releases_do_not_store(tools: &Tools) -> TrialResult {
-    let mut cluster = Cluster::start_in(Network::relayed()?, &[&program(12, "etcd")?], &[]).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, &[&program(12, "etcd")?], &[]).await?;
     let role = AuthRoleAddRequest { name: "nothing".into() };
     cluster[0].role_add(role).await?;
     let perm = Permission { key: "b".into(), range_end: "a".into(), ..Permission::default() };
@@ -231,7 +231,7 @@ async fn restore_by_3_4(tools: &Tools) -> TrialResult {
 /// to 0.7.0 imported such lists.
 async fn mend_outdated_list(tools: &Tools) -> TrialResult {
     let tools = &tools.with_our_tools();
-    let mut cluster = Cluster::start_in(Network::relayed()?, &[&*tools.ours; 3], &[]).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, &[&*tools.ours; 3], &[]).await?;
     eventually("the cluster is at version 3.7", async || {
         let versions = get(cluster[0].address(), "/version").await?;
         if versions["storage"] == "3.7.0" { Ok(()) } else { Err(versions.to_string()) }

@@ -1,16 +1,16 @@
 //! Tests that an isolated member catches up after the network heals.
 
-use conformance::trial::{Trial, TrialResult};
+use conformance::trial::{Trial, TrialResult, relayed_network};
 use proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use testkit::tools::Tools;
-use testkit::{Cluster, Network, Server, eventually, text};
+use testkit::{Cluster, Server, eventually, text};
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![Trial::new("isolated_follower_catches_up_with_a_put_and_a_delete", isolate_follower)]
 }
 
 async fn isolate_follower(tools: &Tools) -> TrialResult {
-    let mut cluster = Cluster::start_in(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
+    let mut cluster = Cluster::start_in(relayed_network()?, &tools.member_binaries(3), &[]).await?;
 
     // The follower must have the key first, or its later absence would prove nothing.
     cluster[0].put_eventually("deleted", "old").await?;

@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use conformance::trial::{Trial, TrialResult};
+use conformance::trial::{Trial, TrialResult, relayed_network};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use grpc::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest};
 use testkit::grpc::channel;
 use testkit::slow_disk::AdjustableDisk;
 use testkit::tools::Tools;
-use testkit::{Cluster, Network, eventually, http};
+use testkit::{Cluster, eventually, http};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -62,7 +62,7 @@ fn binaries(tools: &Tools, is_leader_etcd: bool) -> [&Path; 3] {
 }
 
 async fn start(binaries: [&Path; 3]) -> TrialResult<Cluster> {
-    let cluster = Cluster::start_in(Network::relayed()?, &binaries, &[]).await?;
+    let cluster = Cluster::start_in(relayed_network()?, &binaries, &[]).await?;
     cluster.move_leader(FIRST_LEADER).await?;
     for id in 1..=LEASES {
         eventually("the lease is granted", async || {
@@ -116,7 +116,7 @@ async fn renew_over_slow_link(tools: &Tools) -> TrialResult {
     const DELAY: Duration = Duration::from_millis(550);
     // The slow member has to remain the leader.
     let flags = ["--peer-auto-tls", "--election-timeout=5000", "--slow-disk-handover=false"];
-    let mut cluster = Cluster::new_in(Network::relayed()?, &binaries(tools, false), &flags)?;
+    let mut cluster = Cluster::new_in(relayed_network()?, &binaries(tools, false), &flags)?;
     cluster.use_tls_for_peers();
     cluster.launch().await?;
     let leader = cluster.leader().await?;

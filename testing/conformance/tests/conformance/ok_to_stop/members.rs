@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::process::Command;
 
-use conformance::trial::{TrialError, TrialResult};
+use conformance::trial::{TrialResult, relayed_network};
 use serde_json::Value;
 use testkit::tools::Tools;
-use testkit::{Cluster, Network, Server, eventually};
+use testkit::{Cluster, Server, eventually};
 use tls::SECRET_VARIABLE;
 
 /// Members have the first one unless a trial gives them another.
@@ -56,7 +56,7 @@ fn prepare(server: &mut Server, number: usize) {
 impl<'a> Members<'a> {
     /// Returns voters that have not started yet, and whose listed URLs have `scheme`.
     pub(super) fn new(tools: &'a Tools, count: usize, scheme: &str, flags: &[&str]) -> TrialResult<Self> {
-        let network = Network::relayed().map_err(TrialError::Unsupported)?;
+        let network = relayed_network()?;
         let mut servers = Cluster::new_in(network, &vec![tools.ours.as_path(); count], flags)?;
         for (number, server) in servers.iter_mut().enumerate() {
             prepare(server, number);
