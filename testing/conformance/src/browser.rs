@@ -83,6 +83,8 @@ impl Browser {
             "--disable-dev-shm-usage",
             "--disable-background-networking",
             "--disable-component-update",
+            // Chromium otherwise renders the popups of its address bar, which doubles the cost of a start.
+            "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup",
             "--hide-scrollbars",
             "--lang=en-US",
             "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
