@@ -1,18 +1,21 @@
-//! Simulates a thousand clusters with faults.
+//! Simulates hundreds of clusters with faults. `KEELSON_SEED` and `KEELSON_ROUNDS` select other seeds for the
+//! first test, as `cargo xtask nightly` does.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use simulator::plan::{Fault, Plan};
 use simulator::rng::Rng;
 use simulator::{Counts, Mutant};
+use testkit::seeds;
 
-const SEEDS: u64 = 1000;
+/// These seeds reach every kind of event that the simulator counts.
+const SEEDS: Range<u64> = 0..300;
 
-/// Runs a thousand seeds, and returns their counts or the first failure.
-fn run_seeds(mutant: Option<Mutant>) -> Result<Counts, String> {
-    run_each(&Vec::from_iter(0..SEEDS), mutant)
-}
+/// The search for a mutant ends at its first failure, or after this many seeds.
+const MUTANT_SEEDS_MAX: usize = 1000;
 
+/// Runs the seeds, and returns their counts or the first failure.
 fn run_each(seeds: &[u64], mutant: Option<Mutant>) -> Result<Counts, String> {
     let next = AtomicUsize::new(0);
     let worker = || {
@@ -39,14 +42,16 @@ fn run_each(seeds: &[u64], mutant: Option<Mutant>) -> Result<Counts, String> {
 }
 
 fn failure(mutant: Mutant) -> Option<String> {
-    run_seeds(Some(mutant)).err()
+    run_each(&Vec::from_iter((0..).take(MUTANT_SEEDS_MAX)), Some(mutant)).err()
 }
 
 #[test]
-fn simulation_of_a_thousand_seeds_finds_no_failure() {
-    let counts = run_seeds(None).unwrap();
+fn simulation_finds_no_failure() {
+    let counts = run_each(&seeds::selected(SEEDS), None).unwrap_or_else(|failure| {
+        panic!("{failure}\nTo repeat that seed: cargo run --release -p simulator -- --trace SEED")
+    });
     for (label, count) in counts.lines() {
-        assert!(count > 0, "the seeds do not cover: {label}");
+        assert!(seeds::are_selected() || count > 0, "the seeds do not cover: {label}");
     }
 }
 
@@ -73,7 +78,7 @@ fn mutant_reused_read_context_is_found() {
         let is_reading = plan.readers >= 8 && plan.think_us <= 500 && plan.timeout_us <= 100_000;
         plan.members == 3 && plan.faults.contains(&Fault::Pause) && plan.faults.len() <= 4 && is_reading
     };
-    let seeds = Vec::from_iter((0..).filter(provokes).take(SEEDS as usize));
+    let seeds = Vec::from_iter((0..).filter(provokes).take(MUTANT_SEEDS_MAX));
     let failure = run_each(&seeds, Some(Mutant::ReusedReadContext)).expect_err("a stale read");
     assert!(failure.contains("a stale read"), "{failure}");
 }

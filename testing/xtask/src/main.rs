@@ -247,6 +247,12 @@ const CRASHES_PER_ROUND: u64 = 100;
 /// Sequences of operators' mistakes for each round, without Go members and again with them.
 const MISTAKES_PER_ROUND: u64 = 25;
 
+/// Simulated clusters for each round.
+const SIMULATIONS_PER_ROUND: u64 = 300;
+
+/// Sequences of faults in an archive for each round.
+const ARCHIVE_SEQUENCES_PER_ROUND: u64 = 50;
+
 /// The usual ten rounds make a soak of an hour.
 const SOAK_SECS_PER_ROUND: u64 = 360;
 
@@ -259,11 +265,10 @@ fn nightly(rounds: &str) -> ExitCode {
     };
     let day =
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_secs() / 86_400);
-    let run = |group: &str, seed: u64, rounds: u64, variables: &[(&str, &str)]| {
-        println!("{group} with seed {seed} and {rounds} rounds");
+    let run_cargo = |arguments: &[&str], seed: u64, rounds: u64, variables: &[(&str, &str)]| {
+        println!("cargo {} with seed {seed} and {rounds} rounds", arguments.join(" "));
         let cargo = Command::new("cargo")
-            .args(["test", "--workspace", "--test", "conformance", "--"])
-            .args([group, "--include-ignored"])
+            .args(arguments)
             .env("KEELSON_CLUSTERS", "all")
             .env("KEELSON_SEED", seed.to_string())
             .env("KEELSON_ROUNDS", rounds.to_string())
@@ -271,19 +276,27 @@ fn nightly(rounds: &str) -> ExitCode {
             .status();
         cargo.is_ok_and(|status| status.success())
     };
+    let run = |group: &str, seed: u64, rounds: u64, variables: &[(&str, &str)]| {
+        run_cargo(&["conformance", group, "--include-ignored"], seed, rounds, variables)
+    };
+    // In these tests each round has a seed of its own, so a night begins after the seeds of the last one.
+    let run_seeds = |arguments: &[&str], seeds_per_round: u64| {
+        let seeds = count * seeds_per_round;
+        run_cargo(arguments, day * seeds, seeds, &[])
+    };
 
-    // Each sequence of mistakes has a seed of its own, so a night begins after the seeds of the last one.
-    let sequences = count * MISTAKES_PER_ROUND;
     let soak_secs = (count * SOAK_SECS_PER_ROUND).to_string();
 
     // A failure does not keep the other groups from running.
     let passed = [
+        run_seeds(&["simulate", "simulation_finds_no_failure"], SIMULATIONS_PER_ROUND),
+        run_seeds(&["test", "--workspace", "--test=archive", "generator::"], ARCHIVE_SEQUENCES_PER_ROUND),
         run("crash::", day, count * CRASHES_PER_ROUND, &[]),
         run("cluster::", day, count, &[]),
         run("slow_members::", day, 1, &[]),
         run("random_requests::", day, count, &[]),
         run("permissions::", day, count, &[]),
-        run("mistakes::", day * sequences, sequences, &[]),
+        run_seeds(&["conformance", "mistakes::", "--include-ignored"], MISTAKES_PER_ROUND),
         run("single_mistakes::", day, 1, &[("KEELSON_MISTAKES", "all")]),
         // One round of faults, in members with as many runtimes as they can have.
         run("cluster::", day, 1, &[("GOMAXPROCS", "32")]),

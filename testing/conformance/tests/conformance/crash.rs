@@ -1,13 +1,13 @@
 //! `kill -9` under load, for our server. The real etcd runs the same test, which tests the test itself.
 //!
-//! `KEELSON_ROUNDS` sets the number of rounds (50), `KEELSON_SEED` their random events (1).
+//! `KEELSON_ROUNDS` sets the number of rounds (20), `KEELSON_SEED` their random events (1).
 
 use conformance::crash;
 use conformance::trial::{Trial, TrialResult};
 use testkit::seeds;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let rounds = seeds::rounds(50);
+    let rounds = seeds::rounds(20);
     vec![
         Trial::new("acknowledged_writes_survive_sigkill", async move |tools| run(&tools.ours, rounds).await),
         Trial::new("etcd_passes_the_same_test", async move |tools| {

@@ -28,7 +28,7 @@ use testkit::seeds;
 
 use crate::common::{Node, RETENTION, START_SECS, State, TestArchive, load, names, noise, remove_all};
 
-const SEEDS: std::ops::Range<u64> = 0..48;
+const SEEDS: std::ops::Range<u64> = 0..16;
 const STEPS: usize = 50;
 const CLUSTERS_MAX: usize = 3;
 const RETENTION_SECS: i64 = RETENTION.as_secs() as i64;
