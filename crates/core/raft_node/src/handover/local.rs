@@ -88,3 +88,21 @@ impl LocalTimes {
         self.starved_ms
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn starvation_is_the_mean_wait_of_a_message_during_the_last_period() {
+        let mut times = LocalTimes::new(HandoverConfig::new(1000), 100);
+        assert_eq!([0, 100, 600].map(|now_ms| times.tick(now_ms)), [0, 0, 400]);
+        // Two of five messages arrive during the pause, and wait for 200 ms on average.
+        assert_eq!(times.starved_ms(), 80);
+
+        for now_ms in (700..=1600).step_by(100) {
+            times.tick(now_ms);
+        }
+        assert_eq!(times.starved_ms(), 0);
+    }
+}

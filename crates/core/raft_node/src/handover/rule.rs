@@ -259,6 +259,15 @@ mod tests {
     }
 
     #[test]
+    fn ideal_write_takes_as_long_as_the_fastest_disk() {
+        let mut facts = Facts { disk_ms: 50, ..cluster(3, |_, _| 1) };
+        follower(&mut facts, 2).disk_ms = 30;
+        follower(&mut facts, 3).disk_ms = 70;
+        assert_eq!(facts.ideal_ms(), 30);
+        assert_eq!(Facts { disk_ms: 20, ..facts }.ideal_ms(), 20);
+    }
+
+    #[test]
     fn handover_rule_needs_both_the_factor_and_the_margin() {
         assert_eq!(better(&with_slow_member(3, 1, 9)), []);
         assert_eq!(better(&cluster(3, |a, _| if a == 1 { 250 } else { 100 })), []);

@@ -91,3 +91,31 @@ impl Verdict {
         self.successors.iter().any(|successor| successor.id == id)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::HandoverCause;
+    use super::*;
+
+    #[test]
+    fn forgetting_outages_keeps_the_evidence_of_slow_links() {
+        let is_lasting_afterwards = |outage_ms| {
+            let successor = Successor {
+                id: MemberId(2),
+                cause: HandoverCause::SlowLinks,
+                local_ms: 200,
+                successor_ms: 2,
+                outage_ms,
+                has_own_quorum: true,
+            };
+            let mut verdicts = Verdicts::new(1000);
+            for now_ms in (0..=8000).step_by(250) {
+                verdicts.push(now_ms, vec![successor]);
+            }
+            assert!(verdicts.is_lasting(8000, successor.id));
+            verdicts.forget_outages();
+            verdicts.is_lasting(8000, successor.id)
+        };
+        assert_eq!([0, 999, 1000].map(is_lasting_afterwards), [true, true, false]);
+    }
+}

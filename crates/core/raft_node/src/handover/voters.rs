@@ -344,3 +344,18 @@ impl Voter {
         self.heartbeats.latest(u64::MAX).next().is_some()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_read_occupies_the_leader_for_a_time_that_depends_on_its_size() {
+        for (bytes, expected_ms) in [(BULK_BYTES_PER_SECOND / 2, 500), (u64::MAX, SERVING_PERIODS * 1000)] {
+            let mut voters = Voters::new(HandoverConfig::new(1000));
+            voters.served_much_data(0, bytes);
+            assert!(voters.is_serving_much_data(expected_ms - 1), "{bytes}");
+            assert!(!voters.is_serving_much_data(expected_ms), "{bytes}");
+        }
+    }
+}

@@ -369,6 +369,20 @@ fn state_accepted_by_raft_stays_when_a_later_one_is_refused() {
 }
 
 #[test]
+fn transfer_starts_over_after_all_received_files_are_removed() {
+    let leader = Member::with_entries(100);
+    let follower = Member::with_entries(50);
+    send_all(&leader, &follower);
+    assert!(!received_files(&follower.disk).is_empty());
+
+    follower.received.remove_all().unwrap();
+    assert_eq!(received_files(&follower.disk), [""; 0]);
+    let first_missing = Revision::new(follower.head.revision() + 1, 0);
+    assert_eq!(follower.handle(Bytes::new()).unwrap().position, first_missing);
+    complete(&leader, follower);
+}
+
+#[test]
 fn invalid_requests_change_nothing() {
     let (leader, follower) = (Member::with_entries(100), Member::with_entries(50));
     let position = follower.handle(Bytes::new()).unwrap().position;
