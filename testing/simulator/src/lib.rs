@@ -2,9 +2,9 @@
 //!
 //! Threads, sockets, disks and clocks make bugs rare and hard to reproduce. Here there are none: hosts, the
 //! network between them, their disks and their clients are values, time jumps from one event to the next, and
-//! all random decisions come from the seed. So a run takes milliseconds, a minute is enough for thousands of
-//! clusters with faults, and a failure can be repeated with its seed. (FoundationDB made this method known.
-//! TigerBeetle's VOPR works in the same way.)
+//! all random decisions come from the seed. So a minute is enough for hundreds of clusters with faults, and a
+//! failure can be repeated with its seed. (FoundationDB made this method known. TigerBeetle's VOPR works in
+//! the same way.)
 //!
 //! ```text
 //!   seed ─► plan ─► events in order of time ──┬─► clients ─► requests ─┐
