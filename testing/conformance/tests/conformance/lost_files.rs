@@ -181,15 +181,16 @@ async fn member_creates_its_directory_of_snapshots_again(tools: &Tools) -> Trial
 }
 
 async fn member_starts_after_its_old_log_segments_were_removed(tools: &Tools) -> TrialResult {
-    let flags = ["--max-request-bytes=10000000", "--max-wals=1"].map(String::from);
-    let mut server = Server::start(&tools.ours, &flags).await?;
+    let mut server = Server::start(&tools.ours, &["--max-wals=1"]).await?;
     let log_dir = server.data_dir().join("member/wal");
     let has_second_segment = || {
         let mut files = fs::read_dir(&log_dir).into_iter().flatten().flatten();
         files.any(|file| file.file_name().to_string_lossy().starts_with("0000000000000001-"))
     };
+    // A snapshot is due after four segments' worth of entries. The values are much smaller than a segment, so
+    // the loop ends long before that, even if the member is late in starting the next segment.
     while !has_second_segment() {
-        put_large(tools, &server, 8_000_000, &["--max-request-bytes=10000000"])?;
+        put_large(tools, &server, 100_000, &[])?;
     }
 
     server.etcdctl(tools, &["put", "late", "1"]).await?;
