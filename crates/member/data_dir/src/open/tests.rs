@@ -11,7 +11,7 @@ use sim_disk::{Keep, SimDisk, crash_everywhere};
 use types::LeaseId;
 
 use super::*;
-use crate::{Installer, StateOptions};
+use crate::{Installer, LoggedCluster, StateOptions};
 
 /// The index of the snapshot, and the revision of the data in it.
 const INDEX: u64 = 500;
@@ -188,6 +188,26 @@ fn start_keeps_the_data_of_the_last_entries_and_of_those_that_are_not_applied() 
     let marks = crate::source::dropped_marks(&disk, &dir()).unwrap();
     assert!(marks.keys().copied().eq(2..=5));
     assert_eq!(marks[&5], crate::recover::KnownEntry::of(&entry(5)));
+}
+
+#[test]
+fn log_counts_as_restored_if_it_has_a_snapshot_but_no_election() {
+    let is_restored = |disk: &Arc<dyn Disk>| LoggedCluster::read(disk, &dir()).unwrap().is_restored;
+    let with_snapshot = |term, vote| {
+        let disk: Arc<dyn Disk> = Arc::new(member());
+        let mut storage = open(disk.clone()).unwrap();
+        let conf_state = metadata().conf_state;
+        storage.wal.save_snapshot(&walpb::Snapshot { index: INDEX, term: BOOTSTRAP_TERM, conf_state });
+        storage.wal.append(&[], Some(&raftpb::HardState { term, vote, commit: INDEX }));
+        storage.wal.sync().unwrap();
+        disk
+    };
+
+    assert!(is_restored(&with_snapshot(BOOTSTRAP_TERM, 0)), "restored by etcd");
+    assert!(is_restored(&with_snapshot(7, RESTORED_VOTE)), "restored by Keelson");
+    assert!(!is_restored(&with_snapshot(8, 2)), "has voted since the restore");
+    let new_member: Arc<dyn Disk> = Arc::new(member());
+    assert!(!is_restored(&new_member), "is in the first term, but has no snapshot");
 }
 
 /// A directory as Go etcd leaves it: a log, and a database with all entries applied.

@@ -9,10 +9,13 @@ use bytes::BytesMut;
 use mvcc::Head;
 use proptest::prelude::*;
 use sim_disk::{Keep, SimDisk, crash_everywhere};
-use store::{LoadError, Rewriting, Snapshot, Staging, Store};
+use store::{LoadError, Options, Rewriting, Snapshot, Staging, Store};
 use types::Revision;
 
 use crate::common::{DIR, Fixture, small_options};
+
+/// The first bytes of a compressed segment.
+const COMPRESSED_HEADER: &[u8] = b"KEELSEG\n\x02";
 
 /// A member that has applied `entries` entries, some in a batch, and has compacted and rewritten.
 fn member(entries: u64, batch: u64) -> (SimDisk, Fixture) {
@@ -101,7 +104,7 @@ fn extension_leaves_old_or_new_content_after_crash_in_any_operation() {
     let (old, new) = (behind.model.clone(), source.model.clone());
     extend(&behind.store, &behind.mvcc, &source.store.snapshot().unwrap()).unwrap();
     let is_new_and_compressed = |(path, content): (PathBuf, Vec<u8>)| {
-        !before.contains_key(&path) && content.starts_with(b"KEELSEG\n\x02")
+        !before.contains_key(&path) && content.starts_with(COMPRESSED_HEADER)
     };
     assert!(extended.files().into_iter().any(is_new_and_compressed));
     drop(behind);
@@ -131,6 +134,24 @@ fn extension_leaves_old_or_new_content_after_crash_in_any_operation() {
             }
         },
     );
+}
+
+#[test]
+fn plain_records_are_staged_compressed_only_if_the_store_compresses() {
+    let (_, source) = member(160, 2);
+    let start = Revision::new(1, 0);
+    let mut records = BytesMut::new();
+    source.store.snapshot().unwrap().excerpt(start, u64::MAX, false, &mut records).unwrap();
+
+    for compression in [true, false] {
+        let disk = SimDisk::new();
+        let options = Options { compression, ..small_options() };
+        let (fixture, _) = Fixture::open(Arc::new(disk.clone()), Path::new(DIR), options).unwrap();
+        let mut staging = Staging::open(&fixture.store, None).unwrap();
+        staging.append(&fixture.store, start, None, &records).unwrap();
+        let is_compressed = disk.files().values().any(|content| content.starts_with(COMPRESSED_HEADER));
+        assert_eq!(is_compressed, compression);
+    }
 }
 
 #[test]
