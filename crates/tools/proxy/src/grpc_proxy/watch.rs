@@ -47,7 +47,8 @@ static WATCHERS: Limit = Limit::new("watchers of a stream", "cancel unused watch
 /// The limit for pending progress requests of one stream. Further ones are dropped, since clients repeat
 /// them.
 const PROGRESS_MAX: usize = 16;
-/// How often the cluster is asked for one progress request, if events keep overtaking its reports.
+/// The limit for the attempts to answer one progress request. An attempt fails if an event overtakes the
+/// cluster's report.
 const PROGRESS_ATTEMPTS_MAX: u32 = 8;
 /// How long a new watcher waits for the cluster's current revision. A member that has just lost its quorum
 /// does not know that yet, and would let the read wait.

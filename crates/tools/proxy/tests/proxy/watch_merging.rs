@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use client::{Client, Config};
+use client::{Client, Config, Watcher};
 use fastrand::Rng;
 use futures_util::future::join_all;
 use grpc::etcdserverpb::watch_client::WatchClient;
@@ -292,6 +292,26 @@ async fn grpc_proxy_splits_large_responses_for_watchers_that_ask_for_it() {
     }
 }
 
+/// Opens watchers of key `a` through the proxy until one of them is served by `member`, and returns that one.
+async fn watch_at_member(proxy: &Client, member: &Server) -> Watcher {
+    let token = Cell::new(0_u32);
+    let lands_at_member = async || {
+        // The proxy has one stream to the cluster for each token. Servers without authentication ignore it.
+        token.set(token.get() + 1);
+        let client = proxy.on_behalf_of(Some(token.get().into()));
+        // Vary the number of calls, so that the round robin does not always choose the same member.
+        for _ in 0..token.get() % 2 {
+            client.status(StatusRequest::default()).await.unwrap();
+        }
+        let watcher = client.watch(WatchCreateRequest { start_revision: 1, ..watch("a") }).await.unwrap();
+        match member.metric("etcd_debugging_mvcc_watcher_total").await? {
+            1.0 => Ok(watcher),
+            count => Err(format!("it has {count} watchers")),
+        }
+    };
+    eventually("a watcher is at the member", lands_at_member).await.unwrap()
+}
+
 #[tokio::test]
 async fn grpc_proxy_keeps_a_source_when_a_new_watcher_is_at_a_member_that_lags() {
     // A separate cluster that gets no writes stands for a member that is cut off.
@@ -301,7 +321,6 @@ async fn grpc_proxy_keeps_a_source_when_a_new_watcher_is_at_a_member_that_lags()
     for _ in 0..3 {
         direct.put(put("elsewhere", "")).await.unwrap();
     }
-    // The proxy has one stream to the cluster for each token. Servers without authentication ignore it.
     let relay = Relay::to(&cut_off.endpoint()).await;
     relay.set(Mode::Refuses);
     let cluster = Config::new([healthy.endpoint(), relay.endpoint.clone()]);
@@ -309,21 +328,7 @@ async fn grpc_proxy_keeps_a_source_when_a_new_watcher_is_at_a_member_that_lags()
     let mut first = client.watch(watch("a")).await.unwrap();
     relay.set(Mode::Open);
 
-    let token = Cell::new(0_u32);
-    let lands_at_cut_off_member = async || {
-        token.set(token.get() + 1);
-        let client = client.on_behalf_of(Some(token.get().into()));
-        // Vary the number of calls, so that the round robin does not always choose the same member.
-        for _ in 0..token.get() % 2 {
-            client.status(StatusRequest::default()).await.unwrap();
-        }
-        let watcher = client.watch(WatchCreateRequest { start_revision: 1, ..watch("a") }).await.unwrap();
-        match cut_off.metric("etcd_debugging_mvcc_watcher_total").await? {
-            1.0 => Ok(watcher),
-            count => Err(format!("it has {count} watchers")),
-        }
-    };
-    let _newcomer = eventually("a watcher is at the member", lands_at_cut_off_member).await.unwrap();
+    let _newcomer = watch_at_member(&client, &cut_off).await;
     // Give the proxy the time to take the newcomer's silence for having caught up.
     tokio::time::sleep(Duration::from_millis(1500)).await;
 
@@ -354,26 +359,12 @@ async fn assert_watcher_avoids_a_source_that_lacks_a_write_of(key: &'static str)
     relay.set(Mode::Open);
     direct.put(put(key, "first")).await.unwrap();
 
-    let token = Cell::new(0_u32);
-    let lands_at_healthy_member = async || {
-        token.set(token.get() + 1);
-        let client = client.on_behalf_of(Some(token.get().into()));
-        // Vary the number of calls, so that the round robin does not always choose the same member.
-        for _ in 0..token.get() % 2 {
-            client.status(StatusRequest::default()).await.unwrap();
-        }
-        let watcher = client.watch(WatchCreateRequest { start_revision: 1, ..watch("a") }).await.unwrap();
-        match healthy.metric("etcd_debugging_mvcc_watcher_total").await? {
-            1.0 => Ok(watcher),
-            count => Err(format!("it has {count} watchers")),
-        }
-    };
-    let mut newcomer = eventually("a watcher is at the member", lands_at_healthy_member).await.unwrap();
+    let mut newcomer = watch_at_member(&client, &healthy).await;
     if key == "a" {
         assert!(heard(events(&mut newcomer, 1)).await[0].contains("first"));
     }
     // The proxy tries to merge a quiet watcher after half a second.
-    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
 
     direct.put(put("a", "second")).await.unwrap();
     assert!(heard(events(&mut newcomer, 1)).await[0].contains("second"));

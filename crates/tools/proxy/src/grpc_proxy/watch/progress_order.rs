@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the finding of an old release is kept, because the cluster may be upgraded.
+/// If a member runs an old release, its version is checked again after this time, since it may be upgraded.
 const OLD_RELEASE_TTL: Duration = Duration::from_secs(10);
 
 /// The latest result, and when it was found.
