@@ -7,7 +7,7 @@ use crate::run_script;
 
 const DEFAULT_ROUNDS: u64 = 10;
 
-/// How many crashes of a single server take as long as one round of a cluster's faults: about a minute.
+/// Crashes of a single server for each round. They take about a minute, like one round of a cluster's faults.
 const CRASHES_PER_ROUND: u64 = 100;
 
 /// Sequences of operators' mistakes for each round, without Go members and again with them.
