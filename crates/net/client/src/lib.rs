@@ -70,6 +70,7 @@ pub mod txn;
 mod unread;
 mod void_token;
 mod watch;
+mod watch_progress;
 
 use std::collections::HashMap;
 use std::fmt;

@@ -26,7 +26,7 @@ use proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 use tracing::info;
 use types::ErrorKind;
@@ -34,6 +34,7 @@ use types::ErrorKind;
 use crate::call::{Reopen, jittered, next_message, stream_ended};
 use crate::namespace::{AddPrefix, RemovePrefix};
 use crate::unread;
+use crate::watch_progress::{Creation, ProgressRequests, Repeats};
 use crate::{Client, Error, next_or_close};
 
 /// The capacity of the command queue of the task that manages the watch stream. Callers wait while the queue
@@ -87,7 +88,8 @@ impl Watcher {
     }
 
     /// Requests a progress notification. It arrives among the events, after all events up to its revision.
-    /// The server sends none while some of the client's watchers are still catching up.
+    /// The server sends none while some of the client's watchers are still catching up, so the client repeats
+    /// the request for up to ten seconds.
     ///
     /// Old servers, such as etcd 3.4.23 and 3.5.0, send it ahead of pending events. If the connection is lost
     /// then, the client's watchers skip those events. `progress_notify` has no such risk.
@@ -200,6 +202,7 @@ pub(crate) struct WatcherState {
     ready: Option<oneshot::Sender<Event>>,
     /// The watch ID on the current stream, if the watcher exists there.
     watch_id: Option<i64>,
+    creation: Creation,
     /// The fragments of a response that is not complete yet.
     fragments: Option<WatchResponse>,
     wants_progress: bool,
@@ -216,6 +219,7 @@ impl WatcherState {
             leaderless_max: 0,
             ready: Some(ready),
             watch_id: None,
+            creation: Creation::default(),
             fragments: None,
             wants_progress: false,
             must_tell: false,
@@ -251,6 +255,8 @@ struct Hub {
     /// Requests to send: at most one creation, one cancellation for each watcher, and a few requests for
     /// progress.
     unsent: VecDeque<WatchRequest>,
+    progress_requests: ProgressRequests,
+    progress_repeats: Repeats,
     /// Futures that each yield the ID of a watcher when its `Watcher` handle is dropped.
     dropped: FuturesUnordered<BoxFuture<'static, u64>>,
     /// Futures that each yield the ID of a watcher when its full queue has room again.
@@ -276,6 +282,8 @@ impl Hub {
             to_create: VecDeque::new(),
             creating: None,
             unsent: VecDeque::new(),
+            progress_requests: ProgressRequests::default(),
+            progress_repeats: Repeats::default(),
             dropped: FuturesUnordered::new(),
             drained: FuturesUnordered::new(),
             failures: 0,
@@ -310,12 +318,16 @@ impl Hub {
                 }
             }
             self.create_next();
+            let repeat_due = self.progress_repeats.due;
             tokio::select! {
                 Some(command) = self.commands.recv(), if self.unsent.len() < REQUESTS_MAX => {
                     self.accept(command);
                 }
                 Some(id) = self.dropped.next() => self.remove_dropped(id),
                 Some(id) = self.drained.next() => self.to_create.push_back(id),
+                () = sleep_until(repeat_due.unwrap_or_else(Instant::now)), if repeat_due.is_some() => {
+                    self.repeat_progress_request();
+                }
                 Ok(permit) = requests.reserve(), if !self.unsent.is_empty() => {
                     if let Some(request) = self.unsent.pop_front() {
                         permit.send(request);
@@ -334,6 +346,7 @@ impl Hub {
     fn schedule_watchers(&mut self) {
         self.by_watch_id.clear();
         self.unsent.clear();
+        self.progress_requests = ProgressRequests::default();
         let again = self.creating.take();
         self.to_create.extend(again);
         for (id, entry) in &mut self.watchers {
@@ -352,13 +365,28 @@ impl Hub {
             Command::Progress(id) => {
                 if let Some(entry) = self.watchers.get_mut(&id) {
                     entry.wants_progress = true;
-                    let progress = request(RequestUnion::ProgressRequest(WatchProgressRequest {}));
-                    // One response serves all watchers that have requested progress by then.
-                    if !self.unsent.contains(&progress) {
-                        self.unsent.push_back(progress);
-                    }
+                    self.progress_repeats = Repeats::starting(Instant::now());
+                    self.request_progress();
                 }
             }
+        }
+    }
+
+    fn request_progress(&mut self) {
+        let progress = request(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        // One response serves all watchers that have requested progress by then.
+        if !self.unsent.contains(&progress) {
+            self.unsent.push_back(progress);
+            self.progress_requests.sent += 1;
+        }
+    }
+
+    fn repeat_progress_request(&mut self) {
+        if self.watchers.values().any(|entry| entry.wants_progress) {
+            self.progress_repeats.advance(Instant::now());
+            self.request_progress();
+        } else {
+            self.progress_repeats = Repeats::default();
         }
     }
 
@@ -366,8 +394,9 @@ impl Hub {
         while self.creating.is_none()
             && let Some(id) = self.to_create.pop_front()
         {
-            if let Some(entry) = self.watchers.get(&id) {
+            if let Some(entry) = self.watchers.get_mut(&id) {
                 self.creating = Some(id);
+                entry.creation.earlier_requests = self.progress_requests.sent;
                 let create = RequestUnion::CreateRequest(entry.request.clone());
                 self.unsent.push_back(request(create));
             }
@@ -423,6 +452,8 @@ impl Hub {
         };
         self.by_watch_id.insert(watch_id, id);
         entry.watch_id = Some(watch_id);
+        entry.creation.revision = revision(&response);
+        self.progress_requests.watcher_confirmed(entry.creation);
         if entry.request.start_revision == 0 {
             entry.request.start_revision = revision(&response) + 1;
         }
@@ -469,16 +500,28 @@ impl Hub {
 
     /// Processes the notification that all watchers on the stream have received everything up to a revision.
     fn progress(&mut self, response: &WatchResponse) {
+        let watchers = self.by_watch_id.values().filter_map(|id| self.watchers.get(id));
+        self.progress_requests.answered(revision(response), watchers.map(|entry| entry.creation));
+
+        let mut must_ask_again = false;
         for id in self.by_watch_id.values() {
             let Some(entry) = self.watchers.get_mut(id) else {
                 continue;
             };
             let next = &mut entry.request.start_revision;
+            // The response may be older than this watcher, whose events would then still be to come.
+            if *next <= revision(response) && !self.progress_requests.covers(entry.creation) {
+                must_ask_again |= entry.wants_progress;
+                continue;
+            }
             *next = (*next).max(revision(response) + 1);
             if mem::take(&mut entry.wants_progress) {
                 // A watcher whose queue is full has enough to read without the notification.
                 let _ = entry.events.offer(response.clone(), &self.client.core.unread_events);
             }
+        }
+        if must_ask_again {
+            self.request_progress();
         }
     }
 
@@ -486,6 +529,7 @@ impl Hub {
         let Some(entry) = self.watchers.get_mut(&id) else {
             return;
         };
+        self.progress_requests.watcher_served(entry.creation);
         let Some(mut response) = entry.join(response) else {
             return;
         };
@@ -626,6 +670,9 @@ fn parse_status(text: &str) -> Option<Error> {
 fn pause(failures: u32) -> Duration {
     jittered((PAUSE * 2_u32.saturating_pow(failures.min(16))).min(PAUSE_MAX))
 }
+
+#[cfg(test)]
+mod progress_tests;
 
 #[cfg(test)]
 mod tests {

@@ -36,6 +36,7 @@ on_each_server! {
     watcher_that_does_not_read_delays_no_other_one,
     watcher_that_is_busy_keeps_its_backlog_through_a_compaction,
     watcher_receives_the_progress_it_requested,
+    watcher_receives_progress_although_the_server_dropped_its_request,
     watcher_receives_progress_after_another_one_was_compacted,
     watch_refusal_has_a_reason_and_keeps_other_watchers,
     watch_delivers_a_large_revision_in_one_response,
@@ -100,6 +101,18 @@ async fn watcher_reports_events_lost_by_a_compaction(program: &Path) {
     relay.set(Mode::Open);
     assert_eq!(watcher.next().await.unwrap().unwrap_err(), Error::Compacted { revision: 5 });
     assert!(watcher.next().await.is_none());
+}
+
+async fn watcher_receives_progress_although_the_server_dropped_its_request(program: &Path) {
+    let (_server, client) = start(program).await;
+    let mut watcher = client.watch(watch("a")).await.unwrap();
+    let in_the_future = client.watch(WatchCreateRequest { start_revision: 100, ..watch("a") }).await.unwrap();
+    watcher.request_progress().await.unwrap();
+    // The server has handled the progress request when it confirms this watcher.
+    let _later = client.watch(watch("b")).await.unwrap();
+
+    in_the_future.cancel();
+    assert!(watcher.next().await.unwrap().unwrap().events.is_empty());
 }
 
 async fn watcher_receives_progress_after_another_one_was_compacted(program: &Path) {
