@@ -23,7 +23,7 @@ use crate::convert;
 use crate::effects::{Effects, Leadership, Role};
 use crate::log::Log;
 use crate::reads::ReadRequests;
-use crate::restore::{RestoreError, Restored, restore_log};
+use crate::restore::{RESTORED_VOTE, RestoreError, Restored, restore_log};
 use crate::rng::Rng;
 use crate::served::ServedFollowers;
 use crate::validate::{StepError, validate};
@@ -388,9 +388,15 @@ impl Consensus {
             self.take_forwarded();
             self.announced = committed;
 
-            if now.leader.is_some() {
+            if let Some(leader) = now.leader {
                 self.succession = None;
                 self.abstaining_ticks = 0;
+
+                // A member that was restored a second after the others starts in their first leader's term.
+                // Its log must still show that it has taken part. Voting for the winner changes no election.
+                if self.node.raft.vote == RESTORED_VOTE {
+                    self.node.raft.vote = leader.0;
+                }
             }
             if (now.term, now.role) != (before.term, before.role) {
                 self.draw_election_timeout();

@@ -121,5 +121,5 @@ pub use conf::{ConfChange, ConfChangeError, apply as apply_conf_change, change_o
 pub use config::Config;
 pub use consensus::{Batching, Consensus, FollowerProgress, ProposeError, Status};
 pub use effects::{Append, Effects, Leadership, ReadState, Role};
-pub use restore::{RestoreError, Restored};
+pub use restore::{RESTORED_VOTE, RestoreError, Restored};
 pub use validate::StepError;

@@ -6,6 +6,10 @@ use types::{Index, Term};
 use crate::log::Log;
 use crate::{conf, convert};
 
+/// The restore of a backup writes this placeholder vote into the hard state. It marks a log that has taken no
+/// part in raft, and stays until the member enters a later term or follows a leader. No member has this ID.
+pub const RESTORED_VOTE: u64 = u64::MAX;
+
 /// The persistent state that a member starts from. All zero and empty for a member that joins a running
 /// cluster.
 ///

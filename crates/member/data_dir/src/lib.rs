@@ -43,6 +43,7 @@ pub mod temporary;
 
 use std::path::{Path, PathBuf};
 
+use consensus::RESTORED_VOTE;
 use proto::{raftpb, walpb};
 
 pub use error::{FoundState, StorageError};
@@ -57,10 +58,6 @@ pub use state::{LoadStateError, LoadedState, StateOptions, count_keys, load_stat
 /// The term of the first entries of a new cluster. No leader is elected in this term, so a log without a
 /// later term contains only the entries that add the bootstrap members.
 pub const BOOTSTRAP_TERM: u64 = 1;
-
-/// A restore writes this placeholder vote into the log's hard state, where it stays until the member first
-/// votes. No member has this ID.
-const RESTORED_VOTE: u64 = u64::MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataDir {

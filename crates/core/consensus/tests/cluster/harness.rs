@@ -49,7 +49,7 @@ pub(crate) fn conf_change(kind: ConfChangeType, node_id: u64, context: &'static 
 /// The part of a node that survives a crash.
 #[derive(Clone, Default)]
 pub(crate) struct Disk {
-    hard_state: HardState,
+    pub hard_state: HardState,
     snapshot: SnapshotMetadata,
     entries: Vec<Entry>,
 }

@@ -106,3 +106,20 @@ fn restore_treats_applied_entries_as_committed() {
 fn voters(ids: &[u64]) -> ConfState {
     ConfState { voters: ids.into(), ..ConfState::default() }
 }
+
+#[test]
+fn member_that_was_restored_in_its_leaders_term_records_that_it_takes_part() {
+    let mut cluster = Cluster::new(3, 0, 31);
+    cluster.crash(3);
+    let leader = cluster.elect();
+    let term = cluster.raft(leader).status().leadership.term;
+    let restored = &mut cluster.node(3).disk.hard_state;
+    (restored.term, restored.vote) = (term, consensus::RESTORED_VOTE);
+
+    cluster.start(3);
+    cluster.run_until("3 follows", |cluster| cluster.raft(3).status().leadership.leader.is_some());
+    cluster.settle();
+
+    let stored = cluster.node(3).disk.hard_state;
+    assert_eq!((stored.term, stored.vote), (term, leader));
+}
