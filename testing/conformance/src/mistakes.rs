@@ -27,7 +27,7 @@ use tokio::task::LocalSet;
 use crate::mistakes::plan::Plan;
 use crate::mistakes::site::{Site, SitePorts};
 use crate::mistakes::step::names;
-use crate::mistakes::yardstick::{Served, Yardstick};
+use crate::mistakes::yardstick::{Served, WORSE_THAN_YARDSTICK, Yardstick};
 use crate::trial;
 
 mod advice;
@@ -52,6 +52,9 @@ mod yardstick;
 /// The number of log lines of each member in the report of a failure.
 const REPORTED_LINES: usize = 12;
 
+/// If etcd has done better, it runs the sequence this many more times, to show whether that was luck.
+const FURTHER_MEASUREMENTS: usize = 6;
+
 /// How much was checked, and how often each excuse has applied.
 type Counts = BTreeMap<String, usize>;
 
@@ -59,8 +62,26 @@ type Counts = BTreeMap<String, usize>;
 pub fn run(tools: &Tools, seeds: &[u64], with_go: bool, parallel: usize) -> Result<(), String> {
     run_each(seeds, with_go, parallel, |plan, ports| {
         let served = if with_go { measure(tools, plan, ports, true)? } else { Served::new() };
-        run_sequence(tools, plan, &served, ports)
+        match run_sequence(tools, plan, &served, ports) {
+            Err(report) if report.starts_with(WORSE_THAN_YARDSTICK) => {
+                let reliable = measure_again(tools, plan, ports, served.clone())?;
+                if reliable == served { Err(report) } else { run_sequence(tools, plan, &reliable, ports) }
+            }
+            result => result,
+        }
     })
+}
+
+/// Keeps only the members that serve on etcd in every run. After some mistakes, the result depends on who
+/// wins an election, as when an old copy and a lagging member are a quorum.
+fn measure_again(tools: &Tools, plan: &Plan, ports: SitePorts, mut served: Served) -> Result<Served, String> {
+    for _ in 0..FURTHER_MEASUREMENTS {
+        let again = measure(tools, plan, ports, true)?;
+        for (step, first) in &mut served {
+            first.members.retain(|member| again.get(step).is_some_and(|it| it.members.contains(member)));
+        }
+    }
+    Ok(served)
 }
 
 /// Like [`run`], with an earlier release as the yardstick. A report says whether that release does better.
@@ -168,8 +189,8 @@ async fn make_mistakes_and_repair(site: &mut Site, plan: &Plan, served: &Served)
         yardstick.follow(site, step);
         site.carry_out(step).await?;
         site.ledger.borrow().check_reads()?;
-        if let Some(members) = served.get(&number) {
-            yardstick.check(site, members).await?;
+        if let Some(observation) = served.get(&number) {
+            yardstick.check(site, observation).await?;
         }
     }
     let repaired = repair::repair(site).await;

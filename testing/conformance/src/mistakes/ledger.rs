@@ -225,7 +225,11 @@ impl Ledger {
 
     /// Whether a write was acknowledged, and no quorum of old copies can have replaced it.
     pub(crate) fn must_be_kept(&self, number: Number) -> bool {
-        self.writes.contains_key(&number) && !self.outvoted.contains(&number)
+        self.writes.contains_key(&number) && !self.may_be_outvoted(number)
+    }
+
+    pub(crate) fn may_be_outvoted(&self, number: Number) -> bool {
+        self.outvoted.contains(&number)
     }
 
     pub(crate) fn record_reachable(&mut self, process: ProcessId, now: Duration) {

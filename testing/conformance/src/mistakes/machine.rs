@@ -141,7 +141,9 @@ impl Machine {
         let mut server = Server::new(binary, &flags, self.ports, config)?;
         server.omits_initial_flags = omits_flags;
         if settings.clock_offset_hours != 0 {
-            let library = run(Path::new("faketime"), &["-f", "+0", "printenv", "LD_PRELOAD"]);
+            // A killed process leaves a semaphore of faketime behind, which blocks its process ID.
+            let find_library = |_| run(Path::new("faketime"), &["-f", "+0", "printenv", "LD_PRELOAD"]);
+            let library = find_library(String::new()).or_else(find_library).or_else(find_library);
             let library = library.map_err(|error| format!("install the package faketime: {error}"))?;
             server.set_variable("LD_PRELOAD", library.trim());
             server.set_variable("FAKETIME", &format!("{:+}h", settings.clock_offset_hours));

@@ -17,8 +17,19 @@ use super::step::{Member, Step, names};
 /// Further time that etcd gets at each observation. If it needs more, that observation is not compared.
 const GRACE_FOR_GO: Duration = Duration::from_secs(2);
 
-/// The members that served correctly on etcd, by the number of the step.
-pub(crate) type Served = BTreeMap<usize, Vec<Member>>;
+/// The beginning of the report if etcd has done better.
+pub(crate) const WORSE_THAN_YARDSTICK: &str = "on the yardstick";
+
+/// The observations on etcd, by the number of the step.
+pub(crate) type Served = BTreeMap<usize, Observation>;
+
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Observation {
+    /// The members that served correctly.
+    pub members: Vec<Member>,
+    /// See [`Yardstick::has_writes_at_risk`].
+    pub had_writes_at_risk: bool,
+}
 
 /// Follows the steps of one run.
 pub(crate) struct Yardstick {
@@ -65,6 +76,11 @@ impl Yardstick {
         intact.filter(|member| site[*member].serves_with(&self.kept)).collect()
     }
 
+    /// Whether a quorum of old copies and lagging members lacks one of the writes.
+    fn has_writes_at_risk(&self, site: &Site) -> bool {
+        self.kept.iter().any(|number| site.ledger.borrow().may_be_outvoted(*number))
+    }
+
     /// Waits until these members serve correctly, and returns those that do.
     async fn wait_for(&self, site: &Site, members: &[Member], time: Duration) -> Vec<Member> {
         let deadline = Instant::now() + time;
@@ -79,7 +95,13 @@ impl Yardstick {
 
     /// Checks that these members, which served correctly on etcd, do so here. Each has to acknowledge a new
     /// write, but on a busy machine they need not do that at the same time.
-    pub(crate) async fn check(&self, site: &Site, served: &[Member]) -> Result<(), String> {
+    pub(crate) async fn check(&self, site: &Site, on_etcd: &Observation) -> Result<(), String> {
+        // Keelson fails over faster, and may have acknowledged writes while etcd had no leader to lose any.
+        if self.has_writes_at_risk(site) && !on_etcd.had_writes_at_risk {
+            return Ok(());
+        }
+
+        let served = &on_etcd.members;
         let began = Instant::now();
         let is_correct = |member: Member| {
             site[member].serving_since(began).is_some() && self.kept.is_subset(&site[member].last_read())
@@ -95,7 +117,7 @@ impl Yardstick {
         }
 
         let mut report = format!(
-            "on the yardstick, {} serve with all acknowledged writes, but here they do not",
+            "{WORSE_THAN_YARDSTICK}, {} serve with all acknowledged writes, but here they do not",
             names(&failing)
         );
         for member in failing {
@@ -133,7 +155,8 @@ pub(crate) async fn measure(mut site: Site, plan: &Plan) -> Served {
             let intact = Vec::from_iter(yardstick.intact.iter().copied());
             let correct = yardstick.wait_for(&site, &intact, GRACE_FOR_GO).await;
             if yardstick.is_majority(correct.len()) {
-                served.insert(number, correct);
+                let had_writes_at_risk = yardstick.has_writes_at_risk(&site);
+                served.insert(number, Observation { members: correct, had_writes_at_risk });
             }
         }
     }
