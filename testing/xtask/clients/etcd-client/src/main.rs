@@ -50,6 +50,8 @@ async fn keys(client: &mut Client) -> Outcome {
 
 async fn watches(client: &mut Client) -> Outcome {
     let mut stream = client.watch("rs/w/", Some(WatchOptions::new().with_prefix().with_prev_key())).await?;
+    // This library returns the stream before the watcher exists.
+    assert!(stream.message().await?.is_some_and(|first| first.created()));
     client.put("rs/w/1", "one", None).await?;
     client.delete("rs/w/1", None).await?;
     let mut seen = Vec::new();
