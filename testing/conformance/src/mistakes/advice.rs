@@ -33,6 +33,9 @@ pub(crate) const CHOOSE_A_HISTORY: &str = "Choose one history";
 /// This advice comes with [`Advice::Restart`].
 pub(crate) const LIST_THE_MEMBERS: &str = "list the members that `etcdctl member list` shows";
 
+/// A member prints this if it is to join a cluster, but its flags name nobody to ask.
+pub(crate) const LIST_ALL_MEMBERS: &str = "to join a cluster, list all members";
+
 /// One of these comes with [`Advice::CorrectFlag`] if the data directory remembers the wrong flag.
 pub(crate) const MOVE_AFTER_CORRECTION: [&str; 2] =
     ["stop each member whose flags you change", "in new data directories"];
@@ -52,6 +55,7 @@ const PHRASES: &[(&str, Advice)] = &[
     ("start the member again", Advice::Restart),
     ("start it again", Advice::Restart),
     ("restart it", Advice::Restart),
+    (LIST_ALL_MEMBERS, Advice::Restart),
     ("keep the one that came with the log", Advice::KeepOneState),
     ("copied from the same member at the same time", Advice::CopyAgain),
     (DAMAGED, Advice::CopyAgain),

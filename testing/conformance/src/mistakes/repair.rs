@@ -18,7 +18,7 @@ use super::ledger::Data;
 use super::logs;
 use super::machine::Machine;
 use super::site::{POLL_INTERVAL, Site, TIMEOUT};
-use super::step::{Member, names};
+use super::step::{Member, Step, names};
 use super::wrong_flag::PHANTOM;
 
 /// Time in which the cluster may heal by itself, before the operator reads the advice.
@@ -233,8 +233,11 @@ async fn follow(
         (Advice::Restart, serving) => {
             let listed = serving.map_or_else(Vec::new, |it| it.list.members);
             for member in members {
-                if site[*member].log().concat().contains(advice::LIST_THE_MEMBERS) && !listed.is_empty() {
+                let log = site[*member].log().concat();
+                if log.contains(advice::LIST_THE_MEMBERS) && !listed.is_empty() {
                     site.join_listed(*member, &listed);
+                } else if log.contains(advice::LIST_ALL_MEMBERS) {
+                    site.carry_out(&Step::SetInitialCluster(*member, site.members())).await?;
                 }
             }
             site.start(members)
