@@ -147,7 +147,7 @@ impl<'a> IdCheck<'a> {
             decision = self.decide(&members, &senders, &received)?;
         }
 
-        self.carry_out(decision, received.tls_cure()).await;
+        self.carry_out(decision, &received).await;
         Ok(())
     }
 
@@ -175,8 +175,7 @@ impl<'a> IdCheck<'a> {
         })
     }
 
-    /// `tls_cure` is set if a member gave no report because of TLS.
-    async fn carry_out(&self, decision: Decision<'_>, tls_cure: Option<&str>) {
+    async fn carry_out(&self, decision: Decision<'_>, received: &Reports) {
         let replica = self.replica;
         if decision.makes_all_final {
             replica.lineages.confirmers().make_all_final();
@@ -197,7 +196,7 @@ impl<'a> IdCheck<'a> {
             self.waiting.set(CATCHING_UP);
             replica.take_part();
         } else {
-            self.waiting.set(tls_cure.unwrap_or(self.cure()));
+            self.waiting.set(self.cure(received));
         }
     }
 
@@ -206,7 +205,18 @@ impl<'a> IdCheck<'a> {
         waits_for_all(&self.member, is_flag_set, self.replica.peers.takes_part())
     }
 
-    fn cure(&self) -> &'static str {
+    /// The advice for a member that is not confirmed yet, in its log and in `/health`.
+    fn cure(&self, received: &Reports) -> &'static str {
+        let own = self.replica.lineages.identity();
+        let of_own_cluster = received.reports.iter().filter(|it| it.cluster_id == self.member.cluster_id);
+        let mut lineages = of_own_cluster.filter_map(|report| report.lineage);
+        if lineages.any(|other| other.is_bootstrapping() && other.differs_from(own)) {
+            return OTHER_ORIGIN;
+        }
+        if let Some(cure) = received.tls_cure() {
+            return cure;
+        }
+
         match self.member.data {
             LocalData::Used if self.replica.config.given.initial_advertise_peer_urls => UNCONFIRMED_URLS,
             LocalData::Used => UNCONFIRMED_LISTENER,
@@ -238,14 +248,10 @@ impl<'a> IdCheck<'a> {
                 "the data directory of this member belongs to another cluster than the other members"
             );
         } else {
-            let mut lineages = received.reports.iter().filter_map(|report| report.lineage);
-            let has_other_origin = lineages.any(|other| other.is_bootstrapping() && other.differs_from(own));
-            let cure =
-                if has_other_origin { OTHER_ORIGIN } else { received.tls_cure().unwrap_or(self.cure()) };
             tracing::warn!(
                 "local-member-id" = %member.id,
                 error = received.describe_failures(),
-                cure,
+                cure = self.cure(received),
                 "waiting for another member to confirm this member's ID"
             );
         }

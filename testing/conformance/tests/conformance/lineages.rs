@@ -70,6 +70,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("member_restored_as_a_cluster_of_one_halts_until_it_is_kept", restore_one_member_alone),
         Trial::new("late_bootstrap_member_follows_a_leader_that_was_added", start_bootstrap_member_late),
         Trial::new("forced_cluster_gives_its_former_members_no_hashes", request_hashes_after_force),
+        Trial::new("member_restored_beside_a_new_one_names_the_other_data", restore_beside_a_new_member),
         Trial::new("backup_knows_its_lineage", compare_backups_of_two_restores),
         Trial::new("lineage_gets_an_identity_after_an_upgrade", draw_identity_later),
     ];
@@ -307,6 +308,20 @@ async fn wipe_half_while_the_others_are_down(tools: &Tools) -> TrialResult {
     members[0].spawn()?;
     for server in &mut members[2..] {
         wait_for_exit_without_quorum(server).await?;
+    }
+    Ok(())
+}
+
+/// Both members run and reach each other, so the advice must not be to start them or to open ports.
+async fn restore_beside_a_new_member(tools: &Tools) -> TrialResult {
+    let (mut members, backup) = back_up_and_wipe(tools).await?;
+    members[1].spawn()?;
+    members[1].wait_for_health(&["no other member has confirmed"]).await?;
+
+    members.restore(&tools.with_our_tools(), 0, &backup.path().display().to_string(), &[])?;
+    members[0].spawn()?;
+    for server in &members[..2] {
+        server.wait_for_health(&["A restore needs the same backup on every member"]).await?;
     }
     Ok(())
 }
