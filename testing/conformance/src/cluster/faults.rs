@@ -353,9 +353,16 @@ impl Run<'_> {
         self.cluster[number].wipe()?;
         self.check_progress(number).await?;
         if self.binaries[number] == self.tools.ours {
-            let server = &mut self.cluster[number];
-            server.add_flag("--auto-replace-delay=1ms");
-            self.cluster[number].launch().await?;
+            self.cluster[number].add_flag("--auto-replace-delay=1ms");
+
+            // Earlier faults may have removed every other member that its flags list.
+            let listed = self.cluster[number].member.initial_cluster.clone();
+            let is_listed = |other: &usize| listed.contains(&self.cluster[*other].peer_url());
+            if self.others(number).iter().any(is_listed) {
+                self.cluster[number].launch().await?;
+            } else {
+                self.cluster.launch_joined(number).await?;
+            }
         } else {
             self.replace_by_command(number).await?
         }

@@ -45,6 +45,7 @@ pub(crate) const UPDATE_THE_URL: &str = "new members call the listed URLs";
 
 const MAJORITY_LOST: &str = "runbooks.md#the-majority-is-lost";
 const FILES_LOST: &str = "runbooks.md#files-of-a-running-member-are-gone";
+const OTHER_DATA: &str = "a restore needs the same backup on every member";
 const DAMAGED: &str = "runbooks.md#a-members-data-is-damaged";
 const LOGS_CONTRADICT: &str = "runbooks.md#logs-contradict";
 const TWO_LINEAGES: &str = "runbooks.md#two-lineages";
@@ -74,11 +75,13 @@ const PHRASES: &[(&str, Advice)] = &[
     ("runbooks.md#members-differ", Advice::Disarm),
     (MAJORITY_LOST, Advice::Recover),
     (FILES_LOST, Advice::Recover),
+    (OTHER_DATA, Advice::Recover),
     (DAMAGED, Advice::Recover),
     (LOGS_CONTRADICT, Advice::Recover),
     (TWO_LINEAGES, Advice::Recover),
     (MAJORITY_LOST, Advice::BeginEmpty),
     (FILES_LOST, Advice::BeginEmpty),
+    (OTHER_DATA, Advice::BeginEmpty),
     (TWO_LINEAGES, Advice::BeginEmpty),
     ("to bootstrap a new cluster", Advice::BeginEmpty),
     ("to start a new cluster", Advice::BeginEmpty),

@@ -140,8 +140,10 @@ async fn read_advice(
         let is_running = site[member].is_running();
         let machine = &site[member];
         let url = machine.ports.peer_url();
-        let is_listed =
-            serving.is_some_and(|it| it.list.members.iter().any(|it| it.peer_ur_ls.contains(&url)));
+        // A cluster of one lists only itself, even if it has this member's URL from a copied directory.
+        let is_listed = serving.is_some_and(|it| {
+            it.list.members.len() > 1 && it.list.members.iter().any(|it| it.peer_ur_ls.contains(&url))
+        });
         let mut advice = advice::recognize(&text);
         let is_flag_named = machine.settings.wrong_flag.is_some_and(|flag| flag.is_named_in(&text));
         advice.extend(is_flag_named.then_some(Advice::CorrectFlag));
