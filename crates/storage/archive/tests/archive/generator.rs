@@ -1,7 +1,8 @@
 //! Random sequences of writes, copies, restores and faults on one bucket. After each step:
 //!
 //! * if a member's status passes, a restore without flags gives the state of its cluster, up to the stated
-//!   lag. A standby may leave it to a connected uploader to report damage, as `etcdctl` asks both;
+//!   lag. A standby may leave it to a connected uploader to report damage or the uploads of a copy, as
+//!   `etcdctl` asks both;
 //! * a restore that succeeds gives a state that its history has had, with the tables unless it warns;
 //! * no cluster has removed an object of a history that it did not write, unless an operator chose against
 //!   that history at least a retention period earlier;
@@ -683,6 +684,9 @@ impl World {
                 let restored = restored.unwrap_or_else(|error| panic!("{who}, but: {error}"));
                 let state = State::of(&restored.snapshot);
                 let found = cluster.states.iter().rposition(|(_, it)| fits(it, &state, restored.has_tables));
+                if found.is_none() && cluster.has_failing_peer(node, status.summary.uploader) {
+                    continue;
+                }
                 let found = found.unwrap_or_else(|| panic!("{who}, but it never had the restored {state:?}"));
                 let newest = &cluster.states[cluster.states.len() - 1].1;
                 assert_eq!(state.revision, newest.revision - status.lag_revisions, "{who}");
