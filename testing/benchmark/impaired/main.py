@@ -1,7 +1,11 @@
-"""Prints the table of testing/benchmark/slow-members, and starts itself again for each of its cells."""
+"""Prints the table of testing/benchmark/slow-members, and starts itself again for each run."""
 
+import dataclasses
+import json
+import math
 import os
 import re
+import statistics
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -9,9 +13,10 @@ from pathlib import Path
 
 import trial
 from link import Impairment
-from trial import Fault
+from trial import Fault, Outcome
 
-CLUSTERS_AT_ONCE = 3
+CLUSTERS_AT_ONCE = 6
+DEFAULT_ROUNDS = 3
 # If this variable is set, it names the fault that the process runs.
 FAULT_VARIABLE = "KEELSON_TRIAL_FAULT"
 
@@ -40,12 +45,22 @@ FAULTS = {
 }
 
 
-def measure(title: str, program: Path) -> str:
+def measure(title: str, program: Path) -> Outcome:
     command = ["unshare", "--net", "--mount", sys.executable, "-B", __file__, str(program)]
     variables = {**os.environ, FAULT_VARIABLE: title}
-    return subprocess.run(
-        command, env=variables, stdout=subprocess.PIPE, text=True, check=True
-    ).stdout.strip()
+    return Outcome(**json.loads(subprocess.check_output(command, env=variables)))
+
+
+def describe(outcomes: list[Outcome]) -> str:
+    """Returns two cells of the table. A failure is mentioned even if only one run had it."""
+    write_ms = statistics.median(each.median_write_ms for each in outcomes)
+    parts = [f"{write_ms:,.0f} ms" if math.isfinite(write_ms) else "no writes"]
+    failures = {
+        "calls fail": sum(each.has_failed_calls for each in outcomes),
+        "lease lost": sum(each.is_lease_lost for each in outcomes),
+    }
+    parts += [f"{name} in {count} of {len(outcomes)}" for name, count in failures.items() if count]
+    return f"{', '.join(parts)} | {statistics.median(each.longest_gap_secs for each in outcomes):.1f} s"
 
 
 def print_table(arguments: list[str]) -> None:
@@ -56,8 +71,12 @@ def print_table(arguments: list[str]) -> None:
         if not os.access(program, os.X_OK):
             sys.exit(f"slow-members: {program} is not a program")
 
+    round_count = int(os.environ.get("ROUNDS", DEFAULT_ROUNDS))
+
     def row(title: str) -> str:
-        return f"| {title} | {' | '.join(measure(title, program) for program in programs)} |"
+        rounds = [[measure(title, program) for program in programs] for _ in range(round_count)]
+        cells = (describe(list(outcomes)) for outcomes in zip(*rounds, strict=True))
+        return f"| {title} | {' | '.join(cells)} |"
 
     columns = ["fault", *(f"{argument.split('=')[0]}: median write | longest gap" for argument in arguments)]
     print(f"| {' | '.join(columns)} |\n|---|{'---|---|' * len(programs)}")
@@ -69,6 +88,6 @@ def print_table(arguments: list[str]) -> None:
 
 if __name__ == "__main__":
     if selected := os.environ.get(FAULT_VARIABLE):
-        print(trial.run(Path(sys.argv[1]), FAULTS[selected]))
+        print(json.dumps(dataclasses.asdict(trial.run(Path(sys.argv[1]), FAULTS[selected]))))
     else:
         print_table(sys.argv[1:])

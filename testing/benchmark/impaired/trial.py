@@ -7,6 +7,7 @@ and the failed calls are those of the fault's last seconds, when the cluster has
 
 import contextlib
 import itertools
+import math
 import os
 import statistics
 import subprocess
@@ -53,8 +54,15 @@ class Call:
     end: float
 
 
-def run(program: Path, fault: Fault) -> str:
-    """Returns the cell of the table."""
+@dataclass(frozen=True)
+class Outcome:
+    median_write_ms: float  # infinite if no write has succeeded
+    longest_gap_secs: float
+    has_failed_calls: bool
+    is_lease_lost: bool
+
+
+def run(program: Path, fault: Fault) -> Outcome:
     link = connect_namespaces()
     with tempfile.TemporaryDirectory() as directory, cluster(program, Path(directory)) as members:
         faulty, served, third = members
@@ -75,22 +83,21 @@ def run(program: Path, fault: Fault) -> str:
             disturb_process(faulty, fault, start + FAULT_SECS)
             writes, reads, renewals = results
         is_lease_kept = "kvs" in retry(third, "kv/range", key=b"leased", serializable=True)
-    return describe(start, writes, reads + renewals, is_lease_kept)
+    return summarize(start, writes, reads + renewals, is_lease_kept)
 
 
-def describe(start: float, writes: list[Call], other_calls: list[Call], is_lease_kept: bool) -> str:
+def summarize(start: float, writes: list[Call], other_calls: list[Call], is_lease_kept: bool) -> Outcome:
     end = start + FAULT_SECS
     acknowledged = [write for write in writes if write.has_succeeded]
     latencies = [write.end - write.start for write in acknowledged if write.end > end - MEASURED_SECS]
     moments = [start, *(write.end for write in acknowledged), end]
-    longest_gap = max(later - earlier for earlier, later in itertools.pairwise(moments))
-
-    parts = [f"{1000 * statistics.median(latencies):,.0f} ms" if latencies else "no writes"]
-    if any(not each.has_succeeded and each.end > end - MEASURED_SECS for each in writes + other_calls):
-        parts.append("calls fail")
-    if not is_lease_kept:
-        parts.append("lease lost")
-    return f"{', '.join(parts)} | {longest_gap:.1f} s"
+    measured_calls = [each for each in writes + other_calls if each.end > end - MEASURED_SECS]
+    return Outcome(
+        median_write_ms=1000 * statistics.median(latencies) if latencies else math.inf,
+        longest_gap_secs=max(later - earlier for earlier, later in itertools.pairwise(moments)),
+        has_failed_calls=not all(each.has_succeeded for each in measured_calls),
+        is_lease_lost=not is_lease_kept,
+    )
 
 
 def connect_namespaces() -> Link:
