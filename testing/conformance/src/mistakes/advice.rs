@@ -33,7 +33,7 @@ pub(crate) const CHOOSE_A_HISTORY: &str = "Choose one history";
 /// This advice comes with [`Advice::Restart`].
 pub(crate) const LIST_THE_MEMBERS: &str = "list the members that `etcdctl member list` shows";
 
-/// A member prints this if it is to join a cluster, but its flags name nobody to ask.
+/// A member prints this if it is to join a cluster, but `--initial-cluster` lists no other member.
 pub(crate) const LIST_ALL_MEMBERS: &str = "to join a cluster, list all members";
 
 /// One of these comes with [`Advice::CorrectFlag`] if the data directory remembers the wrong flag.
