@@ -43,6 +43,14 @@ async fn has_watchers(server: &Server, wanted: f64) {
     eventually(&format!("the member has {wanted} watchers"), has_them).await.unwrap();
 }
 
+/// Returns the value of a gRPC counter for the method `Watch`.
+async fn watch_counter(server: &Server, name: &str) -> u32 {
+    let metrics = server.page("/metrics").await.unwrap();
+    let prefix = format!("{name}{{grpc_method=\"Watch\"");
+    let line = metrics.lines().find(|line| line.starts_with(&prefix)).unwrap();
+    line.rsplit(' ').next().unwrap().parse().unwrap()
+}
+
 #[tokio::test]
 async fn grpc_proxy_merges_watchers_that_start_in_the_past_without_an_event() {
     const WATCHERS: i64 = 100;
@@ -226,10 +234,8 @@ async fn grpc_proxy_merges_a_paused_watcher_again_when_it_has_caught_up() {
     assert_eq!(paused.read_all().await.len() as i64, WRITES / 2 + 1);
     has_watchers(&server, 1.0).await;
     // Besides the source, the proxy has created and canceled a watcher for the paused client.
-    let metrics = server.page("/metrics").await.unwrap();
-    let name = "grpc_server_msg_received_total{grpc_method=\"Watch\"";
-    let line = metrics.lines().find(|line| line.starts_with(name)).unwrap();
-    assert!(line.rsplit(' ').next().unwrap().parse::<u32>().unwrap() >= 3, "{line}");
+    let requests = watch_counter(&server, "grpc_server_msg_received_total").await;
+    assert!(requests >= 3, "{requests}");
 }
 
 #[tokio::test]
@@ -368,6 +374,54 @@ async fn assert_watcher_avoids_a_source_that_lacks_a_write_of(key: &'static str)
 
     direct.put(put("a", "second")).await.unwrap();
     assert!(heard(events(&mut newcomer, 1)).await[0].contains("second"));
+}
+
+#[tokio::test]
+async fn grpc_proxy_moves_a_new_watcher_away_from_a_source_that_is_cut_off() {
+    // A member of a separate cluster that has lost its quorum stands for a member that is cut off.
+    let [cut_off, mut its_peer] = Cluster::start(&[ours(); 2], &[]).await.unwrap().into_members();
+    let healthy = Server::start(ours(), &[]).await.unwrap();
+    let relay = Relay::to(&healthy.endpoint()).await;
+    relay.set(Mode::Refuses);
+    let cluster = Config::new([cut_off.endpoint(), relay.endpoint.clone()]);
+    let client = start(proxy::grpc_proxy::Config { cluster, ..config(&cut_off) }).await;
+    let _source = client.watch(watch("a")).await.unwrap();
+    its_peer.kill();
+    relay.set(Mode::Open);
+    let listed = healthy.put_eventually("elsewhere", "").await.unwrap();
+
+    let starts_at_the_present = async || {
+        let watcher = client.watch(watch("a")).await.unwrap();
+        match watcher.created().header.unwrap().revision {
+            revision if revision == listed => Ok(watcher),
+            revision => Err(format!("it starts after revision {revision}")),
+        }
+    };
+    let from_now = eventually("a watcher starts at the present", starts_at_the_present).await.unwrap();
+    let after_list = WatchCreateRequest { start_revision: listed + 1, ..watch("a") };
+    let after_list = client.watch(after_list).await.unwrap();
+
+    healthy.put_eventually("a", "new").await.unwrap();
+    for mut watcher in [from_now, after_list] {
+        assert!(heard(events(&mut watcher, 1)).await[0].contains("new"));
+    }
+}
+
+#[tokio::test]
+async fn grpc_proxy_keeps_new_watchers_at_a_quiet_source_that_is_up_to_date() {
+    let server = Server::start(ours(), &[]).await.unwrap();
+    let client = start(config(&server)).await;
+    let mut watchers = vec![];
+    for _ in 0..10 {
+        watchers.push(client.watch(watch("a")).await.unwrap());
+        client.put(put("elsewhere", "")).await.unwrap();
+    }
+    // A watcher would leave its source after two and a half seconds.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+
+    has_watchers(&server, 1.0).await;
+    // It would do so on a second stream, which requires a leader.
+    assert_eq!(watch_counter(&server, "grpc_server_started_total").await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

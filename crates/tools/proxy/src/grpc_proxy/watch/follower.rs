@@ -12,10 +12,10 @@ use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use proto::mvccpb::event::EventType;
 use tokio::sync::{Notify, watch};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::responses::{Disconnected, Responses, ended};
-use super::source::{ClusterWatcher, SourceKey, Sources, Subscription, last_revision};
+use super::source::{ClusterWatcher, Members, SourceKey, Sources, Subscription, last_revision};
 
 /// A follower's own watcher counts as caught up when it has been silent for this long. A wrong guess can only
 /// delay events. A progress request would give certainty, but members drop it while any watcher of the stream
@@ -23,6 +23,11 @@ use super::source::{ClusterWatcher, SourceKey, Sources, Subscription, last_revis
 const CAUGHT_UP_AFTER_SILENCE: Duration = Duration::from_millis(500);
 /// The longest wait between two probes; see [`Feed::probe`].
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(8);
+/// A new follower waits this long before it asks its source for a progress report, so that one report serves
+/// many new followers.
+const SOURCE_PROBE_DELAY: Duration = Duration::from_millis(500);
+/// A new follower leaves a source that has not shown by this time after the request that it is up to date.
+const SOURCE_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A client's watcher.
 pub(super) struct Follower {
@@ -80,6 +85,17 @@ enum Next {
     Silence,
     /// The source is too far ahead, or has ended.
     SourceLost,
+    /// The source has not reached the revision that the cluster had when the follower was created.
+    SourceLags,
+}
+
+/// The next step in checking that a new follower's source is not at a member that is cut off. The follower
+/// subscribes before this is known, because a burst of new clients would otherwise open a watcher each.
+#[derive(Clone, Copy, PartialEq)]
+enum SourceCheck {
+    Probe,
+    Leave,
+    Done,
 }
 
 impl Feed {
@@ -105,6 +121,14 @@ impl Feed {
                 next = watcher.next() => next.map_or_else(Next::Failed, Next::Response),
                 () = sleep(self.silence) => Next::Silence,
             },
+        }
+    }
+
+    /// Returns the current source, unless its member is known to have `revision`.
+    fn source_without(&self, revision: i64) -> Option<&Subscription> {
+        match &self.current {
+            Origin::Source(subscription) if !subscription.has_reached(revision) => Some(subscription),
+            _ => None,
         }
     }
 
@@ -151,7 +175,7 @@ impl Follower {
         let (seen, origin) = match self.sources.subscribe(&self.key) {
             Some(subscription) => (subscription.seen, Origin::Source(subscription)),
             None => {
-                let watcher = ClusterWatcher::open(&self.client, &self.key, 0).await?;
+                let watcher = ClusterWatcher::open(&self.client, Members::Any, &self.key, 0).await?;
                 (watcher.seen, Origin::Own(watcher))
             }
         };
@@ -165,26 +189,40 @@ impl Follower {
         // A start in the past always needs a watcher of its own, because only a member knows whether the
         // revision is compacted.
         if self.next > self.created_at {
-            if let Some(subscription) = self.sources.subscribe(&self.key) {
-                if subscription.seen < self.next {
+            match self.sources.subscribe(&self.key) {
+                Some(subscription) if subscription.seen < self.next => {
                     return Ok(Feed::new(Origin::Source(subscription)));
                 }
-            } else {
-                // Avoid a start revision in the future, for which a member would drop the progress requests
-                // of all watchers on the stream.
-                let watcher = ClusterWatcher::open(&self.client, &self.key, 0).await?;
-                if watcher.seen < self.next {
-                    return Ok(self.merge(Feed::new(Origin::Own(watcher)), false));
-                }
+                Some(_) => {}
+                None => return self.open_near_present(Members::Any).await,
             }
         }
-        let watcher = ClusterWatcher::open(&self.client, &self.key, self.next).await?;
+        self.open_at_next(Members::Any).await
+    }
+
+    /// Opens a watcher of its own. It avoids a start revision in the future, for which a member would drop
+    /// the progress requests of all watchers on the stream.
+    async fn open_near_present(&self, members: Members) -> Result<Feed, Error> {
+        let watcher = ClusterWatcher::open(&self.client, members, &self.key, 0).await?;
+        if watcher.seen < self.next {
+            return Ok(self.merge(Feed::new(Origin::Own(watcher)), false));
+        }
+        self.open_at_next(members).await
+    }
+
+    async fn open_at_next(&self, members: Members) -> Result<Feed, Error> {
+        let watcher = ClusterWatcher::open(&self.client, members, &self.key, self.next).await?;
         Ok(Feed::new(Origin::Own(watcher)))
     }
 
     pub(super) async fn run(mut self, mut feed: Feed) {
         let progress_requested = self.progress_requested.clone();
+        // A client that has listed the keys starts after the revision of its list, which the member that
+        // checked the permission may not have.
+        let present = self.created_at.max(self.next.saturating_sub(1));
+        let (mut check, mut check_at) = (SourceCheck::Probe, Instant::now() + SOURCE_PROBE_DELAY);
         let error = loop {
+            let must_check = check != SourceCheck::Done && feed.source_without(present).is_some();
             let next = tokio::select! {
                 next = feed.next() => next,
                 () = progress_requested.notified() => {
@@ -193,6 +231,18 @@ impl Follower {
                         feed.request_progress().await;
                     }
                     continue;
+                }
+                () = sleep_until(check_at), if must_check => {
+                    if check == SourceCheck::Probe {
+                        check = self.probe_source(&mut feed, present).await;
+                        check_at = Instant::now() + SOURCE_PROBE_TIMEOUT;
+                        continue;
+                    }
+                    check = SourceCheck::Done;
+                    if feed.source_without(present).is_none() {
+                        continue;
+                    }
+                    Next::SourceLags
                 }
             };
             let is_silent = matches!(next, Next::Silence);
@@ -207,9 +257,13 @@ impl Follower {
                 }
                 Next::Failed(error) => break error,
                 Next::Silence => {}
-                Next::SourceLost => {
+                Next::SourceLost | Next::SourceLags => {
                     let was_progress_pending = feed.is_progress_pending;
-                    feed = match self.open_feed().await {
+                    let opened = match next {
+                        Next::SourceLags => self.open_near_present(Members::WithLeader).await,
+                        _ => self.open_feed().await,
+                    };
+                    feed = match opened {
                         Ok(feed) => feed,
                         Err(error) => break error,
                     };
@@ -225,6 +279,19 @@ impl Follower {
         };
         // Sending fails only if the client has disconnected.
         let _ = self.responses.send(ended(self.id, error)).await;
+    }
+
+    /// Asks the source for a report that shows whether its member has `revision`, and returns the next step.
+    async fn probe_source(&self, feed: &mut Feed, revision: i64) -> SourceCheck {
+        let is_reliable = self.sources.progress_order.is_reliable(&self.client).await == Some(true);
+        match feed.source_without(revision) {
+            Some(source) if is_reliable => {
+                source.request_progress();
+                feed.is_probing = true;
+                SourceCheck::Leave
+            }
+            _ => SourceCheck::Done,
+        }
     }
 
     /// Moves to the source of the range if that is possible now, or else prepares the move.

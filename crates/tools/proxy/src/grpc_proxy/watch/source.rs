@@ -51,9 +51,21 @@ pub(super) struct ClusterWatcher {
     pub seen: i64,
 }
 
+/// The members that may serve a watcher in the cluster.
+#[derive(Clone, Copy)]
+pub(super) enum Members {
+    Any,
+    WithLeader,
+}
+
 impl ClusterWatcher {
     /// Opens a watcher. If `start_revision` is 0, it starts after the current revision of its member.
-    pub(super) async fn open(client: &Client, key: &SourceKey, start_revision: i64) -> Result<Self, Error> {
+    pub(super) async fn open(
+        client: &Client,
+        members: Members,
+        key: &SourceKey,
+        start_revision: i64,
+    ) -> Result<Self, Error> {
         let create = WatchCreateRequest {
             key: key.key.clone(),
             range_end: key.range_end.clone(),
@@ -63,7 +75,10 @@ impl ClusterWatcher {
             fragment: true,
             ..WatchCreateRequest::default()
         };
-        let watcher = Box::new(client.watch(create).await?);
+        let watcher = Box::new(match members {
+            Members::Any => client.watch(create).await?,
+            Members::WithLeader => client.watch_with_quorum(create).await?,
+        });
         let mut opened = ClusterWatcher { watcher, seen: start_revision.saturating_sub(1) };
         if start_revision == 0 {
             opened.seen = opened.created_at();
