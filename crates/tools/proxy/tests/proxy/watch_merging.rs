@@ -377,7 +377,7 @@ async fn assert_watcher_avoids_a_source_that_lacks_a_write_of(key: &'static str)
 }
 
 #[tokio::test]
-async fn grpc_proxy_moves_a_new_watcher_away_from_a_source_that_is_cut_off() {
+async fn grpc_proxy_moves_a_new_watcher_away_from_a_member_that_is_cut_off() {
     // A member of a separate cluster that has lost its quorum stands for a member that is cut off.
     let [cut_off, mut its_peer] = Cluster::start(&[ours(); 2], &[]).await.unwrap().into_members();
     let healthy = Server::start(ours(), &[]).await.unwrap();
@@ -390,19 +390,21 @@ async fn grpc_proxy_moves_a_new_watcher_away_from_a_source_that_is_cut_off() {
     relay.set(Mode::Open);
     let listed = healthy.put_eventually("elsewhere", "").await.unwrap();
 
-    let starts_at_the_present = async || {
-        let watcher = client.watch(watch("a")).await.unwrap();
-        match watcher.created().header.unwrap().revision {
-            revision if revision == listed => Ok(watcher),
-            revision => Err(format!("it starts after revision {revision}")),
-        }
-    };
-    let from_now = eventually("a watcher starts at the present", starts_at_the_present).await.unwrap();
-    let after_list = WatchCreateRequest { start_revision: listed + 1, ..watch("a") };
-    let after_list = client.watch(after_list).await.unwrap();
+    // The proxy learns the present revision only if it checks the permission at the healthy member.
+    let mut watchers = vec![];
+    for start_revision in [0, listed + 1, listed] {
+        let knows_the_present = async || {
+            let watcher = client.watch(WatchCreateRequest { start_revision, ..watch("a") }).await.unwrap();
+            match watcher.created().header.unwrap().revision {
+                revision if revision == listed => Ok(watcher),
+                revision => Err(format!("it was created at revision {revision}")),
+            }
+        };
+        watchers.push(eventually("a watcher is created at the present", knows_the_present).await.unwrap());
+    }
 
     healthy.put_eventually("a", "new").await.unwrap();
-    for mut watcher in [from_now, after_list] {
+    for mut watcher in watchers {
         assert!(heard(events(&mut watcher, 1)).await[0].contains("new"));
     }
 }

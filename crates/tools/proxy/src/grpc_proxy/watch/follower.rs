@@ -23,11 +23,11 @@ use super::source::{ClusterWatcher, Members, SourceKey, Sources, Subscription, l
 const CAUGHT_UP_AFTER_SILENCE: Duration = Duration::from_millis(500);
 /// The longest wait between two probes; see [`Feed::probe`].
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(8);
-/// A new follower waits this long before it asks its source for a progress report, so that one report serves
-/// many new followers.
-const SOURCE_PROBE_DELAY: Duration = Duration::from_millis(500);
-/// A new follower leaves a source that has not shown by this time after the request that it is up to date.
-const SOURCE_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A new follower waits this long before it asks its member for a progress report, so that one report from a
+/// source serves many new followers.
+const MEMBER_PROBE_DELAY: Duration = Duration::from_millis(500);
+/// A new follower leaves a member that has not shown by this time after the request that it is up to date.
+const MEMBER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A client's watcher.
 pub(super) struct Follower {
@@ -85,14 +85,14 @@ enum Next {
     Silence,
     /// The source is too far ahead, or has ended.
     SourceLost,
-    /// The source has not reached the revision that the cluster had when the follower was created.
-    SourceLags,
+    /// The feed's member has not reached the revision that the cluster had when the follower was created.
+    MemberLags,
 }
 
-/// The next step in checking that a new follower's source is not at a member that is cut off. The follower
-/// subscribes before this is known, because a burst of new clients would otherwise open a watcher each.
+/// The next step in checking that a new follower's member is not cut off. The follower subscribes to a source
+/// before this is known, because a burst of new clients would otherwise open a watcher each.
 #[derive(Clone, Copy, PartialEq)]
-enum SourceCheck {
+enum MemberCheck {
     Probe,
     Leave,
     Done,
@@ -124,16 +124,20 @@ impl Feed {
         }
     }
 
-    /// Returns the current source, unless its member is known to have `revision`.
-    fn source_without(&self, revision: i64) -> Option<&Subscription> {
+    /// Whether the member that sends the events is known to have `revision`.
+    fn has_reached(&self, revision: i64) -> bool {
         match &self.current {
-            Origin::Source(subscription) if !subscription.has_reached(revision) => Some(subscription),
-            _ => None,
+            Origin::Source(subscription) => subscription.has_reached(revision),
+            Origin::Own(watcher) => watcher.reached >= revision,
         }
     }
 
     async fn request_progress(&mut self) {
         self.is_progress_pending = true;
+        self.send_progress_request().await;
+    }
+
+    async fn send_progress_request(&self) {
         match &self.current {
             Origin::Source(subscription) => subscription.request_progress(),
             Origin::Own(watcher) => watcher.request_progress().await,
@@ -220,9 +224,9 @@ impl Follower {
         // A client that has listed the keys starts after the revision of its list, which the member that
         // checked the permission may not have.
         let present = self.created_at.max(self.next.saturating_sub(1));
-        let (mut check, mut check_at) = (SourceCheck::Probe, Instant::now() + SOURCE_PROBE_DELAY);
+        let (mut check, mut check_at) = (MemberCheck::Probe, Instant::now() + MEMBER_PROBE_DELAY);
         let error = loop {
-            let must_check = check != SourceCheck::Done && feed.source_without(present).is_some();
+            let must_check = check != MemberCheck::Done && !feed.has_reached(present);
             let next = tokio::select! {
                 next = feed.next() => next,
                 () = progress_requested.notified() => {
@@ -233,16 +237,16 @@ impl Follower {
                     continue;
                 }
                 () = sleep_until(check_at), if must_check => {
-                    if check == SourceCheck::Probe {
-                        check = self.probe_source(&mut feed, present).await;
-                        check_at = Instant::now() + SOURCE_PROBE_TIMEOUT;
+                    if check == MemberCheck::Probe {
+                        check = self.probe_member(&mut feed, present).await;
+                        check_at = Instant::now() + MEMBER_PROBE_TIMEOUT;
                         continue;
                     }
-                    check = SourceCheck::Done;
-                    if feed.source_without(present).is_none() {
+                    check = MemberCheck::Done;
+                    if feed.has_reached(present) {
                         continue;
                     }
-                    Next::SourceLags
+                    Next::MemberLags
                 }
             };
             let is_silent = matches!(next, Next::Silence);
@@ -257,10 +261,10 @@ impl Follower {
                 }
                 Next::Failed(error) => break error,
                 Next::Silence => {}
-                Next::SourceLost | Next::SourceLags => {
+                Next::SourceLost | Next::MemberLags => {
                     let was_progress_pending = feed.is_progress_pending;
                     let opened = match next {
-                        Next::SourceLags => self.open_near_present(Members::WithLeader).await,
+                        Next::MemberLags => self.open_near_present(Members::WithLeader).await,
                         _ => self.open_feed().await,
                     };
                     feed = match opened {
@@ -281,17 +285,16 @@ impl Follower {
         let _ = self.responses.send(ended(self.id, error)).await;
     }
 
-    /// Asks the source for a report that shows whether its member has `revision`, and returns the next step.
-    async fn probe_source(&self, feed: &mut Feed, revision: i64) -> SourceCheck {
-        let is_reliable = self.sources.progress_order.is_reliable(&self.client).await == Some(true);
-        match feed.source_without(revision) {
-            Some(source) if is_reliable => {
-                source.request_progress();
-                feed.is_probing = true;
-                SourceCheck::Leave
-            }
-            _ => SourceCheck::Done,
+    /// Asks for a report that shows whether the feed's member has `revision`, and returns the next step.
+    async fn probe_member(&self, feed: &mut Feed, revision: i64) -> MemberCheck {
+        if feed.has_reached(revision)
+            || self.sources.progress_order.is_reliable(&self.client).await != Some(true)
+        {
+            return MemberCheck::Done;
         }
+        feed.send_progress_request().await;
+        feed.is_probing = true;
+        MemberCheck::Leave
     }
 
     /// Moves to the source of the range if that is possible now, or else prepares the move.
@@ -307,7 +310,7 @@ impl Follower {
                     (subscription, None) => Origin::Source(subscription),
                     (subscription, Some(own)) => {
                         feed.successor = Some(subscription);
-                        feed.known_revision = own.reached();
+                        feed.known_revision = own.reached;
                         Origin::Own(own)
                     }
                 }

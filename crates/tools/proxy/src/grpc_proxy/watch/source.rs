@@ -49,6 +49,8 @@ pub(super) struct ClusterWatcher {
     watcher: Box<Watcher>,
     /// The watcher has yet to deliver exactly the events after this revision.
     pub seen: i64,
+    /// A revision that the watcher's member is known to have.
+    pub reached: i64,
 }
 
 /// The members that may serve a watcher in the cluster.
@@ -79,30 +81,20 @@ impl ClusterWatcher {
             Members::Any => client.watch(create).await?,
             Members::WithLeader => client.watch_with_quorum(create).await?,
         });
-        let mut opened = ClusterWatcher { watcher, seen: start_revision.saturating_sub(1) };
-        if start_revision == 0 {
-            opened.seen = opened.created_at();
-        }
-        Ok(opened)
+        let reached = watcher.created().header.unwrap_or_default().revision;
+        let seen = if start_revision == 0 { reached } else { start_revision.saturating_sub(1) };
+        Ok(ClusterWatcher { watcher, seen, reached })
     }
 
     /// Whether the watcher has delivered all events that existed when it was created.
     pub(super) fn has_caught_up(&self) -> bool {
-        self.seen >= self.created_at()
-    }
-
-    /// A revision that the watcher's member is known to have.
-    pub(super) fn reached(&self) -> i64 {
-        self.seen.max(self.created_at())
-    }
-
-    fn created_at(&self) -> i64 {
-        self.watcher.created().header.unwrap_or_default().revision
+        self.seen >= self.watcher.created().header.unwrap_or_default().revision
     }
 
     pub(super) async fn next(&mut self) -> Result<WatchResponse, Error> {
         let response = self.watcher.next().await.unwrap_or(Err(Error::Closed))?;
         self.seen = self.seen.max(last_revision(&response));
+        self.reached = self.reached.max(response.header.unwrap_or_default().revision);
         Ok(response)
     }
 
@@ -197,7 +189,7 @@ impl Source {
     fn start(watcher: ClusterWatcher, saved: Arc<AtomicU64>) -> Subscription {
         let seen = watcher.seen;
         let shared_seen = Arc::new(Mutex::new(seen));
-        let reached = Arc::new(AtomicI64::new(watcher.reached()));
+        let reached = Arc::new(AtomicI64::new(watcher.reached));
         let progress_requested = Arc::new(Notify::new());
         let (sender, receiver) = broadcast::channel(LAG_MAX);
         let messages = sender.downgrade();
@@ -245,7 +237,7 @@ async fn feed(
                 let Ok(response) = next else {
                     return;
                 };
-                reached.store(watcher.reached(), Ordering::Relaxed);
+                reached.store(watcher.reached, Ordering::Relaxed);
                 let mut seen = seen.lock();
                 if !response.events.is_empty() {
                     *seen = watcher.seen;
