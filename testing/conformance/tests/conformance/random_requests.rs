@@ -6,8 +6,7 @@
 //! same keys, users, roles and leases. This is repeated after our member has missed so many entries that it
 //! receives a snapshot.
 //!
-//! `KEELSON_ROUNDS` sets the number of rounds (1), and `KEELSON_SEED` the seed of the first one
-//! (1).
+//! `KEELSON_SEED` and `KEELSON_ROUNDS` select the seeds, each of which gets a new cluster.
 
 use std::collections::VecDeque;
 
@@ -28,12 +27,7 @@ use testkit::{Cluster, eventually, seeds};
 
 pub(crate) fn trials() -> Vec<Trial> {
     let name = "our_member_and_etcd_members_reach_the_same_state";
-    let work = async |tools: &Tools| {
-        let rounds = seeds::rounds(1);
-        let seed = seeds::seed();
-        run(tools, rounds, seed).await
-    };
-    vec![Trial::new(name, work).with_etcd()]
+    vec![Trial::new(name, run).with_etcd()]
 }
 
 /// Requests while all members run, and while ours is stopped. The latter are more than the log keeps.
@@ -73,12 +67,13 @@ const CALLS: [(&str, &str); 16] = [
 /// asked for it.
 const NAMES: [&[u8]; 4] = [b"a", b"b", b"c", b"\0"];
 
-async fn run(tools: &Tools, rounds: usize, seed: u64) -> TrialResult {
-    let flags = [faults::flags(), vec!["--bcrypt-cost=4".to_owned()]].concat();
+async fn run(tools: &Tools) -> TrialResult {
     let binaries = [&*tools.reference, &tools.reference, &tools.ours];
-    let mut cluster = Cluster::start(&binaries, &flags).await?;
-    cluster.leader().await?;
-    for seed in seed..seed + rounds as u64 {
+    for seed in seeds::each([1]) {
+        // After sending a snapshot, etcd does not compact its log for 30 seconds. In the same cluster, our
+        // member could therefore catch up without a snapshot in the next round.
+        let mut cluster = Cluster::start(&binaries, &faults::flags()).await?;
+        cluster.leader().await?;
         let mut requests = Requests::new(seed);
         let done = round(&mut cluster, &mut requests).await;
         done.map_err(|error| format!("seed {seed}: {error}\nlast requests:\n{}", requests.last_requests()))?;
@@ -92,7 +87,6 @@ async fn round(cluster: &mut Cluster, requests: &mut Requests) -> Result<(), Str
         requests.send(cluster, to).await?;
     }
     wait_for_equal_state(cluster).await?;
-    let before = cluster[OURS].snapshots_received().await?;
     cluster[OURS].stop().await?;
     for _ in 0..REQUESTS_WHILE_STOPPED {
         requests.send(cluster, ETCD[0]).await?;
@@ -101,7 +95,7 @@ async fn round(cluster: &mut Cluster, requests: &mut Requests) -> Result<(), Str
     wait_for_equal_state(cluster).await?;
     // This counts only snapshots since the member was started.
     match cluster[OURS].snapshots_received().await? {
-        0 => Err(format!("it got no database; before {before}")),
+        0 => Err("our member has caught up without a snapshot".to_owned()),
         _ => Ok(()),
     }
 }
