@@ -19,10 +19,13 @@ use crate::grpc::unary;
 const LOGINS_MAX: usize = 2;
 
 /// Errors of calls that need a new token: they had none, it is unknown, or users or roles have just changed.
-const TOKEN_ERRORS: [&str; 3] = [
+const TOKEN_ERRORS: [&str; 5] = [
     "etcdserver: user name is empty",
     "etcdserver: invalid auth token",
     "etcdserver: revision of auth store is old",
+    // The maintenance calls of etcd 3.5, such as `HashKV`, return its internal errors.
+    "auth: user name is empty",
+    "auth: invalid auth token",
 ];
 
 /// A user with the last token that a member has given.
