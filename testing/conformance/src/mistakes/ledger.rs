@@ -79,7 +79,7 @@ struct Process {
 #[derive(Debug)]
 struct Write {
     acknowledged: Duration,
-    by: Member,
+    by: ProcessId,
     branch: Branch,
 }
 
@@ -264,13 +264,12 @@ impl Ledger {
         Ok(())
     }
 
-    pub(crate) fn record_write(&mut self, process: ProcessId, number: Number, branch: Branch, now: Duration) {
-        let process = &mut self.processes[process.0];
+    pub(crate) fn record_write(&mut self, by: ProcessId, number: Number, branch: Branch, now: Duration) {
+        let process = &mut self.processes[by.0];
         process.shown.entry(number).or_insert(now);
         process.first_write.get_or_insert(now);
         process.last_write = Some((branch.clone(), now));
-        let write = Write { acknowledged: now, by: process.member, branch };
-        self.writes.insert(number, write);
+        self.writes.insert(number, Write { acknowledged: now, by, branch });
     }
 
     pub(crate) fn record_read(&mut self, mut read: Read) {
@@ -326,7 +325,7 @@ impl Ledger {
                     read.begin,
                     self.processes[read.process.0].member,
                     lacking.count() + 1,
-                    write.by,
+                    self.processes[write.by.0].member,
                     write.acknowledged,
                     witness.member,
                     read.branch,
@@ -345,6 +344,16 @@ impl Ledger {
         self.incomplete.iter().flat_map(of_read).collect()
     }
 
+    /// Whether the reader has a write that a quorum of old copies had dropped when it acknowledged write
+    /// `number`. Such a quorum can repeat a term, and raft then does not see that a member has other entries.
+    /// That member may also pass its state on in a snapshot.
+    fn have_diverged(&self, read: &Read, number: Number) -> bool {
+        let Write { acknowledged, by, .. } = self.writes[&number];
+        let (reader, writer) = (&self.processes[read.process.0], &self.processes[by.0]);
+        let mut earlier = self.outvoted.iter().filter(|it| self.writes[it].acknowledged < acknowledged);
+        earlier.any(|it| reader.had(*it, Duration::MAX) && !writer.had(*it, acknowledged))
+    }
+
     /// A process because of which the read must have this write.
     fn witness(&self, read: &Read, number: Number) -> Result<&Process, Excuse> {
         let write = &self.writes[&number].branch;
@@ -353,7 +362,7 @@ impl Ledger {
         if orders.any(|kept| !kept.contains(&number)) {
             return Err(Excuse::Ordered);
         }
-        if is_same_bootstrap && self.outvoted.contains(&number) {
+        if is_same_bootstrap && (self.outvoted.contains(&number) || self.have_diverged(read, number)) {
             return Err(Excuse::OldQuorum);
         }
         let reader = &self.processes[read.process.0];
@@ -361,9 +370,6 @@ impl Ledger {
             let is_reader = std::ptr::eq(witness, reader);
             let has_no_quorum = !is_reader && !witness.has_served_beside(reader, read);
             if is_same_bootstrap {
-                // A quorum of old copies can repeat a term. Then raft does not see that the reader has other
-                // entries.
-                let mut outvoted = reader.data.writes.intersection(&self.outvoted);
                 let is_cluster_of_one = reader.data.is_isolated && !reader.start.lists_others;
                 return match () {
                     () if !write.marks.is_subset(&read.branch.marks) => Some(Excuse::OtherBranch),
@@ -372,7 +378,6 @@ impl Ledger {
                     {
                         Some(Excuse::OtherCluster)
                     }
-                    () if outvoted.any(|it| !witness.had(*it, Duration::MAX)) => Some(Excuse::OldQuorum),
                     () => (is_cluster_of_one && has_no_quorum).then_some(Excuse::NoQuorum),
                 };
             }
@@ -573,6 +578,24 @@ mod tests {
             ledger.record_reachable(b, secs(12));
             ledger.record_reachable(b, secs(20));
             assert_eq!(read(&mut ledger, b, 15, bootstrapped(1), &[1]), is_right);
+        }
+    }
+
+    #[test]
+    fn mistakes_write_of_an_old_quorum_may_be_missing_only_beside_a_write_that_it_dropped() {
+        for (has_dropped_write, is_right) in [(true, true), (false, false)] {
+            let (mut ledger, a) = with_witness();
+            let mut old = ledger.data(a);
+            let dropped = ledger.next_number();
+            ledger.record_write(a, dropped, bootstrapped(1), secs(11));
+            let lagging = old.clone();
+            ledger.put_back(&mut old, &[ledger.data(a), lagging.clone()]);
+
+            let b = ledger.start(Member(1), lagging, Start::default());
+            let later = ledger.next_number();
+            ledger.record_write(b, later, bootstrapped(1), secs(12));
+            let writes = if has_dropped_write { vec![1, dropped] } else { vec![1] };
+            assert_eq!(read(&mut ledger, b, 15, bootstrapped(1), &writes), is_right);
         }
     }
 }
