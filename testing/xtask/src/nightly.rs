@@ -96,7 +96,8 @@ fn clusters(night: &Night) -> Vec<bool> {
 }
 
 fn mistakes(night: &Night) -> Vec<bool> {
-    vec![night.run_seeds(&["conformance", "mistakes::", "--include-ignored"], MISTAKES_PER_ROUND)]
+    let arguments = ["conformance", "mistakes::", "--skip=single_mistakes::", "--include-ignored"];
+    vec![night.run_seeds(&arguments, MISTAKES_PER_ROUND)]
 }
 
 fn single_mistakes(night: &Night) -> Vec<bool> {
