@@ -415,12 +415,12 @@ fn enough_started(started: usize, voters: usize) -> Result<(), ErrorKind> {
 }
 
 /// Computes a member's id from its initial `peer_urls`. For the members of a new cluster, `token` is the
-/// cluster's token. For a member that is added later, `token` is empty, and `unix_secs` makes the id unique
-/// even if an earlier member had the same URLs.
-pub fn member_id(peer_urls: &[String], token: &str, unix_secs: Option<u64>) -> MemberId {
+/// cluster's token. For a member that is added later, `token` is empty, and the `time`, in any unit, makes
+/// the id unique even if an earlier member had the same URLs.
+pub fn member_id(peer_urls: &[String], token: &str, time: Option<u64>) -> MemberId {
     let mut urls: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
     urls.sort_unstable();
-    let time = unix_secs.map(|secs| secs.to_string()).unwrap_or_default();
+    let time = time.map(|time| time.to_string()).unwrap_or_default();
     MemberId(sha1_head(&[&urls.concat(), token, &time].concat().into_bytes()))
 }
 

@@ -64,8 +64,11 @@ impl cluster_server::Cluster for Cluster {
             may_add(&self.replica, is_learner).map_err(status)?;
         }
 
+        // etcd uses whole seconds. A member that is added, removed and added again within one second would
+        // then get its removed ID, which the cluster refuses.
+        let micros = tasks::unix_time().as_micros() as u64;
         let member = Member {
-            id: member_id(&peer_urls, "", Some(tasks::unix_time().as_secs())),
+            id: member_id(&peer_urls, "", Some(micros)),
             peer_urls,
             is_learner,
             promote_when_ready: is_learner && promote_when_ready,

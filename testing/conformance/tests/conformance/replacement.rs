@@ -25,6 +25,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         replace_as_the_error_says,
     ));
     trials.push(Trial::new("promotion_finds_a_learner_that_was_just_added", promote_at_once));
+    trials.push(Trial::new("member_that_is_added_again_at_once_gets_a_new_id", add_again_at_once));
     trials.push(Trial::new("membership_changes_are_logged_and_audited_once", log_membership));
     for (beside, ours) in [("ours", 3), ("etcd", 1)] {
         let name = |name: &str| format!("{name}_beside_{beside}");
@@ -179,7 +180,6 @@ async fn promote_at_once(tools: &Tools) -> TrialResult {
     let channels: Vec<_> = members.iter().map(|it| channel(it.address())).collect();
     let client = |number: usize| ClusterClient::new(channels[number % channels.len()].clone());
     for round in 1..=ROUNDS {
-        // The ID follows from the URL and the second, and that of a removed member is refused.
         let request = MemberAddRequest {
             peer_ur_ls: vec![format!("http://127.0.0.{round}:1")],
             is_learner: true,
@@ -277,4 +277,16 @@ async fn replace_as_the_error_says(tools: &Tools) -> TrialResult {
     };
     tokio::try_join!(etcdctl(tools, address, &words), start)?;
     check_served(tools, &members, "before\nkept\n").await
+}
+
+/// A removed ID is refused, so each addition succeeds only with a new one.
+async fn add_again_at_once(tools: &Tools) -> TrialResult {
+    let server = Server::start(&tools.ours, &["--strict-reconfig-check=false"]).await?;
+    let peer_ur_ls = vec![format!("http://127.0.0.1:{}", Ports::next())];
+    let request = MemberAddRequest { peer_ur_ls, is_learner: true, ..MemberAddRequest::default() };
+    for _ in 0..5 {
+        let added = server.member_add(request.clone()).await?.member.ok_or("no member was added")?;
+        server.member_remove(MemberRemoveRequest { id: added.id }).await?;
+    }
+    Ok(())
 }
