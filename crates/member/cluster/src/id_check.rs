@@ -139,12 +139,12 @@ impl<'a> IdCheck<'a> {
         self.slow_peers.end_round(RequestRound { timeout, asked_all_peers, has_silent_peer }, now);
 
         // This member may learn its lineage during the calls, so it decides again after them.
-        let mut decision = self.decide(&members, &senders, &received)?;
+        let mut decision = self.decide(&members, &senders, &received, asked_all_peers)?;
         if !decision.urls_to_call.is_empty() {
             for url in &decision.urls_to_call {
                 self.replica.peers.transport().introduce(url, STARTING_TIMEOUT).await;
             }
-            decision = self.decide(&members, &senders, &received)?;
+            decision = self.decide(&members, &senders, &received, asked_all_peers)?;
         }
 
         self.carry_out(decision, &received).await;
@@ -157,6 +157,7 @@ impl<'a> IdCheck<'a> {
         members: &'r [Member],
         senders: &BTreeSet<MemberId>,
         received: &'r Reports,
+        asked_all_peers: bool,
     ) -> Result<Decision<'r>, IdRefusal> {
         let replica = self.replica;
         let final_confirmers = replica.lineages.confirmers().finals();
@@ -170,6 +171,7 @@ impl<'a> IdCheck<'a> {
             final_confirmers,
             senders: senders.clone(),
             reports: &received.reports,
+            asked_all_peers,
             without_data: received.without_data(),
             awaits_slow_peer: self.slow_peers.is_waiting(),
         })

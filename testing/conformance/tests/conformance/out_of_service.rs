@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use conformance::advice::check_served;
 use conformance::members::{LAST, has_keys, wait_for_exit_without_quorum, wait_until_refusing};
-use conformance::trial::{Trial, TrialResult};
+use conformance::trial::{Trial, TrialResult, assert_contains};
 use futures_util::{StreamExt, stream};
 use grpc::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -38,6 +38,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         ),
         Trial::new("members_with_exchanged_addresses_serve", exchange_addresses),
         Trial::new("copy_of_a_member_exits_when_the_original_starts", start_copy_before_the_original),
+        Trial::new("copy_of_a_running_member_never_takes_part_in_raft", start_copy_beside_the_original),
         Trial::new("rollout_without_volumes_stops_at_the_second_of_three", roll_out_on_three),
         Trial::new("rollout_without_volumes_stops_at_the_second_of_five", roll_out_on_five),
         Trial::new("health_names_stored_peer_urls_that_differ_from_the_flag", change_the_peer_scheme),
@@ -290,6 +291,32 @@ async fn start_copy_before_the_original(tools: &Tools) -> TrialResult {
     let copy = &mut members[LAST];
     let is_refused = !copy.wait_for_exit().await?.success() && copy.has_logged("which is already running at");
     assert!(is_refused, "{}", copy.log_end());
+    Ok(())
+}
+
+/// The copy is made right after the bootstrap, when only the log lists the members. Each start races with the
+/// replay of that log, so the copy is started many times.
+async fn start_copy_beside_the_original(tools: &Tools) -> TrialResult {
+    const STARTS: usize = 30;
+    let mut members = Cluster::start(&tools.member_binaries(3), &[]).await?;
+    members.kill();
+    let saved = members[0].directory().join("saved");
+    copy(&members[0].data_dir(), &saved)?;
+    members.launch().await?;
+
+    // A third member could confirm the ID while the original is slow to respond.
+    members[1..].iter_mut().for_each(Server::kill);
+    let duplicate = &mut members[LAST];
+    let earlier_lines = duplicate.log_lines().len();
+    for _ in 0..STARTS {
+        duplicate.remove_data()?;
+        copy(&saved, &duplicate.data_dir())?;
+        assert_contains(&duplicate.refusal().await?, "which is already running at");
+    }
+
+    // A member connects to its peers as soon as it takes part in raft.
+    let log = duplicate.log_lines();
+    assert_eq!(log[earlier_lines..].iter().find(|line| line.contains("cannot reach peer")), None);
     Ok(())
 }
 

@@ -8,7 +8,8 @@ use state_machine::Member;
 use types::MemberId;
 
 use super::{
-    IdRefusal, LocalData, Participation, PeerReport, UnconfirmedMember, confirm, is_confirmed_by_all,
+    IdRefusal, LocalData, Participation, PeerReport, UnconfirmedMember, check_place, confirm,
+    is_confirmed_by_all,
 };
 use crate::lineage::LineageIdentity;
 
@@ -30,6 +31,9 @@ pub struct Facts<'a> {
     /// The provisional confirmers that had sent a raft message before the reports were requested.
     pub senders: BTreeSet<MemberId>,
     pub reports: &'a [PeerReport],
+    /// Whether the member had replayed its log when it requested the reports. Until then, it may not know
+    /// all listed URLs, including its own.
+    pub asked_all_peers: bool,
     /// The URLs of the members that have responded that they have no data.
     pub without_data: BTreeSet<String>,
     /// Whether a peer that has not responded yet may only be slow, and may belong to an existing cluster.
@@ -64,10 +68,14 @@ pub fn decide<'a>(facts: &Facts<'a>) -> Result<Decision<'a>, IdRefusal> {
     let member = facts.member;
     let is_bootstrapping = facts.identity.is_bootstrapping();
 
+    // The directory of a member that has moved may be a copy, so the recorded URLs have to be asked first.
+    let may_have_missed_original = member.has_moved() && !facts.asked_all_peers;
+
     // A member that has learned its lineage from its own log refuses members of other lineages, so it needs
     // no confirmation.
     if member.progress != Participation::None && !is_bootstrapping {
-        return Ok(Decision { may_take_part: true, ..Decision::default() });
+        check_place(member, facts.reports)?;
+        return Ok(Decision { may_take_part: !may_have_missed_original, ..Decision::default() });
     }
 
     // A member whose raft messages are accepted may list the votes of this very process, which would look
@@ -114,7 +122,7 @@ pub fn decide<'a>(facts: &Facts<'a>) -> Result<Decision<'a>, IdRefusal> {
     let cluster_exists = facts.reports.iter().any(|it| it.shows_existing_cluster(member, facts.members));
     let cluster_may_exist = cluster_exists || facts.awaits_slow_peer;
     let own_has_served = confirmations.iter().any(|it| it.report.has_served());
-    let may_take_part = is_confirmed && (!cluster_may_exist || own_has_served);
+    let may_take_part = is_confirmed && !may_have_missed_original && (!cluster_may_exist || own_has_served);
     Ok(Decision { makes_all_final: facts.may_have_published, urls_to_call, confirmations, may_take_part })
 }
 

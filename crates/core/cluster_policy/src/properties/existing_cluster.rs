@@ -90,6 +90,7 @@ fn new_members_wait_exactly_while_the_cluster_runs_that_they_were_meant_to_join(
             final_confirmers: BTreeSet::new(),
             senders: BTreeSet::new(),
             reports: &reports,
+            asked_all_peers: true,
             without_data: BTreeSet::new(),
             awaits_slow_peer,
         };

@@ -48,6 +48,8 @@ enum Third {
 struct Case {
     data: LocalData,
     has_other_urls: bool,
+    /// The member had not replayed its log when it requested the reports, so it did not ask its own URLs.
+    asked_too_early: bool,
     progress: Participation,
     identity: LineageIdentity,
     stage: Stage,
@@ -64,6 +66,7 @@ impl Case {
         let has_moved = data == LocalData::Used;
         let has_other_urls = has_moved || data == LocalData::Restored && choices.flag();
         let stage = choices.one_of(&[Stage::Waiting, Stage::Voting, Stage::Published]);
+        let asked_too_early = has_other_urls && stage == Stage::Waiting && choices.flag();
         let listings =
             [Listing::None, Listing::InFlags(OWN_ID), Listing::Voted(OWN_ID), Listing::Served(OWN_ID)];
         let descents = [Descent::Own, Descent::Bootstrapping, Descent::Restored, Descent::Etcd];
@@ -71,6 +74,7 @@ impl Case {
         Case {
             data,
             has_other_urls,
+            asked_too_early,
             progress: choices.one_of(if has_moved {
                 &[Participation::None]
             } else {
@@ -129,6 +133,7 @@ impl Case {
                 ..of_third(Listing::InFlags(OWN_ID))
             },
             Third::HasServedWithIt => of_third(Listing::Served(OWN_ID)),
+            Third::IsTheOriginal if self.asked_too_early => return vec![of_peer],
             Third::IsTheOriginal => {
                 PeerReport { id: Some(OWN_ID), is_at_recorded_url: true, ..of_third(Listing::Served(OWN_ID)) }
             }
@@ -154,6 +159,7 @@ impl Case {
             final_confirmers: peer_if(Contact::Accepted),
             senders: peer_if(Contact::HasSent),
             reports: &self.reports(),
+            asked_all_peers: !self.asked_too_early,
             awaits_slow_peer: false,
             without_data: BTreeSet::from_iter(without_data),
         }))
@@ -170,6 +176,11 @@ impl Case {
 
     fn has_lineage_from_its_log(&self) -> bool {
         self.progress != Participation::None && !self.identity.is_bootstrapping()
+    }
+
+    /// The member waits only for a confirmation.
+    fn is_ready_to_vote(&self) -> bool {
+        self.stage == Stage::Waiting && !self.asked_too_early
     }
 
     fn is_alone_with_peer(&self) -> bool {
@@ -255,10 +266,13 @@ const PROPERTIES: &[Property] = &[
     },
     Property {
         name: "a copy does not start beside its original",
-        applies: |it| {
-            it.third == Third::IsTheOriginal && it.stage == Stage::Waiting && !it.has_lineage_from_its_log()
-        },
+        applies: |it| it.third == Third::IsTheOriginal && it.is_ready_to_vote(),
         holds: |outcome| outcome.is_refused,
+    },
+    Property {
+        name: "a possible copy does not vote before it has looked for its original",
+        applies: |it| it.asked_too_early,
+        holds: |outcome| !outcome.may_take_part,
     },
     Property {
         name: "a member is not refused for its own votes",
@@ -279,8 +293,10 @@ const PROPERTIES: &[Property] = &[
         holds: |outcome| !outcome.makes_all_final,
     },
     Property {
-        name: "a member whose log has its lineage needs nobody",
-        applies: Case::has_lineage_from_its_log,
+        name: "a member whose log has its lineage needs no confirmation",
+        applies: |it| {
+            it.has_lineage_from_its_log() && it.third != Third::IsTheOriginal && !it.asked_too_early
+        },
         holds: |outcome| outcome.may_take_part,
     },
     Property {
@@ -324,15 +340,15 @@ const PROPERTIES: &[Property] = &[
         name: "one good peer is enough, unless the flag applies to a cluster that has not served",
         applies: |it| {
             let needs_one = !it.has_flag_to_wait || it.peer.has_served || it.data == LocalData::Empty;
-            it.stage == Stage::Waiting && it.peer_is_good() && it.is_alone_with_peer() && needs_one
+            it.is_ready_to_vote() && it.peer_is_good() && it.is_alone_with_peer() && needs_one
         },
         holds: |outcome| outcome.may_take_part,
     },
     Property {
-        name: "a member that has moved does not wait for a replay, or for all members",
+        name: "a member that has moved does not wait for a peer's replay, or for all members",
         applies: |it| {
             let is_of_its_cluster = it.peer.has_same_cluster_id && it.peer.descent != Descent::Restored;
-            it.has_moved() && it.stage == Stage::Waiting && is_of_its_cluster && it.third == Third::Down
+            it.has_moved() && it.is_ready_to_vote() && is_of_its_cluster && it.third == Third::Down
         },
         holds: |outcome| outcome.may_take_part,
     },
