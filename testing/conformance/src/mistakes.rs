@@ -78,7 +78,10 @@ fn measure_again(tools: &Tools, plan: &Plan, ports: SitePorts, mut served: Serve
     for _ in 0..FURTHER_MEASUREMENTS {
         let again = measure(tools, plan, ports, true)?;
         for (step, first) in &mut served {
-            first.members.retain(|member| again.get(step).is_some_and(|it| it.members.contains(member)));
+            let again = again.get(step);
+            first.members.retain(|member| again.is_some_and(|it| it.members.contains(member)));
+            // A run that had no writes at risk does not show that etcd would have kept them.
+            first.had_writes_at_risk &= again.is_some_and(|it| it.had_writes_at_risk);
         }
     }
     Ok(served)
