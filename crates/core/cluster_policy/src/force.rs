@@ -65,7 +65,14 @@ impl<'a> ForcedStart<'a> {
             return None;
         }
 
-        if let Some(url) = self.find_quorum(|it| member.is_removed_in(it)) {
+        // etcd's members and data have no identity, so it is enough that the lineage may be the same. A
+        // forced member would tell its former peers that they were removed, and they would exit.
+        let may_have_removed_member = |it: &PeerReport| {
+            it.cluster_id == member.cluster_id
+                && it.find(member.id).is_none()
+                && !self.is_of_other_lineage(it)
+        };
+        if let Some(url) = self.find_quorum(may_have_removed_member) {
             return Some(Objection::Removed(url));
         }
         if let Some(url) = self.also_forced.first() {
@@ -84,9 +91,12 @@ impl<'a> ForcedStart<'a> {
 
     fn is_behind(&self, report: &PeerReport) -> bool {
         // The indexes of different lineages are unrelated.
+        !self.is_of_other_lineage(report) && report.applied.is_some_and(|applied| applied > self.last_index)
+    }
+
+    fn is_of_other_lineage(&self, report: &PeerReport) -> bool {
         let own = self.member.lineage.map_or(LineageIdentity::Unknown, LineageIdentity::Known);
-        let is_of_other_lineage = report.lineage.is_some_and(|other| other.differs_from(own));
-        !is_of_other_lineage && report.applied.is_some_and(|applied| applied > self.last_index)
+        report.lineage.is_some_and(|other| other.differs_from(own))
     }
 
     /// Returns the URL of a member that has a quorum, considering only the reports that `counts` selects.

@@ -21,6 +21,14 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("forced_member_is_refused_beside_a_member_with_newer_data", force_lagging_member),
         Trial::new("forced_member_starts_although_a_peer_url_leads_to_itself", force_beside_own_address),
         Trial::new("removed_member_is_recovered_instead_of_forced", force_removed_member),
+        Trial::new("forced_member_is_refused_after_etcd_members_have_removed_it", async |tools| {
+            force_after_missed_removal(tools, [&tools.ours, &tools.reference, &tools.reference]).await
+        })
+        .with_etcd(),
+        Trial::new("forced_data_of_etcd_is_refused_after_its_removal", async |tools| {
+            force_after_missed_removal(tools, [&tools.reference, &tools.ours, &tools.ours]).await
+        })
+        .with_etcd(),
         Trial::new("restore_over_old_files_begins_a_new_lineage", restore_over_old_files),
         Trial::new("restore_over_a_longer_log_names_the_mistake", restore_over_long_log),
         Trial::new("restore_over_old_files_is_not_continued_by_the_old_log", restore_beside_old_log),
@@ -105,6 +113,20 @@ async fn force_removed_member(tools: &Tools) -> TrialResult {
     removed.remove_flag(FORCE);
     removed.launch().await?;
     assert_eq!(removed.get("old").await?.as_deref(), Some("kept"));
+    Ok(())
+}
+
+/// The first member is down during its removal, so its own log does not show it.
+async fn force_after_missed_removal(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
+    let mut cluster = Cluster::start(&binaries, &["--strict-reconfig-check=false"]).await?;
+    cluster[0].stop().await?;
+    cluster[1].put_eventually("before", "removal").await?;
+    cluster.remove_member(0).await?;
+
+    cluster[0].set_binary(&tools.ours);
+    cluster[0].add_flag(FORCE);
+    assert_contains(&cluster[0].refusal().await?, "would create a second cluster");
+    cluster[1].put_eventually("after", "refusal").await?;
     Ok(())
 }
 

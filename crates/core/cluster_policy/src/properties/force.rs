@@ -122,3 +122,20 @@ fn force_new_cluster_is_refused_exactly_if_its_cluster_has_gone_on_without_it() 
         assert!(is_right, "{:?} beside {others:?}, clone: {is_clone}", start.objection());
     });
 }
+
+#[test]
+fn force_new_cluster_is_refused_after_a_removal_although_one_side_has_no_identity() {
+    for (own, reported) in [(Some(OWN_LINEAGE), Descent::Etcd), (None, Descent::Own), (None, Descent::Etcd)] {
+        let without_member = report(1, Other::Forced, false).unwrap();
+        let start = ForcedStart {
+            member: StoredMember { id: OWN_ID, cluster_id: OWN_CLUSTER, lineage: own },
+            last_index: LAST_INDEX,
+            has_other_peer_urls: false,
+            listens_at_listed_urls: true,
+            reports: &[PeerReport { lineage: reported.identity(), ..without_member }],
+            also_forced: &BTreeSet::new(),
+            failed_tls: &BTreeSet::new(),
+        };
+        assert_eq!(start.objection(), Some(Objection::Removed(URLS[1])), "{own:?} beside {reported:?}");
+    }
+}
