@@ -264,7 +264,10 @@ async fn follow(
             site.start(members)
         }
         (Advice::Disarm, _) => disarm(site, members[0]).await,
-        (Advice::Replace, Some(serving)) => replace(site, members, serving.members[0]).await,
+        (Advice::Replace, Some(serving)) => {
+            keep_copies(site, members, &serving).await?;
+            replace(site, members, serving.members[0]).await
+        }
         (Advice::Replace | Advice::Recover, _) => recover(site).await,
     }
 }
@@ -298,6 +301,23 @@ async fn disarm(site: &mut Site, at: Member) -> Result<(), String> {
     move_away(site, &corrupt).await?;
     site.start(&corrupt)?;
     etcdctl(&site.tools, ports.at(ports.client), &["alarm", "disarm"]).await.map(drop)
+}
+
+/// A copy that has started before its original serves under the original's ID, and an original in Go then
+/// crashes. Removing that ID could cost the quorum, so the copy keeps it and gives up its own former ID.
+async fn keep_copies(site: &mut Site, originals: &[Member], serving: &Serving) -> Result<(), String> {
+    for &member in &serving.members {
+        let list = site.member_list(member).await?;
+        let own = list.members.iter().find(|it| list.header.is_some_and(|header| header.member_id == it.id));
+        let is_listed_at =
+            |other: &Member| own.is_some_and(|it| it.peer_ur_ls == [site[*other].ports.peer_url()]);
+        if originals.iter().any(is_listed_at) {
+            site.note(format_args!("let {member} keep the ID of its original"));
+            site.remove(member, member).await?;
+            site.update_url(member).await?;
+        }
+    }
+    Ok(())
 }
 
 async fn replace(site: &mut Site, members: &[Member], at: Member) -> Result<(), String> {
