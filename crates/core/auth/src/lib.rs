@@ -53,7 +53,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use prost::Message;
 use proto::authpb::{Permission, Role, User};
 use types::{ErrorKind, KeyRange};
 
@@ -117,7 +116,7 @@ impl Default for Auth {
     }
 }
 
-/// The error for a stored row of the auth tables that cannot be decoded.
+/// The error for a stored row of the table `auth` that cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct BadRow(String);
@@ -143,18 +142,14 @@ impl Auth {
         Ok(())
     }
 
-    /// Loads a row of the table `authUsers`.
-    pub fn load_user(&mut self, name: &Bytes, value: &Bytes) -> Result<(), BadRow> {
-        let user = User::decode(value.clone()).map_err(|error| BadRow(error.to_string()))?;
+    /// Loads a decoded row of the table `authUsers`.
+    pub fn load_user(&mut self, name: &Bytes, user: User) {
         self.put_user(name.clone(), user);
-        Ok(())
     }
 
-    /// Loads a row of the table `authRoles`.
-    pub fn load_role(&mut self, name: &Bytes, value: &Bytes) -> Result<(), BadRow> {
-        let role = Role::decode(value.clone()).map_err(|error| BadRow(error.to_string()))?;
+    /// Loads a decoded row of the table `authRoles`.
+    pub fn load_role(&mut self, name: &Bytes, role: Role) {
         self.roles.insert(name.clone(), Arc::new(role));
-        Ok(())
     }
 
     /// Computes the permissions of all users. Call this after all users and roles are loaded. `tree_order` is

@@ -1,5 +1,6 @@
 //! Applies log entries.
 
+use std::fmt::Display;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread;
@@ -18,7 +19,7 @@ use types::{ErrorKind, Index, LeaseId, MemberId};
 use crate::authorize::Caller;
 use crate::check::TXN_DEPTH_MAX;
 use crate::request::{DecodedRequest, Request};
-use crate::wire::txn_depth;
+use crate::wire::{read_role, read_user, txn_depth};
 use crate::{Alarms, ClusterVersion, Fatal, MemberChange, Membership, RestoreError, Stop, leases, txn};
 
 /// The stack space reserved per level of nested transactions, with a wide safety margin.
@@ -161,8 +162,8 @@ impl Machine {
                 Table::MembersRemoved => machine.membership.load_removed(&key)?,
                 Table::Cluster | Table::Meta => machine.cluster.load(table, &key, &value)?,
                 Table::Auth => load(table, &key, auth.load_setting(&key, &value))?,
-                Table::AuthUsers => load(table, &key, auth.load_user(&key, &value))?,
-                Table::AuthRoles => load(table, &key, auth.load_role(&key, &value))?,
+                Table::AuthUsers => auth.load_user(&key, load(table, &key, read_user(&value))?),
+                Table::AuthRoles => auth.load_role(&key, load(table, &key, read_role(&value))?),
             }
         }
         auth.complete(machine.cluster.tree_order());
@@ -450,7 +451,7 @@ pub fn admits(
     }
 }
 
-fn load(table: Table, key: &[u8], loaded: Result<(), auth::BadRow>) -> Result<(), RestoreError> {
+fn load<T>(table: Table, key: &[u8], loaded: Result<T, impl Display>) -> Result<T, RestoreError> {
     loaded.map_err(|error| RestoreError::new(table, key, error))
 }
 

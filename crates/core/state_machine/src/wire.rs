@@ -16,6 +16,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use prost::{Message, encode_length_delimiter};
+use proto::authpb::{Role, User};
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{RequestOp, TxnRequest};
 
@@ -32,8 +33,12 @@ const REQUEST_PUT: u32 = 2;
 const REQUEST_DELETE_RANGE: u32 = 3;
 const REQUEST_TXN: u32 = 4;
 
+// Field numbers of the nested messages in a `User` and in a `Role`.
+const USER_OPTIONS: u32 = 4;
+const ROLE_PERMISSION: u32 = 2;
+
 /// Decodes a message with at most one level of nested messages. On failure, returns a description of the
-/// problem.
+/// problem. Not for repeated messages with a client's unknown fields, because it would split each of them.
 pub(crate) fn read<M: Message + Default>(data: &Bytes) -> Result<M, String> {
     M::decode(data.clone()).or_else(|error| decode_by_fields(data).ok_or_else(|| error.to_string()))
 }
@@ -42,6 +47,35 @@ pub(crate) fn read<M: Message + Default>(data: &Bytes) -> Result<M, String> {
 pub(crate) fn read_txn(data: &Bytes) -> Result<TxnRequest, String> {
     TxnRequest::decode(data.clone())
         .or_else(|error| decode_txn_by_fields(data).ok_or_else(|| error.to_string()))
+}
+
+pub(crate) fn read_user(row: &Bytes) -> Result<User, String> {
+    read_row(row, USER_OPTIONS, |user: &mut User, options| user.options = Some(options))
+}
+
+pub(crate) fn read_role(row: &Bytes) -> Result<Role, String> {
+    read_row(row, ROLE_PERMISSION, |role: &mut Role, permission| role.key_permission.push(permission))
+}
+
+/// Decodes a stored row. etcd copies the messages in field `nested` from requests, with their unknown fields.
+/// Nothing else is skipped, because a row may be damaged.
+fn read_row<M: Message + Default, N: Message + Default>(
+    row: &Bytes,
+    nested: u32,
+    add_nested: fn(&mut M, N),
+) -> Result<M, String> {
+    let by_fields = || {
+        let mut message = M::default();
+        for field in Fields(row) {
+            let field = field?;
+            match field.value.filter(|_| field.number == nested) {
+                Some(value) => add_nested(&mut message, decode_by_fields(value)?),
+                None => message.merge(field.whole).ok()?,
+            }
+        }
+        Some(message)
+    };
+    M::decode(row.clone()).or_else(|error| by_fields().ok_or_else(|| error.to_string()))
 }
 
 /// Nesting depth of the transaction in a log entry; 0 for any other request.
@@ -266,6 +300,34 @@ mod tests {
     use proto::etcdserverpb::{Compare, PutRequest};
 
     use super::*;
+
+    /// Field 2^30 with the value 1. Its number is too large for prost.
+    const UNKNOWN_FIELD: &[u8] = b"\x80\x80\x80\x80\x20\x01";
+
+    /// A row with the name `a`, and a nested message that sets its first field and ends with `rest`.
+    fn row(nested: u32, rest: &[u8]) -> Bytes {
+        let content = [b"\x08\x01", rest].concat();
+        message(vec![(1, sized(b"a".to_vec())), (nested as u8, sized(content))]).into()
+    }
+
+    #[test]
+    fn stored_users_and_roles_may_have_the_unknown_fields_of_a_request() {
+        let user = read_user(&row(USER_OPTIONS, UNKNOWN_FIELD)).unwrap();
+        assert_eq!(user, User::decode(row(USER_OPTIONS, b"")).unwrap());
+        assert!(user.options.unwrap().no_password);
+
+        let role = read_role(&row(ROLE_PERMISSION, UNKNOWN_FIELD)).unwrap();
+        assert_eq!(role, Role::decode(row(ROLE_PERMISSION, b"")).unwrap());
+        assert_eq!(role.key_permission.len(), 1);
+    }
+
+    #[test]
+    fn damaged_users_and_roles_are_refused() {
+        let cut_off = b"\x12\x05ab";
+        assert!(read_user(&row(USER_OPTIONS, cut_off)).is_err());
+        assert!(read_role(&row(ROLE_PERMISSION, cut_off)).is_err());
+        assert!(read_role(&Bytes::from_static(b"\xff")).is_err());
+    }
 
     /// A wire type, and a value of it.
     type Value = (u64, Vec<u8>);

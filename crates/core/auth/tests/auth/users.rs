@@ -483,10 +483,10 @@ fn auth_state_is_restored_from_the_tables() {
         restored.load_setting(key, value).unwrap();
     }
     for (name, value) in &users {
-        restored.load_user(name, value).unwrap();
+        restored.load_user(name, prost::Message::decode(&value[..]).unwrap());
     }
     for (name, value) in &roles {
-        restored.load_role(name, value).unwrap();
+        restored.load_role(name, prost::Message::decode(&value[..]).unwrap());
     }
     restored.complete(store.auth.tree_order());
     restored.check().unwrap();
@@ -496,9 +496,6 @@ fn auth_state_is_restored_from_the_tables() {
 #[test]
 fn auth_refuses_damaged_rows() {
     let mut auth = Auth::default();
-    let damaged = Bytes::from_static(b"\xff");
-    assert!(auth.load_user(&"u".into(), &damaged).is_err());
-    assert!(auth.load_role(&"r".into(), &damaged).is_err());
     assert!(auth.load_setting(Auth::REVISION, b"short").is_err());
     assert_eq!(auth.load_setting(b"any", b"thing"), Ok(()));
 }
