@@ -34,7 +34,7 @@ pub struct ForcedStart<'a> {
 pub enum Objection<'a> {
     /// The members that the flag would remove have a quorum.
     Quorum(&'a str),
-    /// The cluster has removed this member, and has a quorum. Usually another member was forced first.
+    /// The cluster does not list this member, and has a quorum. Usually another member was forced first.
     Removed(&'a str),
     AlsoForced(&'a str),
     /// A member has applied entries that this member's log lacks. During a rollout of the flag, that happens

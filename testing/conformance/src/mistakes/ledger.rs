@@ -346,7 +346,7 @@ impl Ledger {
 
     /// Whether the reader has a write that a quorum of old copies had dropped when it acknowledged write
     /// `number`. Such a quorum can repeat a term, and raft then does not see that a member has other entries.
-    /// That member may also pass its state on in a snapshot.
+    /// A snapshot from such a member carries the dropped write to other members.
     fn have_diverged(&self, read: &Read, number: Number) -> bool {
         let Write { acknowledged, by, .. } = self.writes[&number];
         let (reader, writer) = (&self.processes[read.process.0], &self.processes[by.0]);
