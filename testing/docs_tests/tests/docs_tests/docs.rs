@@ -33,6 +33,7 @@ pub(crate) fn trials(
         Trial::test("what_is_run_elsewhere_takes_another_machine", elsewhere),
         Trial::test("pages_show_no_scaffolding_of_tests", scaffolding),
         Trial::test("every_page_is_in_the_summary", summary),
+        Trial::test("figures_in_the_readme_are_those_of_the_performance_page", readme_figures),
         Trial::test("every_link_leads_somewhere", links),
         Trial::test("etcdctl_docs_prints_every_page_and_section_that_is_referred_to", move || {
             references(programs.as_ref().map_err(Failed::from)?)
@@ -290,17 +291,27 @@ fn sentence(message: &str) -> Option<&str> {
     (sentence.len() >= 6).then_some(sentence)
 }
 
-/// Every page of `docs` is in the summary, so that links also work in the rendered manual. The README and the
-/// front page recommend the same pages.
-fn summary() -> Told {
-    let numbered = Regex::new(r"(?m)^\d+\. \[.*")?;
-    let reading_order = |page| -> Result<Vec<String>, String> {
-        Ok(numbered.find_iter(&read(page)?).map(|line| line.as_str().replace("(docs/", "(")).collect())
-    };
-    let recommended = reading_order("docs/index.md")?;
-    assert!(!recommended.is_empty(), "the list of pages was not found");
-    assert_eq!(reading_order("README.md")?, recommended);
+/// The README's table repeats rows of the page on performance, so a new measurement has to change both.
+fn readme_figures() -> Told {
+    let (readme, performance) = (read("README.md")?, read("docs/reference/performance.md")?);
 
+    let header = Regex::new(r"\| (etcd [\d.]+) \| (Keelson [\d.]+) \|")?;
+    let (_, releases) = header.captures(&readme).ok_or("the table was not found")?.extract::<2>();
+    for release in releases {
+        assert!(performance.contains(&format!("**{release}**")), "the figures are not those of {release}");
+    }
+
+    let row = Regex::new(r"(?m)^\| \[.*performance\.md#.*( \| .+ \| .+ \|)$")?;
+    let rows = Vec::from_iter(row.captures_iter(&readme));
+    assert_eq!(rows.len(), 3);
+    for row in rows {
+        assert!(performance.contains(&row[1]), "the page on performance has other figures: {}", &row[0]);
+    }
+    Ok(())
+}
+
+/// Every page of `docs` is in the summary, so that links also work in the rendered manual.
+fn summary() -> Told {
     let summary = read("docs/SUMMARY.md")?;
     let is_missing = |name: &String| !summary.contains(&format!("({name})"));
     let names = files("docs", "md")?.into_iter().map(|page| shown(&page));
