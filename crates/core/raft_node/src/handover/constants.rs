@@ -1,33 +1,42 @@
-//! The settings and thresholds of the handover. docs/internals/handover.md repeats them with their reasons.
+//! The settings and thresholds of the handover. docs/internals/handover.md explains the rule.
 
 /// A time is *clearly slower* than another if it is this multiple of it, and exceeds it by the margin.
+/// With equal links, a follower's clients already wait twice as long as the leader's.
 pub(super) const SLOW_FACTOR: u64 = 3;
 /// Smaller differences are common between healthy members, and hardly matter to clients.
 const MARGIN_MS: u64 = 20;
 /// Without this minimum, a short election timeout would turn every brief delay into a handover.
 const PERIOD_MIN_MS: u64 = 1000;
 
-/// A disk is judged by this many timed writes.
+/// A disk is judged by this many timed writes. A shared disk often has several slow syncs in a row, but
+/// hardly nine tenths of these.
 pub(super) const DISK_WRITES: usize = 30;
 /// Below this rate, clients gain little from a leader with a faster disk. The followers commit without the
-/// leader's disk, and the clients of the slow member wait for that disk in any role.
+/// leader's disk, and the clients of the slow member wait for that disk in any role. With syncs of 300 ms at
+/// the leader, a handover makes the other members' writes 1.4 times as fast at 1,800 writes per second, and
+/// 3.3 times at 4,300.
 const BUSY_WRITES_PER_SECOND: u64 = 3000;
 /// A survey of slow links starts if most of this many timed writes were slow, or most heartbeats of as many
-/// intervals.
+/// intervals. So a fault of two seconds starts none.
 pub(super) const TRIGGER_SAMPLES: usize = 8;
 /// A survey of slow links lasts for this many pings, and a link needs three quarters of them to be judged.
+/// A fault therefore has to last for more than five seconds of the survey.
 pub(super) const SURVEY_PINGS: usize = 16;
-/// A link works if this many pings in a row were answered, and is broken if as many were not.
+/// A link works if this many pings in a row were answered, and is broken if as many were not. One ping may
+/// be lost by chance, and a lease of ten seconds leaves no time for many.
 pub(super) const OUTAGE_PINGS: usize = 3;
-/// A member counts as silent, and a commit or a transfer as stuck, after this many periods.
+/// A member counts as silent, and a commit or a transfer as stuck, after this many periods. By then, a
+/// follower that hears no leader has noticed that.
 const PATIENCE_PERIODS: u64 = 2;
 /// An outage is surveyed when it has lasted for these numbers of periods. They repeat after [`REST_MS`].
+/// The first survey saves the leases, and a member that stays down causes few.
 pub(super) const OUTAGE_SURVEY_PERIODS: [u64; 3] = [PATIENCE_PERIODS, 10, 60];
 /// A round trip that takes this much longer than the quickest has probably lost a packet, which TCP sends
 /// again after 200 ms.
 pub(super) const RETRANSMISSION_MS: u64 = 150;
 
-/// A ping of this size does not fit into one packet of a usual network.
+/// A ping of this size does not fit into one packet of a usual network, so it reveals a wrong MTU and a
+/// narrow link.
 pub(super) const PING_BYTES: u32 = 1600;
 /// A ping of this size does not fit into a jumbo frame either. It is used while entries are not committed.
 pub(super) const JUMBO_PING_BYTES: u32 = 10 << 10;
@@ -35,12 +44,15 @@ pub(super) const JUMBO_PING_BYTES: u32 = 10 << 10;
 pub(super) const BULK_BYTES_PER_SECOND: u64 = 4 << 20;
 /// The requests of clients are counted over this many periods. Patroni sends one every ten seconds.
 pub(super) const CLIENT_PERIODS: u64 = 60;
-/// Fewer requests are no evidence of where the clients are.
+/// Fewer requests are no evidence of where the clients are. An operator's single command must not move the
+/// leader.
 pub(super) const REQUESTS_MIN: u64 = 5;
 
-/// In the long run, there is at most one handover and one survey of slow links in this time.
+/// In the long run, there is at most one handover and one survey of slow links in this time. So a lease of an
+/// hour is extended only a few times, and surveys add less than a tenth to the traffic.
 pub(super) const REST_MS: u64 = 20 * 60 * 1000;
-/// This many may follow each other at once. An outage allows twice as many handovers.
+/// This many may follow each other at once, so the leadership can visit every member of a cluster of three.
+/// An outage allows twice as many handovers.
 pub(super) const BURST: u64 = 3;
 
 // The pings that show a broken link must time out before the survey of an outage ends.
