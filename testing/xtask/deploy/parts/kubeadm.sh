@@ -25,6 +25,7 @@ eventually kubectl -n kube-system exec etcd-cp1 -- etcdctl version
 step "back to etcd"
 manual kubeadm "Roll back" 2
 eventually manual kubeadm "Roll back" 3
+eventually manual kubeadm "Roll back" 4
 eventually server_is 3.5
 eventually has_data
 
