@@ -28,6 +28,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         trial!(backups_that_differ_only_in_revoked_leases_form_one_cluster),
         trial!(etcd_member_with_other_options_is_noticed_after_a_restart).with_etcd(),
         trial!(member_with_other_options_stays_out_of_the_restored_cluster),
+        trial!(backups_that_differ_at_one_revision_form_no_cluster),
         trial!(etcd_member_with_other_options_stops_all_writes).with_etcd(),
         trial!(member_settings_describe_the_member_or_are_refused),
         trial!(skip_hash_check_refuses_a_wrong_checksum),
@@ -223,10 +224,43 @@ async fn member_with_other_options_stays_out_of_the_restored_cluster(tools: &Too
     former.json("", "lease/grant", json!({ "TTL": 300 })).await?;
     let backup = save(tools, &former).await?;
 
-    let mut members = Cluster::new(&tools.member_binaries(3), &[])?;
+    let members = Cluster::new(&tools.member_binaries(3), &[])?;
     for (number, option) in ["--keep-leases", "--to=bolt", "--to=native"].into_iter().enumerate() {
         members.restore(tools, number, &backup, &[option])?;
     }
+    check_first_member_stays_out(members).await
+}
+
+/// No change creates a revision. The first member gets the backup from after the change.
+async fn backups_that_differ_at_one_revision_form_no_cluster(tools: &Tools) -> TrialResult {
+    let former = Server::start(&tools.ours, &["--bcrypt-cost=4"]).await?;
+    former.put("key", "value").await?;
+    former.etcdctl(tools, &["user", "add", "root:old"]).await?;
+    former.etcdctl(tools, &["role", "add", "root"]).await?;
+    former.etcdctl(tools, &["user", "grant-role", "root", "root"]).await?;
+
+    for (change, options) in [
+        ("role add app", &[][..]),
+        ("user passwd root --new-user-password=new", &[]),
+        ("lease grant 86400", &[]),
+        ("compact 2", &["--bump-revision=0"]),
+        ("auth enable", &[]),
+    ] {
+        let members = Cluster::new(&tools.member_binaries(3), &[])?;
+        let backup = save(tools, &former).await?;
+        members.restore(tools, 1, &backup, options)?;
+        members.restore(tools, 2, &backup, options)?;
+
+        former.etcdctl(tools, &Vec::from_iter(change.split(' '))).await?;
+        let login = if change == "auth enable" { &["--user=root:new"][..] } else { &[] };
+        former.etcdctl(tools, &[&["snapshot", "save", &backup], login].concat()).await?;
+        members.restore(tools, 0, &backup, options)?;
+        check_first_member_stays_out(members).await?;
+    }
+    Ok(())
+}
+
+async fn check_first_member_stays_out(mut members: Cluster) -> TrialResult {
     members.spawn()?;
     for member in &mut members[1..] {
         member.ready().await?;

@@ -94,7 +94,7 @@ pub(crate) fn open(
         store.hold(0, 0);
     }
 
-    let restored_digest = snapshot_db::restore_digest(&recovered.tables);
+    let restored_digest = restored_digest(&recovered.tables, &recovered.commit);
     let mvcc = recovered.mvcc;
     let LoadedState { machine, lessor, commit } =
         load_state(state_options, &store, &mvcc, recovered.tables, recovered.commit)?;
@@ -133,6 +133,16 @@ pub(crate) fn open(
         restored_digest,
     };
     Ok((shared, for_loops))
+}
+
+/// Returns a non-negative digest of all that can differ between backups of one cluster at one revision. It
+/// is 0 for a backup that has nothing but keys.
+fn restored_digest(tables: &store::Tables, commit: &Commit) -> i64 {
+    // The compaction that belongs to a bump follows from the revision.
+    let is_of_bump = mvcc::bump_row(tables).is_some_and(|row| row.main == commit.compact_revision);
+    let compacted = (commit.compact_revision > 0 && !is_of_bump).then_some(commit.compact_revision);
+    let of_compaction = Digest::of(compacted.map(i64::cast_unsigned)).finish() >> 1;
+    snapshot_db::restore_digest(tables) ^ of_compaction.cast_signed()
 }
 
 fn force_of(config: &Config, disk: &Arc<dyn Disk>, dir: &DataDir) -> Force {
