@@ -23,9 +23,6 @@ use types::ErrorKind;
 
 use crate::responses::unexpected_outcome;
 
-/// Nobody can log in with an empty password.
-const EMPTY_PASSWORD: &str = "etcdserver: the new password is empty, which would lock the user out";
-
 pub(crate) struct Auth {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
@@ -123,7 +120,9 @@ impl Auth {
         match self.replica.status.auth().password_hash(user) {
             None => Err(status(ErrorKind::UserNotFound)),
             Some(hash) if hash.is_empty() => Ok(()),
-            Some(_) => Err(Status::invalid_argument(EMPTY_PASSWORD)),
+            Some(_) => Err(Status::invalid_argument(
+                "etcdserver: the new password is empty, which would lock the user out",
+            )),
         }
     }
 
@@ -244,8 +243,6 @@ impl auth_server::Auth for Auth {
         } else if password.is_empty() && !user.hashed_password.is_empty() {
             // etcd drops the hash, so that anybody can log in with the empty password.
             self.check_hash(user.hashed_password)?
-        } else if password.is_empty() && self.password_length_min == 0 {
-            return Err(Status::invalid_argument(EMPTY_PASSWORD));
         } else {
             self.hash(password).await?
         };

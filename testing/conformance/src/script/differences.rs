@@ -51,10 +51,17 @@ pub const DIFFERENCES: &[Difference] = &[
     Difference {
         name: "empty-password",
         listed_as: "`UserChangePassword` rejects an empty password",
-        rewrite: |response| {
-            let call = response.split(':').next().unwrap_or_default();
+        rewrite: |_| {
             let text = "etcdserver: the new password is empty, which would lock the user out";
-            format!("{call}: InvalidArgument {text:?}")
+            format!("user_change_password: InvalidArgument {text:?}")
+        },
+    },
+    Difference {
+        name: "empty-login",
+        listed_as: "A login with an empty password always fails",
+        rewrite: |_| {
+            let text = "etcdserver: authentication failed, invalid user ID or password";
+            format!("authenticate: InvalidArgument {text:?}")
         },
     },
     Difference {

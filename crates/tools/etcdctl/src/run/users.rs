@@ -67,7 +67,7 @@ pub async fn user(context: &Context, user: User) -> Result<(), Failure> {
                 None => (word.clone(), password(&word, interactive)?),
             };
             if !no_password {
-                check_new_password(&password)?;
+                warn_about_password(&password);
             }
             let request = AuthUserAddRequest {
                 name: name.clone(),
@@ -102,7 +102,11 @@ pub async fn user(context: &Context, user: User) -> Result<(), Failure> {
                 Some(password) => password,
                 None => password(&name, interactive)?,
             };
-            check_new_password(&password)?;
+            // The cluster would store no hash for an empty password, so that no password works any more.
+            if password.trim().is_empty() {
+                return Err(empty_password());
+            }
+            warn_about_password(&password);
 
             let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
             let response = context.connect().await?.user_change_password(request).await?;
@@ -209,20 +213,22 @@ fn flag_as_password() -> Failure {
     )
 }
 
-/// Refuses an empty password, with which an etcd server would let anybody in or lock the user out. Warns
-/// about other passwords that probably come from a mistake in a script.
-fn check_new_password(password: &str) -> Result<(), Failure> {
-    if password.trim().is_empty() {
-        return Err(empty_password());
-    }
-    if password.contains("${") {
+/// Warns about a new password that probably comes from a mistake in a script.
+fn warn_about_password(password: &str) {
+    if password.is_empty() {
+        notes::print(
+            "Warning: the password is empty. Keelson refuses such a login, but an etcd member accepts it \
+             from anyone. Set a password with `etcdctl user passwd`. For a user that only has a certificate, \
+             use --no-password."
+                .to_owned(),
+        );
+    } else if password.contains("${") {
         notes::print(
             "Warning: the password looks like an unexpanded variable, and is taken literally.".to_owned(),
         );
     } else {
         super::password::warn_about_invisible_part(password);
     }
-    Ok(())
 }
 
 pub async fn role(context: &Context, role: Role) -> Result<(), Failure> {

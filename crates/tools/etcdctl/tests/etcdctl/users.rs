@@ -130,17 +130,10 @@ fn user_passwd_refuses_empty_input_and_takes_a_flag() {
 }
 
 #[test]
-fn user_add_refuses_what_an_unset_variable_leaves() {
+fn user_add_refuses_a_flag_as_the_password() {
     let member = ServerWithRoot::start();
-    for (words, cause) in [
-        ("app:", "empty password"),
-        ("app: --read=/a/", "empty password"),
-        ("app --interactive=false", "empty password"),
-        ("app --new-user-password --interactive=false", "looks like another flag"),
-    ] {
-        let error = member.root(&format!("user add {words}")).unwrap_err();
-        assert!(error.contains(cause), "{words}: {error}");
-    }
+    let error = member.root("user add app --new-user-password --interactive=false").unwrap_err();
+    assert!(error.contains("looks like another flag"), "{error}");
     assert_eq!(member.root("user list").unwrap(), "root\n");
 }
 
@@ -153,6 +146,7 @@ fn user_add_warns_about_likely_mistakes() {
         ("b:pw", "--read=/a/*", Some("needs no wildcard")),
         ("c:pw", "--read=/${APP}/", Some("was not expanded")),
         ("d:${PASSWORD}", "--read=/a/", Some("unexpanded variable")),
+        ("e:", "--read=/a/", Some("the password is empty")),
         ("f", "--no-password", None),
         ("g:pw", "--read=/a/", None),
     ] {
