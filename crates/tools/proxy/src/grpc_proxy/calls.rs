@@ -4,11 +4,16 @@ use client::{Client, Error};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Response, Status};
 
-/// Returns a client that acts for the caller of `request`: it sends the caller's token, and requires a leader
-/// if the caller does. Without a quorum, its calls fail soon, so that the caller can try another proxy.
+/// Returns a client that acts for the caller of `request`.
 pub(crate) fn for_call<T>(client: &Client, request: &Request<T>) -> Client {
-    let client = client.on_behalf_of(token(request)).trying_each_endpoint_once();
-    if requires_leader(request) { client.requiring_leader() } else { client }
+    for_caller(client, token(request), requires_leader(request))
+}
+
+/// Returns a client that sends a caller's token. Without a quorum, its calls fail soon, so that the caller
+/// can try another proxy.
+pub(crate) fn for_caller(client: &Client, token: Option<AsciiMetadataValue>, needs_leader: bool) -> Client {
+    let client = client.on_behalf_of(token).trying_each_endpoint_once();
+    if needs_leader { client.requiring_leader() } else { client }
 }
 
 pub(crate) fn token<T>(request: &Request<T>) -> Option<AsciiMetadataValue> {

@@ -103,6 +103,7 @@ impl Pages {
     /// zero.
     fn metrics(&self) -> String {
         let counts = self.cache.counts();
+        let (saved_responses, saved_watchers) = self.watches.savings();
         let numbers = [
             ("etcd_grpc_proxy_cache_hits_total", "gauge", "Total number of cache hits", counts.hits),
             (
@@ -116,13 +117,13 @@ impl Pages {
                 "etcd_grpc_proxy_events_coalescing_total",
                 "counter",
                 "Total number of events coalescing",
-                self.watches.saved_responses(),
+                saved_responses,
             ),
             (
                 "etcd_grpc_proxy_watchers_coalescing_total",
                 "gauge",
                 "Total number of current watchers coalescing",
-                self.watches.saved_watchers() as u64,
+                saved_watchers as u64,
             ),
             (
                 "etcd_server_health_failures",

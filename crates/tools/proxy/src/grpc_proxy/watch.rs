@@ -80,6 +80,6 @@ impl ClientStream {
 
 impl Drop for ClientStream {
     fn drop(&mut self) {
-        self.watches.close_stream(self.id);
+        self.watches.update(|merger| merger.close_stream(self.id));
     }
 }

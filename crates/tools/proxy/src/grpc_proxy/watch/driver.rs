@@ -17,6 +17,7 @@ use tonic::Status;
 use super::merger::{Caller, Effect, Merger, SourceId, StreamId};
 use super::progress_order::ProgressOrder;
 use super::responses::Queued;
+use crate::grpc_proxy::calls::for_caller;
 
 static WATCHERS: Limit = Limit::new("watchers of a stream", "cancel unused watchers, or use several streams");
 /// The interval of [`Merger::tick`].
@@ -59,12 +60,8 @@ impl Watches {
         watches
     }
 
-    pub(crate) fn saved_responses(&self) -> u64 {
-        self.state.lock().merger.saved_responses
-    }
-
-    pub(crate) fn saved_watchers(&self) -> usize {
-        self.state.lock().merger.saved_watchers()
+    pub(crate) fn savings(&self) -> (u64, usize) {
+        self.state.lock().merger.savings()
     }
 
     pub(super) fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut Merger) -> T) -> T {
@@ -88,18 +85,14 @@ impl Watches {
         response
     }
 
-    pub(super) fn close_stream(self: &Arc<Self>, stream: StreamId) {
-        self.update(|merger| merger.close_stream(stream));
-        self.state.lock().wakers.remove(&stream);
-    }
-
     fn carry_out(self: &Arc<Self>, State { merger, sources, wakers }: &mut State) {
         for effect in merger.effects.drain(..) {
             match effect {
                 Effect::Wake(stream) => wakers.remove(&stream).into_iter().for_each(Waker::wake),
                 Effect::LogWatcherLimit => WATCHERS.reached(None),
                 Effect::Check { check, caller, request } => {
-                    let client = self.client_of(&caller).requiring_leader().with_timeout(CHECK_TIMEOUT);
+                    let client =
+                        for_caller(&self.client, caller.token.clone(), true).with_timeout(CHECK_TIMEOUT);
                     let watches = self.clone();
                     tasks::spawn(async move {
                         let header = client.range(request).await.ok().and_then(|found| found.header);
@@ -123,11 +116,6 @@ impl Watches {
         }
     }
 
-    fn client_of(&self, caller: &Caller) -> Client {
-        let client = self.client.on_behalf_of(caller.token.clone()).trying_each_endpoint_once();
-        if caller.requires_leader { client.requiring_leader() } else { client }
-    }
-
     /// Runs a watcher in the cluster, and returns the error that ends it.
     async fn run_source(
         self: &Arc<Self>,
@@ -140,7 +128,7 @@ impl Watches {
         // A listener is called in the order of the member's stream, which the clients' streams so preserve.
         let watches = self.clone();
         let listener = Box::new(move |response| watches.update(|merger| merger.received(source, response)));
-        let client = self.client_of(caller);
+        let client = for_caller(&self.client, caller.token.clone(), caller.requires_leader);
         let mut watcher = match client.watch_with_listener(request, needs_quorum, listener).await {
             Ok(watcher) => watcher,
             Err(error) => return error,

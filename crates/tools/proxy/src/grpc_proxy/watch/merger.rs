@@ -80,7 +80,7 @@ pub(super) struct Merger {
     /// What the driver has to do, in this order.
     pub effects: Vec<Effect>,
     /// Responses that the cluster didn't have to send, because one was enough for several followers.
-    pub saved_responses: u64,
+    saved_responses: u64,
     limits: Limits,
     last_id: u64,
     streams: HashMap<StreamId, Stream>,
@@ -142,9 +142,9 @@ struct Joiner {
 }
 
 impl Merger {
-    /// The number of watchers that the cluster is spared.
-    pub(super) fn saved_watchers(&self) -> usize {
-        self.sources.values().map(|source| source.followers.len() - 1).sum()
+    /// The numbers of responses and of watchers that the cluster is spared.
+    pub(super) fn savings(&self) -> (u64, usize) {
+        (self.saved_responses, self.sources.values().map(|source| source.followers.len() - 1).sum())
     }
 
     /// Takes the header of a check's read, or `None` if the read has failed.

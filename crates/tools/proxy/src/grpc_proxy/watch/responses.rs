@@ -103,11 +103,7 @@ pub(super) fn refused(cancel_reason: String) -> WatchResponse {
 
 /// Converts the error of a creation into a refusal, or into a status if a new stream may succeed.
 pub(super) fn not_created(error: Error) -> Result<WatchResponse, Status> {
-    match error {
-        Error::WatchCanceled { reason } => Ok(refused(reason)),
-        error if error.is_transient() || error.is_unsent() => Err(status(error)),
-        error => Ok(refused(reason(error))),
-    }
+    if error.is_transient() || error.is_unsent() { Err(status(error)) } else { Ok(refused(reason(error))) }
 }
 
 /// Converts a watcher's error into its final cancel response, or into a status that ends the whole stream if
@@ -119,7 +115,6 @@ pub(super) fn ended(id: i64, error: Error) -> Result<WatchResponse, Status> {
     let mut ended = canceled(id);
     match error {
         Error::Compacted { revision } => ended.compact_revision = revision,
-        Error::WatchCanceled { reason } => ended.cancel_reason = reason,
         error => ended.cancel_reason = reason(error),
     }
     Ok(ended)
@@ -134,6 +129,9 @@ pub(super) fn has_lost_access(error: &Error) -> bool {
 
 /// Formats an error as etcd's servers do in `cancel_reason`.
 fn reason(error: Error) -> String {
+    if let Error::WatchCanceled { reason } = error {
+        return reason;
+    }
     let status = status(error);
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
