@@ -9,6 +9,7 @@ use crate::failure::{ExitReason, Failure};
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
+    hangup: Option<Signal>,
     has_received: bool,
     _handled: Handled,
 }
@@ -18,13 +19,24 @@ impl Signals {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
+            hangup: None,
             has_received: false,
             _handled: signals::handle(),
         })
     }
 
+    /// Also catches SIGHUP, which then never ends the process. Under `nohup` it stays ignored, because a
+    /// child process inherits that, but not a handler.
+    pub fn with_hangup() -> Result<Self, Failure> {
+        let kind = SignalKind::hangup();
+        let hangup = (is_ignored(kind) == Some(false)).then(|| signal(kind)).transpose()?;
+        Ok(Self { hangup, ..Self::new()? })
+    }
+
     pub async fn next(&mut self) {
+        let hangup = async { self.hangup.as_mut()?.recv().await };
         tokio::select! {
+            Some(()) = hangup => {}
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
         }
@@ -50,4 +62,12 @@ pub async fn interruptible<T>(
         () = signals.next() => Err(Failure::new(ExitReason::Interrupted, "interrupted")),
         done = work => done.map_err(Into::into),
     }
+}
+
+/// Returns `None` on a system without `/proc`. The mask is described in `proc_pid_status(5)`.
+fn is_ignored(kind: SignalKind) -> Option<bool> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    let mask = u128::from_str_radix(mask.trim(), 16).ok()?;
+    Some(mask & (1 << (kind.as_raw_value() - 1)) != 0)
 }

@@ -38,8 +38,8 @@ pub async fn lock(context: &Context, lock: &Lock) -> Result<(), Failure> {
     let client = context.connect_for_long_job().await?;
     let session = Session::new(&client, lock.ttl).await?;
     // Keep handling signals until the lock is released, because the `timeout` utility sends each signal
-    // twice.
-    let mut signals = Signals::new()?;
+    // twice. If a hangup ended this process, the command would run on without the lock.
+    let mut signals = Signals::with_hangup()?;
     let held = hold_lock(context, &client, &session, &bytes(name), command, &mut signals).await;
     release(context, session, &mut signals, held, lost).await
 }

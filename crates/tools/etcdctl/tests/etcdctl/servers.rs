@@ -101,6 +101,22 @@ fn lock_stops_its_command_and_the_descendants_when_it_is_lost() {
 }
 
 #[test]
+fn lock_is_held_after_a_signal_until_its_command_ends() {
+    let (_runtime, _server, endpoint) = server();
+    let tool = env!("CARGO_BIN_EXE_etcdctl");
+    // If hangups are ignored, as under `nohup`, the command has to survive a hangup of its own.
+    for (action, kill) in [("default", "-TERM $PPID"), ("default", "-HUP $PPID"), ("ignore", "-HUP $PPID $$")]
+    {
+        let job = format!("kill {kill}; {tool} {endpoint} get l/ --prefix --keys-only");
+        let mut lock = Command::new("env");
+        lock.arg(format!("--{action}-signal=HUP")).args([tool, &endpoint, "lock", "l", "--ttl=600"]);
+        let ended = lock.args(["--", "sh", "-c", &job]).output().unwrap();
+        assert!(ended.status.success() && ended.stdout.starts_with(b"l/"), "{kill}: {ended:?}");
+        assert_eq!(stdout(&endpoint, &["get", "l/", "--prefix"]), "");
+    }
+}
+
+#[test]
 fn lock_stops_its_command_when_the_cluster_is_unreachable() {
     let (_runtime, mut server, endpoint) = server();
     let words = ["lock", "l", "--ttl=3", "--", "sh", "-c", "echo held; sleep 100; echo survived"];
