@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use types::{KeyRange, Revision};
 
 use crate::range::SLICE_KEYS;
-use crate::{Change, Cursor, KeyIndex, KvRef, Mvcc, RangeError, ReadError, Table};
+use crate::{BufferedCrc, Change, Cursor, KeyIndex, KvRef, Mvcc, RangeError, ReadError, Table};
 
 /// The name of etcd's bucket of keys.
 const BUCKET: &[u8] = b"key";
@@ -88,36 +88,43 @@ enum HashReason {
 /// The CRCs of the changes so far, without and with the row of `--bump-revision`.
 struct Sums {
     bump_row: Option<Revision>,
-    plain: u32,
+    plain: BufferedCrc,
     /// The CRC with the `--bump-revision` row. `None` until the first change after that row is added.
-    after_bump_row: Option<u32>,
+    after_bump_row: Option<BufferedCrc>,
 }
 
 impl Sums {
     fn new(bump_row: Option<Revision>) -> Self {
-        Sums { bump_row, plain: crc32c::crc32c(BUCKET), after_bump_row: None }
+        let mut plain = BufferedCrc::default();
+        plain.add(BUCKET);
+        Sums { bump_row, plain, after_bump_row: None }
     }
 
     fn add(&mut self, change: &Change) {
-        let append = |mut crc| {
-            crc = crc32c::crc32c_append(crc, &change.rev.to_bolt_key());
-            if change.tombstone {
-                crc = crc32c::crc32c_append(crc, b"t");
-            }
-            crc32c::crc32c_append(crc, &change.kv)
-        };
-        if self.bump_row.is_some_and(|row| row < change.rev) {
-            self.after_bump_row = Some(append(self.with_bump_row()));
+        if self.after_bump_row.is_none() && self.bump_row.is_some_and(|row| row < change.rev) {
+            self.after_bump_row = Some(self.plain_and_bump_row());
         }
-        self.plain = append(self.plain);
+
+        for crc in std::iter::once(&mut self.plain).chain(&mut self.after_bump_row) {
+            crc.add(&change.rev.to_bolt_key());
+            if change.tombstone {
+                crc.add(b"t");
+            }
+            crc.add(&change.kv);
+        }
     }
 
     fn with_bump_row(&self) -> u32 {
-        match (self.after_bump_row, self.bump_row) {
-            (Some(crc), _) => crc,
-            (None, Some(row)) => crc32c::crc32c_append(self.plain, &row.to_bolt_key()),
-            (None, None) => self.plain,
+        self.after_bump_row.as_ref().map_or_else(|| self.plain_and_bump_row().value(), BufferedCrc::value)
+    }
+
+    /// The CRC of the changes so far, followed by the `--bump-revision` row if there is one.
+    fn plain_and_bump_row(&self) -> BufferedCrc {
+        let mut crc = self.plain.clone();
+        if let Some(row) = self.bump_row {
+            crc.add(&row.to_bolt_key());
         }
+        crc
     }
 }
 
@@ -233,8 +240,8 @@ impl Mvcc {
             hash: with_bump_row,
             revision,
             compact_revision: compacted,
-            alternative: alternative.map(|sums| sums.plain),
-            without_bump_row: sums.plain,
+            alternative: alternative.map(|sums| sums.plain.value()),
+            without_bump_row: sums.plain.value(),
         })
     }
 

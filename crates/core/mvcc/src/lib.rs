@@ -26,6 +26,7 @@
 //! * a view at revision `r >= compacted` returns results that depend only on the history up to `r`.
 
 mod batch;
+mod buffered_crc;
 mod cost;
 mod digest;
 mod hash;
@@ -45,6 +46,7 @@ mod table;
 mod values;
 
 pub use batch::{Batch, Change, SealedBatch};
+pub use buffered_crc::BufferedCrc;
 pub use digest::Digest;
 pub use hash::{BUMP_ROW, HashKv, bump_row};
 pub use head::{Head, Put, WriteTxn};

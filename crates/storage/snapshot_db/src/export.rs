@@ -9,8 +9,7 @@ use std::mem;
 
 use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
-use crc32c::crc32c_append;
-use mvcc::{BUMP_ROW, Change, ReadError, Table};
+use mvcc::{BUMP_ROW, BufferedCrc, Change, ReadError, Table};
 use store::{ChangeSize, Snapshot, Tables};
 use types::Revision;
 
@@ -265,23 +264,24 @@ pub fn backup(
 pub fn hash(snapshot: &Snapshot, finished: i64) -> Result<u32, ReadError> {
     const OF_ONE_MEMBER: [&[u8]; 3] = [CONSISTENT_INDEX.as_bytes(), TERM.as_bytes(), b"storageVersion"];
     let buckets = Buckets::new(snapshot, finished, &rewrite::Change::Nothing, Revocation::default());
-    let (mut crc, mut key) = (0, Vec::new());
+    let (mut crc, mut key) = (BufferedCrc::default(), Vec::new());
     for (name, rows) in &buckets.tables {
-        crc = crc32c_append(crc, name.as_bytes());
+        crc.add(name.as_bytes());
         for (key, value) in rows {
             if *name == Table::Meta.name() && OF_ONE_MEMBER.contains(&key.as_ref()) {
                 continue;
             }
-            crc = crc32c_append(crc32c_append(crc, key), value);
+            crc.add(key);
+            crc.add(value);
         }
         if *name == KEY_BUCKET {
             for change in key_rows(snapshot) {
                 let change = change?;
                 write_bolt_key(&change, &mut key);
-                crc = crc32c_append(crc, &key);
-                crc = crc32c_append(crc, &change.kv);
+                crc.add(&key);
+                crc.add(&change.kv);
             }
         }
     }
-    Ok(crc)
+    Ok(crc.value())
 }

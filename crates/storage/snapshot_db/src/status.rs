@@ -4,9 +4,8 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use bytes::Bytes;
-use crc32c::crc32c_append;
 use disk::Disk;
-use mvcc::{KvFields, Table};
+use mvcc::{BufferedCrc, KvFields, Table};
 use types::Revision;
 
 use crate::import::{ImportError, ImportFile, OnProgress, STORAGE_VERSION, row_bytes};
@@ -39,14 +38,15 @@ pub fn status(disk: &dyn Disk, path: &Path, report: OnProgress<'_>) -> Result<Da
     let mut status =
         DatabaseStatus { hash: 0, revision: 0, keys: 0, bytes: source.bytes(), version: String::new() };
     let mut living: HashSet<Bytes> = HashSet::new();
-    let mut read = 0;
+    let (mut crc, mut read) = (BufferedCrc::default(), 0);
     for name in source.buckets()? {
-        status.hash = crc32c_append(status.hash, name.as_bytes());
+        crc.add(name.as_bytes());
         for row in source.rows(&name)? {
             let (key, value) = row?;
             read += row_bytes(&key, &value);
             report(read, status.bytes);
-            status.hash = crc32c_append(crc32c_append(status.hash, &key), &value);
+            crc.add(&key);
+            crc.add(&value);
             if name == Table::Meta.name() && key == STORAGE_VERSION.as_bytes() {
                 status.version = String::from_utf8_lossy(&value).into_owned();
             }
@@ -70,6 +70,7 @@ pub fn status(disk: &dyn Disk, path: &Path, report: OnProgress<'_>) -> Result<Da
             }
         }
     }
+    status.hash = crc.value();
     status.keys = living.len() as u64;
     Ok(status)
 }
