@@ -3,7 +3,8 @@
 //! The kernel often lets a busy thread finish its time slice of several milliseconds before it runs one that
 //! was just woken, and a write wakes several threads in turn. Yielding does not change that reliably. A low
 //! priority would starve the work on a busy machine, perhaps while it holds a lock. So the work sleeps often
-//! and briefly while clients write.
+//! and briefly while clients write. At other times it only yields, for the sake of reads and of the next
+//! write.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,6 +20,15 @@ const WORK: Duration = Duration::from_micros(150);
 const PAUSE: Duration = Duration::from_micros(450);
 /// The work runs at full speed when there has been no write for this long.
 const QUIET_AFTER: Duration = Duration::from_millis(50);
+/// Like [`QUIET_AFTER`], if a client waits for the work. This covers a write on a fast disk, and the gap
+/// between two writes of one caller. A few writes per second then hardly delay a backup.
+const QUIET_AFTER_IF_AWAITED: Duration = Duration::from_millis(3);
+
+/// After a yield, the work runs this many times as long as the yield took before it yields again. On a busy
+/// host, each yield gives a whole time slice to another program, so constant yielding would starve the work.
+const WORK_PER_YIELD: u32 = 8;
+/// Limits the time between two yields, because a single one can take very long if the process is stopped.
+const WORK_AFTER_YIELD_MAX: Duration = Duration::from_millis(100);
 
 /// Paces the work of one thread.
 pub struct Pacer {
@@ -28,42 +38,87 @@ pub struct Pacer {
 
 impl Pacer {
     pub fn new(status: &Arc<SharedStatus>) -> Self {
-        Pacer { pace: Mutex::new(Pace::new(Instant::now(), status.applied())), status: status.clone() }
+        Pacer::with(status, QUIET_AFTER)
     }
 
-    /// Sleeps if a pause is due. Call this after each short step of a job, without holding a lock that
+    /// Paces work that a client waits for, such as a backup.
+    pub(crate) fn for_awaited_work(status: &Arc<SharedStatus>) -> Self {
+        Pacer::with(status, QUIET_AFTER_IF_AWAITED)
+    }
+
+    fn with(status: &Arc<SharedStatus>, quiet_after: Duration) -> Self {
+        let pace = Pace::new(Instant::now(), WriteProgress::of(status), quiet_after);
+        Pacer { pace: Mutex::new(pace), status: status.clone() }
+    }
+
+    /// Sleeps or yields if that is due. Call this after each short step of a job, without holding a lock that
     /// requests need.
     pub fn pause(&self) {
         let mut pace = self.pace.lock();
-        match pace.is_pause_due(Instant::now(), self.status.applied()) {
-            true => {
+        let now = Instant::now();
+        match pace.next_step(now, WriteProgress::of(&self.status)) {
+            Step::Work => {}
+            Step::Sleep => {
                 std::thread::sleep(PAUSE);
                 pace.working_since = Instant::now();
             }
-            false if pace.last_write.is_none() => std::thread::yield_now(),
-            false => {}
+            Step::Yield => {
+                std::thread::yield_now();
+                pace.record_yield(now, Instant::now());
+            }
         }
     }
 }
 
-struct Pace {
-    working_since: Instant,
+/// Changes when a write enters the log, and again when it is applied.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct WriteProgress {
+    logged: Index,
     applied: Index,
-    /// The time at which `applied` was last seen to change. It is `None` while no client writes.
+}
+
+impl WriteProgress {
+    fn of(status: &SharedStatus) -> Self {
+        WriteProgress { logged: status.last_logged_write(), applied: status.applied() }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    Work,
+    Sleep,
+    Yield,
+}
+
+struct Pace {
+    quiet_after: Duration,
+    working_since: Instant,
+    next_yield: Instant,
+    progress: WriteProgress,
+    /// The time at which `progress` was last seen to change. It is `None` while no client writes.
     last_write: Option<Instant>,
 }
 
 impl Pace {
-    fn new(now: Instant, applied: Index) -> Self {
-        Pace { working_since: now, applied, last_write: None }
+    fn new(now: Instant, progress: WriteProgress, quiet_after: Duration) -> Self {
+        Pace { quiet_after, working_since: now, next_yield: now, progress, last_write: None }
     }
 
-    fn is_pause_due(&mut self, now: Instant, applied: Index) -> bool {
-        if std::mem::replace(&mut self.applied, applied) != applied {
+    fn next_step(&mut self, now: Instant, progress: WriteProgress) -> Step {
+        if std::mem::replace(&mut self.progress, progress) != progress {
             self.last_write = Some(now);
         }
-        self.last_write.take_if(|last_write| now - *last_write >= QUIET_AFTER);
-        self.last_write.is_some() && now - self.working_since >= WORK
+        self.last_write.take_if(|last_write| now - *last_write >= self.quiet_after);
+
+        match self.last_write {
+            Some(_) if now - self.working_since >= WORK => Step::Sleep,
+            None if now >= self.next_yield => Step::Yield,
+            _ => Step::Work,
+        }
+    }
+
+    fn record_yield(&mut self, began: Instant, ended: Instant) {
+        self.next_yield = ended + WORK_AFTER_YIELD_MAX.min((ended - began) * WORK_PER_YIELD);
     }
 }
 
@@ -71,16 +126,46 @@ impl Pace {
 mod tests {
     use super::*;
 
+    const IDLE: WriteProgress = WriteProgress { logged: 7, applied: 7 };
+    const LOGGED: WriteProgress = WriteProgress { logged: 8, applied: 7 };
+    const APPLIED: WriteProgress = WriteProgress { logged: 8, applied: 8 };
+
     #[test]
     fn pacer_pauses_only_while_clients_write() {
         let start = Instant::now();
-        let mut pace = Pace::new(start, 7);
-        assert!(!pace.is_pause_due(start + WORK, 7), "there was no write");
+        let mut pace = Pace::new(start, IDLE, QUIET_AFTER);
+        assert_eq!(pace.next_step(start + WORK, IDLE), Step::Yield, "there was no write");
         let written = start + 2 * WORK;
-        assert!(pace.is_pause_due(written, 8));
+        assert_eq!(pace.next_step(written, APPLIED), Step::Sleep);
         pace.working_since = written;
-        assert!(!pace.is_pause_due(written + WORK / 2, 8), "it has just paused");
-        assert!(pace.is_pause_due(written + WORK, 8));
-        assert!(!pace.is_pause_due(written + QUIET_AFTER, 8));
+        assert_eq!(pace.next_step(written + WORK / 2, APPLIED), Step::Work, "it has just paused");
+        assert_eq!(pace.next_step(written + WORK, APPLIED), Step::Sleep);
+        assert_eq!(pace.next_step(written + QUIET_AFTER, APPLIED), Step::Yield);
+    }
+
+    #[test]
+    fn pacer_pauses_for_a_logged_write_but_not_while_it_lacks_a_quorum() {
+        let start = Instant::now();
+        let mut pace = Pace::new(start, IDLE, QUIET_AFTER_IF_AWAITED);
+        let logged = start + WORK;
+        assert_eq!(pace.next_step(logged, LOGGED), Step::Sleep);
+        assert_eq!(pace.next_step(logged + QUIET_AFTER_IF_AWAITED, LOGGED), Step::Yield);
+        assert_eq!(pace.next_step(logged + QUIET_AFTER, APPLIED), Step::Sleep);
+    }
+
+    #[test]
+    fn pacer_yields_seldom_if_each_yield_costs_a_time_slice() {
+        let start = Instant::now();
+        let mut pace = Pace::new(start, IDLE, QUIET_AFTER);
+        let mut step_after_yield = |took: Duration, worked: Duration| {
+            pace.record_yield(start, start + took);
+            pace.next_step(start + took + worked, IDLE)
+        };
+
+        let slice = Duration::from_millis(3);
+        assert_eq!(step_after_yield(Duration::from_micros(1), WORK), Step::Yield, "the host is idle");
+        assert_eq!(step_after_yield(slice, slice), Step::Work);
+        assert_eq!(step_after_yield(slice, slice * WORK_PER_YIELD), Step::Yield);
+        assert_eq!(step_after_yield(Duration::from_secs(60), WORK_AFTER_YIELD_MAX), Step::Yield);
     }
 }

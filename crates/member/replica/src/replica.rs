@@ -179,12 +179,12 @@ impl Replica {
         self.raft.pass_to_apply_loop(Committed::FirstLogIndex(index));
     }
 
-    /// A snapshot of the store for a long job. Reading it pauses while clients write.
+    /// A snapshot of the store for a long job that a client waits for. Reading it pauses while clients write.
     pub fn paced_snapshot(&self) -> Result<store::Snapshot, store::SyncError> {
         let has_lost_files = self.status.file_loss.is_found();
         let snapshot = if has_lost_files { self.store.rescue_snapshot() } else { self.store.snapshot()? };
 
-        let pacer = Pacer::new(&self.status);
+        let pacer = Pacer::for_awaited_work(&self.status);
         let status = self.status.clone();
         Ok(snapshot.with_pauses(move || {
             // It is not known here how much of the snapshot remains to be sent.

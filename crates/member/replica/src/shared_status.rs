@@ -211,6 +211,11 @@ impl SharedStatus {
         self.last_write.load(Acquire) > self.applied()
     }
 
+    /// The index of the last entry in the log that may create data.
+    pub(crate) fn last_logged_write(&self) -> Index {
+        self.last_write.load(Acquire)
+    }
+
     /// Whether the log has had an entry that may create data, at any time since this process started.
     pub fn has_logged_write(&self) -> bool {
         self.last_write.load(Acquire) > 0
