@@ -35,7 +35,7 @@ pub use durable::{
     IfTaken, create_dir, dropped_from_cache, publish, recreate_dir, rename, replace_file, write_again,
 };
 pub use pinned::Pinned;
-pub use real::RealDisk;
+pub use real::{RealDisk, start_writeback};
 pub use removal::RemovedFiles;
 pub use sync_delay::set_sync_delay_ms;
 pub use temporary::{TempDir, TempFile, create_private_file};
@@ -124,6 +124,11 @@ pub trait File: Send + Sync {
     fn len(&self) -> io::Result<u64>;
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
+    }
+    /// Returns an offset from which on the file is known to read as zeros, because nothing was ever written
+    /// there. Returns the file's length if the file system cannot tell.
+    fn written_len(&self) -> io::Result<u64> {
+        self.len()
     }
     /// Whether the file is still linked in some directory, possibly under another name.
     fn has_name(&self) -> io::Result<bool>;

@@ -11,7 +11,7 @@ mod calls {
 
     use nix::fcntl::{FcntlArg, fcntl};
     use nix::libc;
-    use rustix::fs::{Advice, FallocateFlags};
+    use rustix::fs::{Advice, FallocateFlags, SeekFrom, seek};
     use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 
     use crate::capabilities::makes_writes_durable;
@@ -36,6 +36,24 @@ mod calls {
 
     pub(crate) fn allocate(file: &File, len: u64) -> Result<(), Errno> {
         rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len)
+    }
+
+    /// Returns the offset of the hole at the end of the file, or the file's length if it ends with data.
+    /// Space that is only reserved counts as a hole. Other file systems than the common local ones are not
+    /// asked, because some have reported holes where they had data.
+    pub(crate) fn written_len(file: &File) -> Option<u64> {
+        if !is_local(file) {
+            return None;
+        }
+
+        let mut end = 0;
+        loop {
+            match seek(file, SeekFrom::Data(end)) {
+                Ok(data) => end = seek(file, SeekFrom::Hole(data)).ok().filter(|hole| *hole > end)?,
+                Err(Errno::NXIO) => return Some(end),
+                Err(_) => return None,
+            }
+        }
     }
 
     /// Whether the file is known to be on one of this machine's own disks, or in its memory. This reuses the
@@ -87,6 +105,10 @@ mod calls {
     /// Not supported, because rustix's `fallocate` would truncate a longer file on macOS.
     pub(crate) fn allocate(_: &File, _: u64) -> Result<(), Errno> {
         Err(Errno::OPNOTSUPP)
+    }
+
+    pub(crate) fn written_len(_: &File) -> Option<u64> {
+        None
     }
 
     pub(crate) fn is_local(file: &File) -> bool {

@@ -247,6 +247,10 @@ impl File for RealFile {
         Ok(self.file.metadata()?.len())
     }
 
+    fn written_len(&self) -> io::Result<u64> {
+        platform::written_len(&self.file).map_or_else(|| self.len(), Ok)
+    }
+
     fn has_name(&self) -> io::Result<bool> {
         Ok(self.file.metadata()?.nlink() > 0)
     }
@@ -276,6 +280,11 @@ impl File for RealFile {
             Err(e) => Err(e.into()),
         }
     }
+}
+
+/// Like [`File::start_writeback`], for a file that was not opened through a [`Disk`].
+pub fn start_writeback(file: &fs::File, offset: u64, len: u64) {
+    platform::start_writeback(file, offset, len);
 }
 
 /// Reserves space by writing zeros after the end, for file systems without `fallocate`.
@@ -313,6 +322,22 @@ fn write_all(
 mod tests {
     use super::*;
     use crate::{read_file, replace_file};
+
+    #[test]
+    fn written_len_covers_data_after_a_hole_even_before_a_sync() {
+        const LEN: u64 = 16 << 20;
+        let dir = tempfile::tempdir().unwrap();
+        let file = RealDisk.create(&dir.path().join("f")).unwrap();
+        file.allocate(LEN).unwrap();
+        let knows_holes = platform::written_len(&fs::File::open(dir.path().join("f")).unwrap()).is_some();
+
+        for offset in [0, LEN / 2, LEN - 1] {
+            file.write_at(&[IoSlice::new(b"x")], offset).unwrap();
+            let written = file.written_len().unwrap();
+            assert!(offset < written && written <= LEN, "{written} after a write at {offset}");
+            assert_eq!(written < LEN, knows_holes && offset < LEN - 1);
+        }
+    }
 
     #[test]
     fn file_returns_what_was_written_at_each_offset() {

@@ -44,6 +44,12 @@ impl<'a> BufferedFile<'a> {
         Ok(self.buffer.get(skipped..).unwrap_or_default())
     }
 
+    /// Whether the file has only zeros from offset `at` on. Reserved space that was never written is not
+    /// read, which would fill the page cache with up to a whole segment of zeros.
+    pub(crate) fn is_zero_from(&mut self, at: u64) -> io::Result<bool> {
+        self.is_zero(at..self.file.written_len()?)
+    }
+
     /// Whether a range of the file contains only zeros. The range may reach past the end of the file.
     pub(crate) fn is_zero(&mut self, mut range: Range<u64>) -> io::Result<bool> {
         loop {

@@ -356,6 +356,11 @@ impl Wal {
         self.segments.back().map_or(0, |segment| segment.name.sequence)
     }
 
+    /// Whether half of the last segment is used.
+    pub fn is_segment_half_full(&self) -> bool {
+        self.end >= self.options.segment_bytes / 2
+    }
+
     /// Free bytes on the log's disk.
     pub fn free_bytes(&self) -> u64 {
         self.disk.free_bytes(&self.dir)

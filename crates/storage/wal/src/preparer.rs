@@ -24,7 +24,7 @@ pub(crate) fn zeros(room: u64) -> &'static [u8] {
 }
 
 /// Creates the file of the next segment ahead of time, so that no append has to wait for the creation. All
-/// clones share the prepared file. Only one thread at a time may call [prepare](Self::prepare).
+/// clones share the prepared file. Only one thread at a time may reserve or prepare it.
 #[derive(Clone)]
 pub struct Preparer(Arc<PreparerState>);
 
@@ -45,6 +45,7 @@ struct PreparerState {
     reserved_bytes: AtomicU64,
 }
 
+#[derive(Clone)]
 struct Prepared {
     path: PathBuf,
     file: Arc<dyn File>,
@@ -111,30 +112,33 @@ impl Preparer {
         self.0.disk.free_bytes(&self.0.dir) >= self.0.segment_bytes
     }
 
-    /// Creates the next segment's file and reserves its space, unless a file is already prepared. If the
-    /// log's writes are small, also fills the file with zeros, so that syncing those writes does not have to
-    /// update the file's metadata.
-    ///
-    /// Calls `next_step` before each write of zeros. The callback may sleep, to leave the disk to other work,
-    /// and returns the maximum size of the write.
+    /// Creates the next segment's file and reserves its space, unless a file is already prepared. The log may
+    /// take the file at once: on a full disk, it could not create a second one.
     ///
     /// # Errors
     /// Not fatal: the log creates the file itself when it needs a new segment.
-    pub fn prepare(&self, mut next_step: impl FnMut() -> u64) -> io::Result<()> {
-        let turn = self.0.turn.lock();
-        if self.is_ready() {
-            return Ok(());
+    pub fn reserve(&self) -> io::Result<()> {
+        self.reserved_file().map(drop)
+    }
+
+    fn reserved_file(&self) -> io::Result<Prepared> {
+        let _turn = self.0.turn.lock();
+        if let Some(prepared) = self.0.ready.lock().clone() {
+            return Ok(prepared);
         }
 
-        // Offer the file to the log before zero-filling it: on a full disk, the log could not create a second
-        // file.
         let prepared = self.make()?;
-        let path = prepared.path.clone();
-        let file = prepared.file.clone();
-        *self.0.ready.lock() = Some(prepared);
-        drop(turn);
+        *self.0.ready.lock() = Some(prepared.clone());
+        Ok(prepared)
+    }
 
-        let mut filled = 0;
+    /// Like [`reserve`](Self::reserve). If the log's writes are small, also fills the file with zeros, so
+    /// that syncing those writes does not have to update the file's metadata.
+    ///
+    /// Calls `next_step` before each write of zeros. The callback may sleep, to leave the disk to other work,
+    /// and returns the maximum size of the write.
+    pub fn prepare(&self, mut next_step: impl FnMut() -> u64) -> io::Result<()> {
+        let Prepared { path, file, mut filled } = self.reserved_file()?;
         while filled < self.0.segment_bytes && self.needs_zeros() {
             let zeros = zeros(next_step().clamp(1, self.0.segment_bytes - filled));
             let _turn = self.0.turn.lock();

@@ -226,7 +226,7 @@ fn classify_tail(
     // sector and kept a later one.
     let Some(what) = wrong else {
         let rest_of_sector = at..(at + 1).next_multiple_of(SECTOR);
-        return Ok(if segment.is_zero(at..u64::MAX)? {
+        return Ok(if segment.is_zero_from(at)? {
             Tail::Clean
         } else if followed_by_sync_mark(segment, at)? || !segment.is_zero(rest_of_sector)? {
             Tail::Damaged(Damage::Hole)

@@ -73,6 +73,9 @@ impl LogLoop {
     pub(crate) fn run(mut self) {
         let mut writes = Vec::new();
         let mut needs_next_segment = false;
+        // A start only reserves the next segment. Filling it waits until the log is about to need it, because
+        // a quiet member may be restarted many times before that.
+        let mut has_prepared = false;
         let mut purge: Option<Purge> = None;
         let mut space_check_at = Instant::now() + SPACE_CHECK_INTERVAL;
 
@@ -93,8 +96,9 @@ impl LogLoop {
                 // On a small disk, the next segment has to take the space of the previous one. Otherwise it
                 // would take the store's reserve, which raises alarm NOSPACE.
                 let waits_for_snapshot = self.free_space_if_nearly_full();
+                needs_next_segment |= !has_prepared && self.wal.is_segment_half_full();
                 if needs_next_segment && !waits_for_snapshot {
-                    needs_next_segment = false;
+                    (needs_next_segment, has_prepared) = (false, true);
                     self.maintenance.push_unbounded(MaintenanceTask::PrepareLog);
                 }
                 space_check_at = Instant::now() + SPACE_CHECK_INTERVAL;

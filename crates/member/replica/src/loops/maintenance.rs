@@ -54,6 +54,8 @@ pub(crate) struct MaintenanceLoop {
     pub index_compacted: i64,
     /// Whether the next segment of the raft log is still to be prepared.
     pub needs_log_file: bool,
+    /// Whether that segment is also to be filled with zeros.
+    pub fills_log_file: bool,
     pub failure: Failure,
 }
 
@@ -155,7 +157,8 @@ impl MaintenanceLoop {
                 MaintenanceTask::RaftSnapshot { metadata, replicated, drops_all_entries } => {
                     self.save_raft_snapshot(metadata, &replicated, drops_all_entries)
                 }
-                MaintenanceTask::PrepareLog => self.needs_log_file = true,
+                MaintenanceTask::ReserveLog => self.needs_log_file = true,
+                MaintenanceTask::PrepareLog => (self.needs_log_file, self.fills_log_file) = (true, true),
                 // This task only wakes the loop, which frees removed files in each round.
                 MaintenanceTask::FreeLogFiles => {}
             }
@@ -173,7 +176,8 @@ impl MaintenanceLoop {
 
         // Clear this first, because the log may take the file and request another while it is being filled.
         self.needs_log_file = false;
-        let prepared = self.replica.log_preparer.clone().prepare(|| {
+        let (preparer, fills) = (self.replica.log_preparer.clone(), self.fills_log_file);
+        let next_step = || {
             self.run_tasks(Instant::now() + DISK_PAUSE, maintenance);
             self.measure_disk();
             if self.disk.pace() == DiskPace::Urgent && !tasks::has_panicked() {
@@ -181,8 +185,9 @@ impl MaintenanceLoop {
                 self.maintain_store(maintenance, started);
             }
             self.disk.pace().step_bytes()
-        });
+        };
 
+        let prepared = if fills { preparer.prepare(next_step) } else { preparer.reserve() };
         if let Err(error) = prepared {
             warn!(
                 %error,

@@ -31,7 +31,9 @@ pub(crate) enum MaintenanceTask {
         /// Whether entries before the snapshot must never again be sent to a member, as after a downgrade.
         drops_all_entries: bool,
     },
-    /// Create the next segment of the raft log.
+    /// Create the next segment of the raft log, without filling it with zeros.
+    ReserveLog,
+    /// Create the next segment of the raft log if it does not exist, and fill it with zeros.
     PrepareLog,
     /// Segments were removed from the raft log. The maintenance loop frees their space after running the
     /// queued tasks.

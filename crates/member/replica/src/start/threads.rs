@@ -55,7 +55,7 @@ pub(crate) fn run(
     tokens: Option<Arc<Mutex<Tokens>>>,
     unconfirmed: Option<UnconfirmedMember>,
 ) -> Result<Running, StartError> {
-    channels.maintenance.push_unbounded(MaintenanceTask::PrepareLog);
+    channels.maintenance.push_unbounded(MaintenanceTask::ReserveLog);
 
     // The saved authors are loaded before the apply loop can add any.
     let authors = AuthorFile::load(replica.clone(), data.installer.disk.clone());
@@ -89,6 +89,7 @@ pub(crate) fn run(
         disk: DiskMonitor::new(Instant::now(), replica.config.quota_backend_bytes, disk_usage(&replica)),
         log: channels.log.clone(),
         needs_log_file: false,
+        fills_log_file: false,
         index_compacted: replica.compactions.finished(),
         failure: channels.failure.clone(),
     };

@@ -1,9 +1,9 @@
 //! The disk returns other data than was written. A torn write at the end is cut off, and all other damage is
 //! reported with file and offset. No damage makes the log panic or return data that was never written.
 
-use std::{io::IoSlice, path::PathBuf};
+use std::{io::IoSlice, path::PathBuf, sync::Arc};
 
-use disk::{Disk, SECTOR};
+use disk::{Disk, RealDisk, SECTOR};
 use proptest::prelude::*;
 use proto::raftpb;
 use sim_disk::{Keep, SimDisk};
@@ -148,6 +148,21 @@ fn torn_write_may_lose_any_sector() {
         let found = replay(&with_last_segment(&disk, &torn)).unwrap();
         assert!(found.entries.len() >= 6 && found.repaired.is_some(), "sector {sector}");
     }
+}
+
+/// A start does not read the holes of a real file. It must still find the bytes behind one.
+#[test]
+fn bytes_far_behind_the_end_are_found_on_a_real_disk() {
+    let (temporary, options) = (tempfile::tempdir().unwrap(), Options::default());
+    let dir = temporary.path();
+    let repaired = || Wal::open(Arc::new(RealDisk), dir, &Default::default(), options).unwrap().1.repaired;
+    drop(Wal::create(Arc::new(RealDisk), dir, b"metadata", options).unwrap());
+    assert_eq!(repaired(), None);
+
+    let segment = dir.join("0000000000000000-0000000000000000.wal");
+    let file = RealDisk.open_writable(&segment).unwrap();
+    file.write_synced_at(&[IoSlice::new(b"stray")], options.segment_bytes / 2).unwrap();
+    assert_eq!(repaired().map(|repaired| repaired.file), Some(segment));
 }
 
 #[test]

@@ -707,3 +707,20 @@ fn next_segment_is_prepared_in_the_steps_that_the_caller_chooses() {
     let writes: Vec<u64> = ops.iter().filter_map(len).collect();
     assert_eq!(writes, [1000, 256 << 10, 2000, 497_000 - (256 << 10)]);
 }
+
+#[test]
+fn reserved_segment_is_filled_later_and_only_once() {
+    let options = Options { segment_bytes: 500_000, files_max: 5 };
+    let disk = disk();
+    let preparer = create(&disk, options).preparer();
+    let written_by = |action: &dyn Fn() -> std::io::Result<()>| -> u64 {
+        let ((), ops) = disk.traced(|| action().unwrap());
+        ops.iter().map(|op| if let Op::Write { len, .. } = op { *len } else { 0 }).sum()
+    };
+
+    assert_eq!(written_by(&|| preparer.reserve()), 0);
+    assert!(preparer.is_ready());
+    assert_eq!(written_by(&|| preparer.prepare(|| u64::MAX)), options.segment_bytes);
+    assert_eq!(written_by(&|| preparer.prepare(|| u64::MAX)), 0);
+    assert_eq!(disk.list(dir()).unwrap().len(), 2);
+}
