@@ -36,8 +36,11 @@ use crate::responses::{blocking, range_failed, unexpected_outcome};
 /// A defragmentation waits at most this long for the member to catch up. `etcdctl` waits longer.
 const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// Maximum number of backup chunks that are buffered for a client that reads slowly.
-const SNAPSHOT_QUEUE: usize = 4;
+/// Maximum number of batches of a backup that are buffered for a client that reads slowly.
+const SNAPSHOT_QUEUE: usize = 2;
+/// The responses of a backup are passed to the connection's thread in batches of this length, because each
+/// batch costs two switches between threads.
+const SNAPSHOT_BATCH_RESPONSES: usize = 8;
 /// The most bytes of a backup in one response, as in etcd.
 const SNAPSHOT_BLOB_BYTES: usize = 32 << 10;
 /// The gRPC metadata key under which a `Status` response carries each of the member's [`notices`]. Crate
@@ -219,7 +222,7 @@ impl maintenance_server::Maintenance for Maintenance {
 
         let replica = self.replica.clone();
         let version = replica.storage_version().unwrap_or_default();
-        let (pieces, chunks) = mpsc::channel(SNAPSHOT_QUEUE);
+        let (pieces, batches) = mpsc::channel::<Result<Vec<_>, _>>(SNAPSHOT_QUEUE);
         let threads = self.backup_threads.clone();
         self.backup_threads.clone().start(pieces, move |pieces| {
             let started = Instant::now();
@@ -230,7 +233,7 @@ impl maintenance_server::Maintenance for Maintenance {
             }
             replica.metrics.disk_backend_snapshot_duration_seconds.observe(started.elapsed().as_secs_f64());
         });
-        let responses = ReceiverStream::new(chunks).map_ok(|chunk| stream::iter(split_chunk(chunk).map(Ok)));
+        let responses = ReceiverStream::new(batches).map_ok(|batch| stream::iter(batch.into_iter().map(Ok)));
         Ok(Response::new(open.guard(responses.try_flatten())))
     }
 
@@ -277,14 +280,18 @@ fn send_backup(
     replica: &Replica,
     threads: &BackupThreads,
     version: &str,
-    pieces: &mpsc::Sender<Result<SnapshotResponse, Status>>,
+    pieces: &mpsc::Sender<Result<Vec<SnapshotResponse>, Status>>,
 ) -> Result<(), Status> {
     let finished = replica.compactions.finished();
     let snapshot = replica.paced_snapshot().map_err(unknown)?;
-    let mut sent = Ok(());
+    let (mut batch, mut sent) = (Vec::new(), Ok(()));
     let send = |remaining_bytes, blob| {
-        let piece = SnapshotResponse { header: None, remaining_bytes, blob, version: version.to_owned() };
-        sent = send_piece(&replica.store, pieces, Ok(piece), |pause| threads.must_give_way(pause));
+        let chunk = SnapshotResponse { header: None, remaining_bytes, blob, version: version.to_owned() };
+        batch.extend(split_chunk(chunk));
+        if batch.len() >= SNAPSHOT_BATCH_RESPONSES || remaining_bytes == 0 {
+            let piece = Ok(std::mem::take(&mut batch));
+            sent = send_piece(&replica.store, pieces, piece, |pause| threads.must_give_way(pause));
+        }
         sent.is_ok()
     };
     let lineage = replica.lineages.identity().lineage().map(|lineage| lineage.id);

@@ -175,15 +175,21 @@ fn write_failure(path: &Path, error: &io::Error, bytes: Option<u64>) -> Failure 
     }
 }
 
-/// Pieces are collected up to this size, because each write costs a sync and two switches between threads.
-const WRITE_BYTES: usize = 2 << 20;
+/// Pieces are collected up to this size, because each write costs two switches between threads.
+const WRITE_BYTES: usize = 1 << 20;
+
+/// A local file is synced after this many bytes. The disk begins to write them earlier, so this bounds how
+/// much a sync of a member on the same disk may have to wait for.
+const SYNC_BYTES: u64 = 8 << 20;
 
 /// Writes one buffer on another thread while the next one is received.
 struct BackgroundWriter {
     file: Arc<File>,
-    /// Whether to sync each buffer. A single sync at the end would stall a member on the same disk. Remote
+    /// Whether to sync while writing. A single sync at the end would stall a member on the same disk. Remote
     /// storage is synced only at the end, because s3fs, for example, uploads the whole file for each sync.
     syncs: bool,
+    /// Bytes of all writes that were started.
+    written: u64,
     /// The write in progress, which returns its buffer empty.
     running: Option<JoinHandle<io::Result<Vec<u8>>>>,
 }
@@ -195,10 +201,15 @@ impl BackgroundWriter {
 
         let file = self.file.clone();
         let syncs = self.syncs;
+        let (offset, len) = (self.written, buffer.len() as u64);
+        self.written += len;
+        let is_sync_due = offset / SYNC_BYTES < self.written / SYNC_BYTES;
         self.running = Some(spawn_blocking(move || {
             cli::pipe::Blocking(&*file).write_all(&buffer)?;
-            if syncs {
+            if syncs && is_sync_due {
                 file.sync_data()?;
+            } else if syncs && len > 0 {
+                disk::start_writeback(&file, offset, len);
             }
             buffer.clear();
             Ok(buffer)
@@ -222,7 +233,7 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
     let (file, temporary) = blocking(move || to_open.open()).await.map_err(write(None))?;
     let file = Arc::new(file);
     let syncs = temporary.as_ref().is_some_and(TempFile::is_local);
-    let mut writer = BackgroundWriter { file: file.clone(), syncs, running: None };
+    let mut writer = BackgroundWriter { file: file.clone(), syncs, written: 0, running: None };
 
     let mut sum = Checksum::default();
     let mut progress: Option<Progress> = None;
