@@ -62,8 +62,11 @@ impl Entries {
     }
 }
 
+/// An entry has its own copies of all bytes. The fields of a decoded message would keep the whole buffer in
+/// memory in which the message has arrived.
 struct Entry {
-    response: RangeResponse,
+    /// The encoded `RangeResponse`.
+    response: Bytes,
     range: KeyRange,
     added: Instant,
 }
@@ -87,7 +90,8 @@ impl Cache {
             return Err(entries.changes);
         };
         entries.hits += 1;
-        Ok(response)
+        drop(entries);
+        Ok(RangeResponse::decode(response).expect("the cache has encoded this response"))
     }
 
     /// Returns the invalidation count. Read the count before sending a request, and pass it to `add` with the
@@ -114,8 +118,9 @@ impl Cache {
             return;
         }
 
-        let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
-        let entry = Entry { response: response.clone(), range: range.clone(), added: Instant::now() };
+        let range = copied_range(&request.key, &request.range_end);
+        let entry =
+            Entry { response: response.encode_to_vec().into(), range: range.clone(), added: Instant::now() };
         if let Some((displaced_key, displaced)) = entries.entries.push(key.clone(), entry) {
             entries.by_range.remove(&displaced.range, &displaced_key);
         }
@@ -124,7 +129,7 @@ impl Cache {
 
     /// Removes the responses that depend on a key or range.
     pub(crate) fn invalidate(&self, key: &[u8], end: &[u8]) {
-        let changed = KeyRange::from_wire(Bytes::copy_from_slice(key), Bytes::copy_from_slice(end));
+        let changed = copied_range(key, end);
         let mut entries = self.0.lock();
         entries.changes += 1;
 
@@ -153,6 +158,10 @@ impl Cache {
         let entries = self.0.lock();
         Counts { keys: entries.entries.len(), hits: entries.hits, misses: entries.misses }
     }
+}
+
+fn copied_range(key: &[u8], end: &[u8]) -> KeyRange {
+    KeyRange::from_wire(Bytes::copy_from_slice(key), Bytes::copy_from_slice(end))
 }
 
 /// Whether the expiry of a lease could change the response. A response does not show the lease of a key that
@@ -221,6 +230,20 @@ mod tests {
             cache.invalidate(changed, end);
             assert_eq!(cache.get(None, &range).is_ok(), is_known, "{changed:?}");
         }
+    }
+
+    #[test]
+    fn proxy_cache_does_not_keep_the_buffers_of_its_messages() {
+        let buffer = Bytes::from(vec![b'k'; 8192]);
+        let range = RangeRequest { key: buffer.slice(..1), ..RangeRequest::default() };
+        let kv = KeyValue { key: buffer.slice(..1), value: buffer.slice(1..9), ..KeyValue::default() };
+        let found = RangeResponse { count: 1, kvs: vec![kv], ..RangeResponse::default() };
+
+        let cache = Cache::default();
+        cache.add(None, &range, &found, cache.changes());
+        assert_eq!(cache.get(None, &range).as_ref(), Ok(&found));
+        drop((range, found));
+        assert!(buffer.is_unique());
     }
 
     #[tokio::test(start_paused = true)]
