@@ -21,7 +21,7 @@ use crate::conf::{self, ConfChangeError};
 use crate::config::Config;
 use crate::convert;
 use crate::effects::{Effects, Leadership, Role};
-use crate::log::Log;
+use crate::log::{CATCH_UP_BYTES_MAX, Log};
 use crate::reads::ReadRequests;
 use crate::restore::{RESTORED_VOTE, RestoreError, Restored, restore_log};
 use crate::rng::Rng;
@@ -34,7 +34,7 @@ pub use self::status::{FollowerProgress, Status};
 /// Old entries are dropped from memory each time this many entries have been applied. The value is etcd's.
 const TRIM_INTERVAL_ENTRIES: u64 = 100;
 
-/// The log is also trimmed once more than `cache_bytes_max / TRIMS_PER_CACHE` bytes were applied since the
+/// The log is also trimmed once more than the cache's limit divided by this number was applied since the
 /// last trim, so that large entries are dropped sooner.
 const TRIMS_PER_CACHE: u64 = 4;
 
@@ -322,8 +322,8 @@ impl Consensus {
         let log = &self.node.raft.raft_log;
         let trimmed = log.store().snapshot_index();
         let bytes = log.store().bytes_between(trimmed, log.applied);
-        if (log.applied >= trimmed + TRIM_INTERVAL_ENTRIES
-            || bytes > self.config.cache_bytes_max / TRIMS_PER_CACHE)
+        let cache_bytes_max = self.config.cache_bytes_max.min(CATCH_UP_BYTES_MAX);
+        if (log.applied >= trimmed + TRIM_INTERVAL_ENTRIES || bytes > cache_bytes_max / TRIMS_PER_CACHE)
             && let Ok(term) = log.term(log.applied)
         {
             let snapshot = SnapshotMetadata { conf_state: Some(self.conf_state()), index: log.applied, term };

@@ -29,7 +29,7 @@ use types::{Index, Term};
 const SEND_BURST_BYTES_MAX: u64 = 64 << 20;
 
 /// Maximum bytes of entries before the snapshot that are kept for lagging followers.
-const CATCH_UP_BYTES_MAX: u64 = 128 << 20;
+pub(crate) const CATCH_UP_BYTES_MAX: u64 = 128 << 20;
 
 /// However small the state is, this many bytes may be kept, so that a brief lag needs no snapshot.
 const SMALL_STATE_BYTES: u64 = 8 << 20;

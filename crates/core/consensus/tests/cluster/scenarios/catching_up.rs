@@ -116,6 +116,20 @@ fn long_transfer_that_ends_with_a_newer_state_needs_no_second_snapshot() {
 }
 
 #[test]
+fn large_entries_are_trimmed_early_without_a_memory_limit() {
+    let mut cluster = Cluster::new(1, 0, 1);
+    let id = cluster.elect();
+    let data = bytes::Bytes::from(vec![0; 17 << 20]);
+    for is_trimmed in [false, true] {
+        cluster.raft(id).propose(vec![data.clone()]).unwrap();
+        cluster.settle();
+        cluster.raft(id).trim_log(0);
+        let status = cluster.raft(id).status();
+        assert_eq!(status.first > status.last, is_trimmed);
+    }
+}
+
+#[test]
 fn log_in_memory_is_trimmed_without_a_saved_snapshot() {
     let mut cluster = Cluster::new(1, 0, 1);
     let id = cluster.elect();
