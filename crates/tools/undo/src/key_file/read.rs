@@ -76,7 +76,7 @@ impl KeyFile {
     pub fn parse(text: &str) -> Result<KeyFile, Problem> {
         let options = granit_parser::options! { emit_comments: false };
         let parser = Parser::new_from_str_with_options(text, options);
-        let reader = Reader { text, parser, folded: Vec::new(), previous_column: 0 };
+        let reader = Reader { text, parser, folded: Vec::new(), previous_column: 0, was_plain: false };
         let explained =
             |problem: Problem| merge_conflict(text).unwrap_or_else(|| problem.with_hidden_cause(text));
         let mut file = reader.document().map_err(explained)?;
@@ -181,6 +181,8 @@ struct Reader<'a> {
     folded: Vec<MultiLineScalar<'a>>,
     /// The column of the node that was read last. While a value is read, that is its key.
     previous_column: usize,
+    /// Whether the node that was read last is a scalar without quotes or a tag.
+    was_plain: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -291,6 +293,11 @@ impl<'a> Reader<'a> {
                 (Node::End, _) => return Ok(entries),
                 (_, line) => return Err(Problem::at(line, "a key must be text", QUOTE)),
             };
+            if self.was_plain && has_invisible_edge(&key) {
+                let text = format!("the key {} begins or ends with an invisible character", quoted(&key));
+                let advice = "Remove that character. If it is part of the key, put the key in quotes.";
+                return Err(Problem::at(line, text, advice));
+            }
             if entries.len() == KEYS_MAX {
                 let text = format!("a file may have at most {KEYS_MAX} keys");
                 return Err(Problem::at(line, text, "Split the file into several narrower prefixes."));
@@ -373,6 +380,7 @@ impl<'a> Reader<'a> {
         let line = span.start.line();
         let column = span.start.col();
         let key_column = std::mem::replace(&mut self.previous_column, column);
+        self.was_plain = matches!(event, Event::Scalar(_, ScalarStyle::Plain, _, None));
         // Aliases could make a small file huge, and an anchor would swallow the start of `&a b`.
         if event.is_alias() || event.anchor_id().is_some() {
             return Err(Problem::at(line, "anchors and aliases (& and *) are not supported", QUOTE));
@@ -413,6 +421,11 @@ impl<'a> Reader<'a> {
             Problem::at(error.marker().line(), format!("invalid YAML: {}", error.info()), advice)
         })
     }
+}
+
+/// Whether `key` begins or ends with a character such as a no-break space, which YAML does not remove.
+fn has_invisible_edge(key: &[u8]) -> bool {
+    str::from_utf8(key).is_ok_and(|key| key.starts_with(is_invisible) || key.ends_with(is_invisible))
 }
 
 /// Fails unless the file has both the field `exclude` and the matching value of `end`, or neither.

@@ -125,6 +125,7 @@ fn mistakes_in_a_key_file_are_refused_with_their_line() {
         (with_keys("  a: !!binary secret!"), Some(4), "Base64"),
         (with_keys("  a: secret: b"), Some(4), "invalid YAML"),
         (whole.replace("version: ", "version:\u{a0}"), Some(1), "line 1 has the invisible character U+00A0"),
+        (with_keys("  a\u{a0}: secret"), Some(4), "ends with an invisible character"),
         (with_keys("  - a: secret"), Some(4), "not a map"),
         (with_keys("a: secret"), Some(4), "not a field"),
         (with_keys("prefix: b"), Some(4), "repeated"),
@@ -164,6 +165,12 @@ fn mistakes_in_a_key_file_are_refused_with_their_line() {
         let is_right = problem.line == line && problem.text.contains(reason);
         assert!(is_right && !problem.text.contains("secret"), "{text}: {problem:?}");
     }
+}
+
+#[test]
+fn key_in_quotes_may_end_with_an_invisible_character() {
+    let file = KeyFile::parse(&with_keys("  'a\u{a0}': 1")).unwrap();
+    assert_eq!(pairs_of(file), pairs(&[("a\u{a0}", "1")]));
 }
 
 #[test]
