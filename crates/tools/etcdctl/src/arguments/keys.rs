@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 
 use clap::{Args, Parser, Subcommand};
-use types::go;
 
 use super::{Arguments, Past, integer};
 
@@ -232,9 +231,10 @@ pub enum WatchLine {
     Progress,
 }
 
-/// Parses a positive number of seconds, or a duration such as `10m`.
+/// Parses a positive number of seconds, or a duration such as `10m` or `7d`.
 fn ttl_secs(text: &str) -> Result<i64, String> {
-    let duration = go::parse_duration(text).ok().filter(|duration| duration.subsec_nanos() == 0);
+    let duration = human_time::parse_duration(text).ok().filter(|duration| duration.subsec_nanos() == 0);
     let secs = text.parse().ok().or_else(|| i64::try_from(duration?.as_secs()).ok());
-    secs.filter(|secs| *secs > 0).ok_or_else(|| "write a positive number of seconds, as in 60 or 10m".into())
+    secs.filter(|secs| *secs > 0)
+        .ok_or_else(|| "write a positive number of seconds, as in 60, 10m or 7d".into())
 }

@@ -34,10 +34,10 @@ fn txn_with_an_extra_empty_line_is_not_sent() {
 #[test]
 fn put_with_ttl_attaches_a_new_lease() {
     let (_runtime, _server, endpoint) = server();
-    assert_eq!(stdout(&endpoint, &["put", "k", "v", "--ttl=10m"]), "OK\n");
+    assert_eq!(stdout(&endpoint, &["put", "k", "v", "--ttl=1d10m"]), "OK\n");
     let leases = stdout(&endpoint, &["lease", "list"]);
     let lease = stdout(&endpoint, &["lease", "timetolive", leases.lines().last().unwrap(), "--keys"]);
-    assert!(lease.contains("TTL(600s)") && lease.contains("keys([k])"), "{lease}");
+    assert!(lease.contains("TTL(87000s)") && lease.contains("keys([k])"), "{lease}");
 
     for flags in [
         &["k", "v", "--ttl=0"][..],
