@@ -156,6 +156,20 @@ impl Context {
         self.connect_for_long_job_as(&self.credentials(), endpoints, while_down).await
     }
 
+    /// Like [`connect_for_long_job_within`](Self::connect_for_long_job_within), but the login may take
+    /// `login`.
+    pub async fn connect_for_long_job_with_slow_login(
+        &self,
+        while_down: Duration,
+        login: Duration,
+    ) -> Result<Client, Failure> {
+        if self.has_login_timeout() {
+            return self.connect_for_long_job_within(while_down).await;
+        }
+        let config = self.config(self.endpoints().await?, false, &self.credentials())?;
+        self.open(Config { dial_timeout: login, ..config }, while_down).await
+    }
+
     /// Like [`connect_for_long_job_within`](Self::connect_for_long_job_within), but with the given endpoints
     /// and credentials.
     pub async fn connect_for_long_job_as(

@@ -64,7 +64,7 @@ async fn save(context: &Context, path: &Path) -> Result<(), Failure> {
 
     let client = match &context.endpoints().await?[..] {
         [only] => context.connect_for_repair(only, context.long_job_timeout().is_some(), SERVER_WAIT).await?,
-        _ => source::choose(context, &context.connect_for_long_job_within(SERVER_WAIT).await?).await?,
+        _ => source::choose(context, SERVER_WAIT).await?,
     };
     let limit = context.long_job_timeout().unwrap_or(Duration::MAX);
     let version = tokio::time::timeout(limit, receive(&client, &target))

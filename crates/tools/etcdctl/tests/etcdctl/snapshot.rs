@@ -339,3 +339,25 @@ async fn snapshot_save_with_several_endpoints_chooses_a_healthy_member() {
     assert_fails_with(&save(&endpoints), "no endpoint has a healthy member");
     assert!(save(&endpoints[2..]).status.success());
 }
+
+/// The login can't succeed until the members have been thawed, which is later than `--dial-timeout`.
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_save_with_several_endpoints_waits_for_its_login() {
+    let cluster = Cluster::start(&[tools::ours(); 3], &["--bcrypt-cost=4"]).await.unwrap();
+    let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
+    for words in [&["user", "add", "root:pw"][..], &["auth", "enable"]] {
+        assert!(output(&endpoints, words).status.success());
+    }
+
+    let file = cluster[0].directory().join("backup.db");
+    let saves = async || {
+        (1..3).try_for_each(|number| cluster[number].freeze())?;
+        let words = ["snapshot", "save", file.to_str().unwrap(), "--user=root:pw"];
+        let mut save = crate::servers::etcdctl(&endpoints, &words).spawn().unwrap();
+        tokio::time::sleep(std::time::Duration::from_millis(2500)).await;
+        (1..3).try_for_each(|number| cluster[number].thaw())?;
+        ensure(save.wait().unwrap().success(), "the backup has failed")
+    };
+    eventually("the backup is saved", saves).await.unwrap();
+    assert!(is_backup(&fs::read(&file).unwrap()));
+}

@@ -15,8 +15,9 @@ use crate::failure::Failure;
 use crate::notes;
 use crate::run::context::Context;
 
-/// The time for each check of a member, which is enough for an election. `--dial-timeout` can raise it.
-/// `--command-timeout` does not apply, because it has to be long enough for the whole backup.
+/// The time for the login and for each check of a member, which is enough for an election. `--dial-timeout`
+/// can raise it. `--command-timeout` does not apply to the checks, because it has to be long enough for the
+/// whole backup.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Candidate {
@@ -27,8 +28,10 @@ struct Candidate {
     health: Result<(), String>,
 }
 
-/// Returns a client for the first endpoint whose member is healthy, and prints which member that is.
-pub async fn choose(context: &Context, client: &Client) -> Result<Client, Failure> {
+/// Returns a client for the first endpoint whose member is healthy, and prints which member that is. It
+/// waits up to `while_down` for a server to respond.
+pub async fn choose(context: &Context, while_down: Duration) -> Result<Client, Failure> {
+    let client = &context.connect_for_long_job_with_slow_login(while_down, CHECK_TIMEOUT).await?;
     let endpoints = client.endpoints();
     let timeout = CHECK_TIMEOUT.max(context.global.dial_timeout);
     let examined = join_all(endpoints.iter().map(|endpoint| examine(client, endpoint, timeout))).await;
