@@ -68,8 +68,8 @@ pub struct Method {
 /// The call totals of one method since the process started.
 #[derive(Clone, Debug, Default)]
 pub struct MethodTotals {
-    /// Identifies the method. If an earlier service has a method of the same name, it begins with the
-    /// service, as in `Archive/Status`.
+    /// Identifies the method. It begins with the service, as in `Archive/Status`, if that is one of Keelson's
+    /// own, or if an earlier service has a method of the same name.
     pub name: &'static str,
     /// For a unary method, the number of finished calls. For a stream, the number of received messages.
     pub requests: u64,
@@ -153,10 +153,10 @@ impl Method {
     }
 }
 
-fn qualify_repeated_names(methods: &mut [Method]) {
+fn qualify_unclear_names(methods: &mut [Method]) {
     let mut names = BTreeSet::new();
     for method in methods {
-        if !names.insert(method.name) {
+        if !names.insert(method.name) || method.service.starts_with("keelson.") {
             let service = method.service.rsplit('.').next().unwrap_or_default();
             method.unique_name = format!("{service}/{}", method.name).leak();
         }
@@ -189,7 +189,7 @@ impl Grpc {
             let typed = names.split(' ').map(|word| word.split_once(':').unwrap_or((word, UNARY)));
             methods.extend(typed.map(|(name, call_type)| method(service, name, call_type, always_shown)));
         }
-        qualify_repeated_names(&mut methods);
+        qualify_unclear_names(&mut methods);
         // The last entry counts all calls of unknown methods. Only the bytes of their messages are exported.
         methods.push(method("", "", UNARY, false));
         let methods: &'static [Method] = methods.leak();

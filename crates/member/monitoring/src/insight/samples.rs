@@ -134,12 +134,13 @@ mod tests {
 
         call("/keelson.v1.Archive/Status", 2);
         call("/keelson.v1.Progress/Watch", 2);
+        call("/keelson.v1.Times/Get", 2);
         call("/grpc.health.v1.Health/Watch", 2);
         samples.push(Sample { at_ms: 2000, methods: grpc.totals(), ..Sample::default() });
 
         let rates = samples.requests();
         assert!(rates.iter().all(|rate| rate.per_sec == 1.0), "{rates:?}");
         let names = BTreeSet::from_iter(rates.iter().map(|rate| rate.method));
-        assert_eq!(names, ["Archive/Status", "Health/Watch", "Progress/Watch"].into());
+        assert_eq!(names, ["Archive/Status", "Health/Watch", "Progress/Watch", "Times/Get"].into());
     }
 }

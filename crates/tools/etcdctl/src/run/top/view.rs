@@ -322,13 +322,13 @@ fn slow(report: &TopReport) -> Table {
     }
 }
 
-/// Formats a caller as user, certificate name in parentheses, and address. The certificate name is omitted if
-/// it equals the user.
+/// Formats a caller as user, certificate name, and address. The certificate name is omitted if it equals the
+/// user.
 fn who(user: &str, certificate: &str, address: &str) -> String {
     let certificate = if certificate.is_empty() || certificate == user {
         String::new()
     } else {
-        format!("({certificate})")
+        format!("cert={certificate}")
     };
     let mut parts = vec![user, &certificate, address];
     parts.retain(|part| !part.is_empty());
