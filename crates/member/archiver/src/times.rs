@@ -3,10 +3,14 @@
 //! Each mark needs a read barrier of its own, because nothing else shows that the member is caught up: a
 //! follower that has a slow disk or is cut off does not know the leader's commit index.
 //!
+//! When a compaction has finished, the marks around the revisions that are still live are copied to a second
+//! timeline, so that the time of a key's current value outlives the compaction. The file begins with them.
+//!
 //! The file is never synced. A crash loses the last marks, which leaves the times of some revisions unknown,
 //! but makes none wrong. `docs/formats/times.md` describes the file.
 
 use std::io::{self, IoSlice};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -24,13 +28,16 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A revision counts as the mark for a second only if it is read within this time after the second's start.
 const DELAY_MAX: Duration = Duration::from_millis(500);
 
-/// The file is rewritten once it has `2 * marks + OUTDATED_RECORDS_MAX` records, where `marks` is the length
-/// of the timeline.
+/// The file is rewritten once it has `2 * marks + OUTDATED_RECORDS_MAX` records besides the kept marks, where
+/// `marks` is the length of the timeline.
 const OUTDATED_RECORDS_MAX: usize = 4096;
 
 #[cfg_attr(test, derive(Default))]
 pub struct Times {
     pub timeline: Mutex<Timeline>,
+    /// The marks around compacted revisions that are still live. The newest may also be in `timeline`. This
+    /// lock is taken before that of `timeline`.
+    kept: Mutex<Timeline>,
     /// `None` if the file can't be used. The marks are then lost at the next restart.
     file: Mutex<Option<MarkFile>>,
 }
@@ -39,6 +46,9 @@ struct MarkFile {
     file: Arc<dyn File>,
     records: usize,
     last: Mark,
+    /// The number of kept marks in the file, and the newest of them. Kept marks are added only at the end, so
+    /// every change shows here.
+    kept: (usize, Option<Mark>),
 }
 
 impl Times {
@@ -56,31 +66,55 @@ impl Times {
         let (file, marks) = read().ok().unzip();
         let marks = marks.unwrap_or_default();
         let last = marks.last().copied().unwrap_or_default();
+        let records = marks.len();
+        let (kept, timeline) = Timeline::from_iter(marks).split_kept();
+        let saved_kept = (kept.marks().len(), kept.marks().next_back());
         Times {
-            file: Mutex::new(file.map(|file| MarkFile { file, records: marks.len(), last })),
-            timeline: Mutex::new(marks.into_iter().collect()),
+            file: Mutex::new(file.map(|file| MarkFile { file, records, last, kept: saved_kept })),
+            kept: Mutex::new(kept),
+            timeline: Mutex::new(timeline),
         }
+    }
+
+    /// Returns the kept marks and those of the timeline, oldest first.
+    pub fn all_marks(&self) -> Vec<Mark> {
+        let (kept, timeline) = (self.kept.lock(), self.timeline.lock());
+        kept.marks_before(&timeline).chain(timeline.marks()).collect()
+    }
+
+    /// Replaces the kept marks by those around the live revisions up to `compacted`.
+    fn keep_live(&self, compacted: i64, has_live: impl Fn(RangeInclusive<i64>) -> bool) {
+        let mut marks = self.all_marks();
+        marks.truncate(marks.partition_point(|mark| mark.revision < compacted) + 1);
+        let kept = Timeline::around_live(&marks, has_live);
+        *self.kept.lock() = kept;
     }
 
     /// Writes the marks that the file lacks. After an error, the next call tries again.
     fn save(&self) {
         let mut file = self.file.lock();
-        let Some(MarkFile { file, records, last }) = &mut *file else {
+        let Some(MarkFile { file, records, last, kept: saved_kept }) = &mut *file else {
             return;
         };
-        let timeline = self.timeline.lock();
-        let is_continued = timeline.marks_after(last.secs - 1).next() == Some(*last);
-        let (start, marks): (usize, Vec<Mark>) =
-            if is_continued && *records < 2 * timeline.marks().len() + OUTDATED_RECORDS_MAX {
-                (*records, timeline.marks_after(last.secs).collect())
-            } else {
-                (0, timeline.marks().collect())
-            };
-        drop(timeline);
+
+        let (kept, timeline) = (self.kept.lock(), self.timeline.lock());
+        let earlier = || kept.marks_before(&timeline);
+        let current_kept = (earlier().len(), earlier().next_back());
+        let is_continued =
+            current_kept == *saved_kept && timeline.marks_after(last.secs - 1).next() == Some(*last);
+        let is_bloated = *records >= earlier().len() + 2 * timeline.marks().len() + OUTDATED_RECORDS_MAX;
+        let (start, marks): (usize, Vec<Mark>) = if is_continued && !is_bloated {
+            (*records, timeline.marks_after(last.secs).collect())
+        } else {
+            (0, earlier().chain(timeline.marks()).collect())
+        };
+        drop((kept, timeline));
+
         let end = start + marks.len();
         let written = file.write_at(&[IoSlice::new(&encode(&marks))], (start * RECORD_BYTES) as u64);
         if written.and_then(|()| file.set_len((end * RECORD_BYTES) as u64)).is_ok() {
             (*records, *last) = (end, marks.last().copied().unwrap_or(*last));
+            *saved_kept = current_kept;
         }
     }
 }
@@ -102,9 +136,18 @@ fn add_mark(keeper: &Timekeeper, secs: i64) -> bool {
     let mark = Mark { secs, revision: commit.revision, index: commit.applied_index };
     let has_changed = timeline.marks().next_back().is_none_or(|last| Mark { secs, ..last } != mark);
     timeline.push(mark);
-    let archived = keeper.archiver.as_ref().map_or(i64::MAX, |archiver| archiver.revision());
-    timeline.forget_before(commit.compact_revision.min(archived));
     has_changed
+}
+
+/// Drops the marks of compacted revisions from the timeline, and saves the rest. If the compaction is new,
+/// the marks of its live revisions are kept first.
+fn tidy_and_save(keeper: &Timekeeper, compacted: i64, is_new_compaction: bool) {
+    if is_new_compaction {
+        keeper.times.keep_live(compacted, |revisions| keeper.replica.store.has_live_change(revisions));
+    }
+    let archived = keeper.archiver.as_ref().map_or(i64::MAX, |archiver| archiver.revision());
+    keeper.times.timeline.lock().forget_before(compacted.min(archived));
+    keeper.times.save();
 }
 
 /// At startup, adds a mark for the current second, but only if the revision still equals the last mark's.
@@ -127,15 +170,26 @@ pub fn mark_stop(keeper: &Timekeeper) {
 
 /// Adds a mark each second, and never returns.
 pub async fn keep(keeper: Timekeeper) {
+    let mut compacted = 0;
     loop {
         tokio::time::sleep(SECOND - delay(tasks::unix_time())).await;
-        if keeper.replica.status.raft().leader.is_some()
-            && let Some(secs) = confirmed_second(keeper.replica.reads().barrier(), tasks::unix_time).await
-            && add_mark(&keeper, secs)
-        {
+        if keeper.replica.status.raft().leader.is_none() {
+            continue;
+        }
+        let Some(secs) = confirmed_second(keeper.replica.reads().barrier(), tasks::unix_time).await else {
+            continue;
+        };
+
+        // This is read before the mark is added, so that every compacted revision has a mark after it.
+        let finished = keeper.replica.compactions.finished();
+        let is_new_compaction = finished > compacted;
+        compacted = compacted.max(finished);
+
+        let has_changed = add_mark(&keeper, secs);
+        if has_changed || is_new_compaction {
             let keeper = keeper.clone();
             // This fails only while the server is stopping.
-            let _ = tasks::run_blocking(move || keeper.times.save()).await;
+            let _ = tasks::run_blocking(move || tidy_and_save(&keeper, finished, is_new_compaction)).await;
         }
     }
 }
@@ -190,16 +244,52 @@ mod tests {
         assert_eq!(second(7001, 3001, Some(Ok(()))).await, None, "the clock was set back");
     }
 
+    fn config_in(dir: &tempfile::TempDir) -> Config {
+        let config = Config { data_dir: dir.path().into(), ..Config::default() };
+        std::fs::create_dir_all(config.member_dir().join("kv")).unwrap();
+        config
+    }
+
     #[test]
     fn times_survive_a_restart_also_after_the_clock_was_set_back() {
         let dir = tempfile::tempdir().unwrap();
-        let config = Config { data_dir: dir.path().into(), ..Config::default() };
-        std::fs::create_dir_all(config.member_dir().join("kv")).unwrap();
+        let config = config_in(&dir);
         let times = Times::open(&config);
         for (secs, revision) in [(10, 1), (11, 2), (900, 3), (12, 4), (13, 5)] {
-            times.timeline.lock().push(Mark { secs, revision, index: 0 });
+            times.timeline.lock().push(Mark { secs, revision, index: 1 });
             times.save();
             assert_eq!(*Times::open(&config).timeline.lock(), *times.timeline.lock());
+        }
+    }
+
+    /// Each second has one write, which replaces a random key's value.
+    #[test]
+    fn times_of_current_values_survive_compactions_and_restarts() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = config_in(&dir);
+        let mut times = Times::open(&config);
+        let mut random = 1;
+        let mut current = [0; 20];
+        times.timeline.lock().push(Mark { secs: 1001, revision: 1, index: 1 });
+        for revision in 2..500 {
+            current[types::random::next(&mut random) as usize % 20] = revision;
+            times.timeline.lock().push(Mark { secs: 1000 + revision, revision, index: revision as u64 });
+            if revision % 7 == 0 {
+                times.keep_live(revision, |it| current.iter().any(|live| it.contains(live)));
+                // The timeline is longer while an archive lags.
+                let lag = (types::random::next(&mut random) % 10) as i64;
+                times.timeline.lock().forget_before(revision - lag);
+            }
+            times.save();
+            if revision % 11 == 0 {
+                times = Times::open(&config);
+            }
+
+            let all = Timeline::from_iter(times.all_marks());
+            for live in current.into_iter().filter(|live| *live > 0) {
+                assert_eq!(all.time_of(live), Some(999 + live..=999 + live), "{live} at {revision}");
+            }
+            assert!(all.marks().len() <= 2 * current.len() + 20, "marks of dead revisions remain");
         }
     }
 }

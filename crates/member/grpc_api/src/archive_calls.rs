@@ -35,6 +35,9 @@ const STATUS_WAIT: Duration = Duration::from_secs(30);
 /// The metadata of a response with authors that has the ID of the member's lineage. In a split brain, members
 /// with the same cluster ID use the same revisions for different changes.
 const LINEAGE_KEY: &str = "keelson-lineage";
+/// The metadata with which a request for times also asks for the marks that compactions have kept. They are
+/// not sent by default, because a client would take the gaps between them for times when the member was down.
+const KEPT_MARKS_KEY: &str = "keelson-kept-marks";
 
 /// The maximum number of revisions in a request for authors. It keeps the response near 1 MB.
 const AUTHOR_REVISIONS_MAX: usize = 4096;
@@ -53,8 +56,12 @@ impl times_server::Times for ArchiveCalls {
         let (head, _) = access::split(request);
         self.access.admit_on_learner(&head)?;
         self.access.require_user(&head).await.map_err(status)?;
-        let timeline = self.times.timeline.lock();
-        let marks = timeline.marks().map(|mark| Mark { secs: mark.secs, revision: mark.revision });
+        let marks = if head.metadata().contains_key(KEPT_MARKS_KEY) {
+            self.times.all_marks()
+        } else {
+            self.times.timeline.lock().marks().collect()
+        };
+        let marks = marks.into_iter().map(|mark| Mark { secs: mark.secs, revision: mark.revision });
         Ok(Response::new(TimesResponse { marks: marks.collect() }))
     }
 }
@@ -76,6 +83,8 @@ impl authors_server::Authors for ArchiveCalls {
         }
 
         let compacted = self.replica.mvcc.compacted();
+        let is_live =
+            |revision| revision > compacted || self.replica.store.has_live_change(revision..=revision);
         let author_of = |revision| {
             let authors = self.replica.authors.lock();
             let author = authors.of(revision)?;
@@ -86,7 +95,7 @@ impl authors_server::Authors for ArchiveCalls {
             })
         };
         let mut response = Response::new(AuthorsResponse {
-            authors: revisions.into_iter().filter(|it| *it > compacted).filter_map(author_of).collect(),
+            authors: revisions.into_iter().filter_map(author_of).filter(|it| is_live(it.revision)).collect(),
             has_names: self.replica.status.auth_enabled() || self.access.client_cert_auth,
         });
         if let Some(lineage) = self.replica.lineages.identity().lineage() {

@@ -4,22 +4,33 @@
 //! replicated state. A member therefore has none for revisions that it received by a state transfer, or that
 //! an earlier release applied.
 //!
+//! After a compaction, only the runs with a *live* revision are kept: one in which a key got the value that
+//! it still had at the compaction. These runs have a limit of their own, so that a busy hour cannot displace
+//! the author of an old value.
+//!
 //! Invariant: a run has a first and a last revision, runs are ordered and do not overlap, and every revision
 //! of a run was applied with that author. A revision outside of all runs has an unknown author.
 
 mod file;
+mod runs;
 
-use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use auth::Principal;
+use parking_lot::Mutex;
 use state_machine::{Applied, Outcome};
 
 pub(crate) use file::AuthorFile;
+use runs::{Run, Runs};
 
-/// The maximum size of all runs as the file stores them, which is enough for about 150,000 changes of the
-/// author. Beyond that, the oldest run is dropped.
-const BYTES_MAX: usize = 4 << 20;
+/// The maximum size of the runs since the last compaction, as the file stores them. It is enough for about
+/// 150,000 changes of the author. Beyond that, the oldest of these runs is dropped.
+const RECENT_BYTES_MAX: usize = 4 << 20;
+/// The same limit for the runs that compactions have kept, which is enough for about 75,000.
+const KEPT_BYTES_MAX: usize = 2 << 20;
+
+/// At most this many runs are copied at a time, because the apply loop waits for the lock meanwhile.
+const RUNS_PER_LOCK: usize = 1024;
 
 /// A longer name is not recorded, because the file stores the length in one byte.
 const NAME_BYTES_MAX: usize = u8::MAX as usize;
@@ -63,30 +74,11 @@ impl<'a> Author<'a> {
     }
 }
 
-/// Consecutive revisions with the same author.
-#[derive(Debug, PartialEq, Eq)]
-struct Run {
-    first: i64,
-    last: i64,
-    user: Box<[u8]>,
-    is_lease_end: bool,
-}
-
-impl Run {
-    fn author(&self) -> Author<'_> {
-        Author { user: &self.user, is_lease_end: self.is_lease_end }
-    }
-
-    fn bytes(&self) -> usize {
-        file::RECORD_OVERHEAD_BYTES + self.user.len()
-    }
-}
-
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Authors {
-    runs: VecDeque<Run>,
-    /// The sum of [`Run::bytes`].
-    bytes: usize,
+    /// The runs that compactions have kept. They precede all of `recent`.
+    kept: Runs,
+    recent: Runs,
     /// Whether all names were dropped since the file was last written.
     was_reset: bool,
 }
@@ -99,45 +91,60 @@ impl Authors {
 
     /// Records the author of the newest revisions.
     pub(crate) fn add(&mut self, revisions: RangeInclusive<i64>, author: Author<'_>) {
-        let (first, last) = revisions.into_inner();
-        match self.runs.back_mut() {
-            Some(newest) if newest.last + 1 == first && newest.author() == author => {
-                newest.last = last;
-                return;
-            }
-            // A revision repeats only if the store had diverged and was replaced, so no name can be trusted.
-            Some(newest) if newest.last >= first => *self = Authors { was_reset: true, ..Authors::default() },
-            _ => {}
+        // A revision repeats only if the store had diverged and was replaced, so no name can be trusted.
+        let newest = self.recent.newest().or_else(|| self.kept.newest());
+        if newest.is_some_and(|newest| newest.last >= *revisions.start()) {
+            *self = Authors { was_reset: true, ..Authors::default() };
         }
 
-        let run = Run { first, last, user: author.user.into(), is_lease_end: author.is_lease_end };
-        self.bytes += run.bytes();
-        self.runs.push_back(run);
-        while self.bytes > BYTES_MAX {
-            self.drop_oldest();
-        }
-    }
-
-    /// Forgets the authors up to and including `revision`. Returns whether a run was dropped.
-    fn forget_through(&mut self, revision: i64) -> bool {
-        let count = self.runs.partition_point(|run| run.last <= revision);
-        for _ in 0..count {
-            self.drop_oldest();
-        }
-        if let Some(oldest) = self.runs.front_mut() {
-            oldest.first = oldest.first.max(revision + 1);
-        }
-        count > 0
+        self.recent.push(revisions, author);
+        self.recent.shrink_to(RECENT_BYTES_MAX);
     }
 
     /// Returns the runs that end after `revision`, oldest first.
     fn after(&self, revision: i64) -> impl Iterator<Item = &Run> {
-        self.runs.range(self.runs.partition_point(|run| run.last <= revision)..)
+        self.kept.after(revision).chain(self.recent.after(revision))
     }
 
-    fn drop_oldest(&mut self) {
-        self.bytes -= self.runs.pop_front().map_or(0, |run| run.bytes());
+    /// The size of all runs, as the file stores them.
+    fn bytes(&self) -> usize {
+        self.kept.bytes() + self.recent.bytes()
     }
+}
+
+/// Forgets the runs up to the revision `compacted` that have no live revision. Returns whether a run was
+/// dropped. `has_live` is called without the lock.
+fn keep_live(
+    authors: &Mutex<Authors>,
+    compacted: i64,
+    has_live: impl Fn(RangeInclusive<i64>) -> bool,
+) -> bool {
+    let mut kept = Runs::default();
+    let mut examined = 0;
+    let mut has_dropped = false;
+    while examined < compacted {
+        let runs: Vec<Run> = authors.lock().after(examined).take(RUNS_PER_LOCK).cloned().collect();
+        let Some(newest) = runs.last() else { break };
+        for run in runs.iter().take_while(|run| run.first <= compacted) {
+            let revisions = run.first..=run.last.min(compacted);
+            if has_live(revisions.clone()) {
+                kept.push(revisions, run.author());
+                has_dropped |= kept.shrink_to(KEPT_BYTES_MAX);
+            } else {
+                has_dropped = true;
+            }
+        }
+        examined = newest.last;
+    }
+
+    // After a reset, the copied names must not return. The old runs are freed after the lock is released.
+    let mut authors = authors.lock();
+    if !authors.was_reset {
+        std::mem::swap(&mut authors.kept, &mut kept);
+        authors.recent.forget_through(compacted);
+    }
+    drop(authors);
+    has_dropped
 }
 
 #[cfg(test)]
@@ -156,13 +163,11 @@ mod tests {
         for (revision, name) in [(2, "ann"), (3, "ann"), (4, "bob"), (7, "bob")] {
             authors.add(revision..=revision, user(name));
         }
-        assert_eq!(authors.runs.len(), 3);
+        assert_eq!(authors.after(0).count(), 3);
         let (ann, bob) = (Some(user("ann")), Some(user("bob")));
         let found = [i64::MIN, 1, 2, 3, 4, 5, 6, 7, 8, i64::MAX].map(|revision| authors.of(revision));
         assert_eq!(found, [None, None, ann, ann, bob, None, None, bob, None, None]);
 
-        assert!(!authors.forget_through(2));
-        assert_eq!([2, 3].map(|revision| authors.of(revision)), [None, ann]);
         authors.add(7..=7, user("cy"));
         assert_eq!([3, 7].map(|revision| authors.of(revision)), [None, Some(user("cy"))]);
     }
@@ -174,8 +179,44 @@ mod tests {
         for revision in 1..=20_000 {
             authors.add(revision..=revision, user(&names[revision as usize % 2]));
         }
-        assert_eq!(authors.runs.len(), BYTES_MAX / (file::RECORD_OVERHEAD_BYTES + NAME_BYTES_MAX));
+        let run_bytes = file::RECORD_OVERHEAD_BYTES + NAME_BYTES_MAX;
+        assert_eq!(authors.after(0).count(), RECENT_BYTES_MAX / run_bytes);
         assert_eq!([1, 20_000].map(|revision| authors.of(revision)), [None, Some(user(&names[0]))]);
+
+        let authors = Mutex::new(authors);
+        assert!(keep_live(&authors, 20_000, |_| true));
+        assert_eq!(authors.lock().after(0).count(), KEPT_BYTES_MAX / run_bytes);
+        assert_eq!(authors.lock().of(20_000), Some(user(&names[0])));
+    }
+
+    #[test]
+    fn compaction_keeps_only_the_authors_of_live_revisions() {
+        let authors = Mutex::new(Authors::default());
+        for (revisions, name) in [(2..=3, "ann"), (4..=4, "bob"), (5..=5, "cy"), (6..=9, "ann")] {
+            authors.lock().add(revisions, user(name));
+        }
+        let known = || Vec::from_iter((1..11).filter(|revision| authors.lock().of(*revision).is_some()));
+
+        assert!(keep_live(&authors, 7, |run| run.contains(&3) || run.contains(&5)));
+        assert_eq!(known(), [2, 3, 5, 8, 9]);
+        assert!(!keep_live(&authors, 8, |_| true));
+        assert!(keep_live(&authors, 9, |run| run.contains(&5)));
+        assert_eq!(known(), [5]);
+
+        authors.lock().add(5..=5, user("bob"));
+        assert_eq!(authors.lock().of(5), Some(user("bob")), "a repeated revision drops the kept names too");
+    }
+
+    #[test]
+    fn kept_authors_are_not_displaced_by_recent_ones() {
+        let authors = Mutex::new(Authors::default());
+        authors.lock().add(2..=2, user("ann"));
+        keep_live(&authors, 2, |_| true);
+        for revision in 3..200_000 {
+            authors.lock().add(revision..=revision, user(["bob", "cy"][revision as usize % 2]));
+        }
+        let authors = authors.into_inner();
+        assert_eq!([2, 3].map(|revision| authors.of(revision)), [Some(user("ann")), None]);
     }
 
     #[test]

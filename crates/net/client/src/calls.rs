@@ -176,6 +176,9 @@ const LINKS_KEY: &str = "keelson-links";
 /// refuses the call, as in etcd.
 const LEARNER_KEY: &str = "keelson-allow-learner";
 
+/// The gRPC metadata key with which a request for times also asks for those of compacted, live revisions.
+const KEPT_MARKS_KEY: &str = "keelson-kept-marks";
+
 /// The metadata with which a member names the lineage that its authors belong to.
 const LINEAGE_KEY: &str = "keelson-lineage";
 
@@ -202,6 +205,15 @@ impl Client {
             .collect();
         let reports_links = response.metadata().contains_key(LINKS_KEY);
         Ok((decode(response.into_inner())?, notices, reports_links))
+    }
+
+    /// Like [`times`](Self::times), and also returns the marks around the values that compactions have kept.
+    /// Only for `etcdctl`.
+    #[doc(hidden)]
+    pub async fn times_with_kept(&self, request: TimesRequest) -> Result<TimesResponse, Error> {
+        let path = "/keelson.v1.Times/Get";
+        let call = Call { flag: Some(KEPT_MARKS_KEY), ..Call::new(path, &request, Retry::Always) };
+        decode(self.call_encoded(call).await?.into_inner())
     }
 
     /// Like [`authors`](Self::authors), and also returns the ID of the member's lineage if the member knows

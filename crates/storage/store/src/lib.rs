@@ -50,6 +50,7 @@ mod index_schedule;
 mod index_writer;
 mod known_damage;
 mod leftovers;
+mod live_revisions;
 mod load;
 mod lz4;
 mod maintenance;

@@ -30,6 +30,19 @@ impl BitSet {
         self.0.get(i / 64).is_some_and(|word| word >> (i % 64) & 1 == 1)
     }
 
+    /// Whether the set has every number in `range`. Tests up to 64 numbers at a time.
+    pub(crate) fn contains_all(&self, range: Range<usize>) -> bool {
+        let mut next = range.start;
+        while next < range.end {
+            let present = self.0.get(next / 64).map_or(0, |word| (word >> (next % 64)).trailing_ones());
+            if present == 0 {
+                return false;
+            }
+            next += present as usize;
+        }
+        true
+    }
+
     pub(crate) fn from_words(words: Vec<u64>) -> Self {
         BitSet(words)
     }
@@ -379,6 +392,17 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn bit_set_finds_a_missing_number_in_any_range() {
+        let set = BitSet::from_words(vec![u64::MAX << 3, u64::MAX, !(1 << 40), u64::MAX]);
+        for start in 0..270 {
+            for end in start..270 {
+                let expected = (start..end).all(|i| set.contains(i));
+                assert_eq!(set.contains_all(start..end), expected, "{start}..{end}");
+            }
+        }
+    }
 
     #[test]
     fn revision_index_with_two_equal_bases_is_not_restored() {

@@ -5,6 +5,9 @@
 //! lagging, a revision's time is known only as the interval between the surrounding marks. Times are never
 //! interpolated.
 //!
+//! Any subset of the marks is therefore still right. After a compaction, a member keeps only the two marks
+//! around each revision that is still live. These *kept* marks have the log index 0.
+//!
 //! Invariant: from one mark to the next, the second strictly increases, and the revision and index never
 //! decrease.
 
@@ -16,6 +19,9 @@ use std::ops::RangeInclusive;
 /// The maximum number of marks: enough for three days with a write in every second, in 6 MB. Beyond that, the
 /// oldest mark is dropped.
 pub const MARKS_MAX: usize = 1 << 18;
+/// The maximum number of kept marks: enough for values from 65,536 different seconds, in 3 MB. Beyond that,
+/// the oldest mark is dropped.
+pub const KEPT_MARKS_MAX: usize = 1 << 17;
 
 /// The cluster's revision and log index at the start of second `secs`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,9 +43,32 @@ pub struct Nearest {
 pub struct Timeline(VecDeque<Mark>);
 
 impl Timeline {
+    /// Returns the kept marks for `marks`: each pair that has a live revision between its two marks.
+    pub fn around_live(marks: &[Mark], has_live: impl Fn(RangeInclusive<i64>) -> bool) -> Timeline {
+        let is_needed = |pair: &&[Mark]| {
+            pair[0].revision < pair[1].revision && has_live(pair[0].revision + 1..=pair[1].revision)
+        };
+        let mut kept = Timeline::default();
+        for mark in marks.windows(2).filter(is_needed).flatten() {
+            kept.append(Mark { index: 0, ..*mark }, KEPT_MARKS_MAX);
+        }
+        kept
+    }
+
+    /// Separates the kept marks from those that follow them.
+    pub fn split_kept(mut self) -> (Timeline, Timeline) {
+        let recent = self.0.split_off(self.0.partition_point(|mark| mark.index == 0));
+        self.0.shrink_to_fit();
+        (self, Timeline(recent))
+    }
+
     /// Appends `mark`, and drops earlier marks that contradict it. Marks contradict each other if the clock
     /// was set back, or if a crash undid entries that are now applied again.
     pub fn push(&mut self, mark: Mark) {
+        self.append(mark, MARKS_MAX);
+    }
+
+    fn append(&mut self, mark: Mark, marks_max: usize) {
         let contradicts =
             |last: &Mark| last.secs >= mark.secs || last.revision > mark.revision || last.index > mark.index;
         while self.0.back().is_some_and(contradicts) {
@@ -49,7 +78,7 @@ impl Timeline {
         if self.0.iter().rev().take(2).filter(is_same_state).count() == 2 {
             self.0.pop_back();
         }
-        if self.0.len() == MARKS_MAX {
+        while self.0.len() >= marks_max {
             self.0.pop_front();
         }
         self.0.push_back(mark);
@@ -64,6 +93,17 @@ impl Timeline {
     /// Returns the marks later than `secs`, oldest first.
     pub fn marks_after(&self, secs: i64) -> impl DoubleEndedIterator<Item = Mark> + ExactSizeIterator {
         self.0.range(self.0.partition_point(|mark| mark.secs <= secs)..).copied()
+    }
+
+    /// Returns the marks that can precede all marks of `later`, oldest first.
+    pub fn marks_before(
+        &self,
+        later: &Timeline,
+    ) -> impl DoubleEndedIterator<Item = Mark> + ExactSizeIterator {
+        let precedes = |mark: &Mark| {
+            later.0.front().is_none_or(|first| mark.secs < first.secs && mark.revision <= first.revision)
+        };
+        self.0.range(..self.0.partition_point(precedes)).copied()
     }
 
     pub fn marks(&self) -> impl DoubleEndedIterator<Item = Mark> + ExactSizeIterator {
@@ -92,11 +132,12 @@ impl Timeline {
     }
 }
 
+/// Has room for all marks of a member, including the kept ones.
 impl FromIterator<Mark> for Timeline {
     fn from_iter<I: IntoIterator<Item = Mark>>(marks: I) -> Self {
         let mut timeline = Timeline::default();
         for mark in marks {
-            timeline.push(mark);
+            timeline.append(mark, KEPT_MARKS_MAX + MARKS_MAX);
         }
         timeline
     }
@@ -135,6 +176,19 @@ mod tests {
         let timeline = timeline(&[(10, 1), (11, 2), (900, 3), (901, 4), (14, 5)]);
         assert_eq!(timeline.time_of(2), Some(10..=10));
         assert_eq!(timeline.time_of(4), Some(11..=13));
+    }
+
+    #[test]
+    fn kept_marks_give_the_times_of_the_newest_live_revisions() {
+        let marks = Vec::from_iter((1..300_000).map(|secs| mark((secs, 10 * secs))));
+        let kept =
+            Timeline::around_live(&marks, |it| it.contains(&25) || it.contains(&40) || it.contains(&91));
+        assert_eq!(Vec::from_iter(kept.marks().map(|mark| mark.secs)), [2, 3, 4, 9, 10]);
+        assert_eq!([25, 40, 91].map(|revision| kept.time_of(revision)), [2..=2, 3..=3, 9..=9].map(Some));
+
+        let kept = Timeline::around_live(&marks, |_| true);
+        assert_eq!(kept.marks().len(), KEPT_MARKS_MAX);
+        assert_eq!([25, 2_999_990].map(|revision| kept.time_of(revision)), [None, Some(299_998..=299_998)]);
     }
 
     #[test]

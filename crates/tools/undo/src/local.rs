@@ -52,7 +52,8 @@ pub(crate) async fn open_path(path: &Path, moment: Moment) -> Result<Copy, Error
         Moment::Revision(revision) => Some(revision),
         Moment::Time(secs) => {
             let times = times(path).ok_or_else(|| Error::PathWithoutTimes(path.to_owned()))?;
-            Some(times.revision_at(secs).map_err(|nearest| Error::UnknownTime { secs, nearest })?)
+            let (_, recent) = times.split_kept();
+            Some(recent.revision_at(secs).map_err(|nearest| Error::UnknownTime { secs, nearest })?)
         }
     };
     let directory = private_directory()?;

@@ -13,7 +13,7 @@ use cluster_policy::lineage::LineageIdentity;
 use disk::{Disk, File};
 use parking_lot::Mutex;
 
-use super::{Author, Authors, BYTES_MAX};
+use super::{Author, Authors, KEPT_BYTES_MAX, RECENT_BYTES_MAX, RUNS_PER_LOCK, keep_live};
 use crate::{Replica, data_dir_of};
 
 const FILE_NAME: &str = "AUTHORS";
@@ -26,15 +26,14 @@ const CRC_BYTES: usize = 4;
 /// The file is rewritten once it is larger than twice its current runs, plus this.
 const OUTDATED_BYTES_MAX: usize = 64 << 10;
 /// No correct file is larger than this, so a larger one is not read.
-const FILE_BYTES_MAX: usize = 4 * BYTES_MAX;
-
-/// At most this many runs are encoded at a time, because the apply loop waits for the lock meanwhile.
-const RUNS_PER_LOCK: usize = 1024;
+const FILE_BYTES_MAX: usize = 3 * (KEPT_BYTES_MAX + RECENT_BYTES_MAX);
 
 /// The file of a running member.
 pub(crate) struct AuthorFile {
     replica: Arc<Replica>,
     writer: Writer,
+    /// The compact revision up to which the runs without a live revision were dropped.
+    compacted: i64,
     /// Whether the last save has failed.
     is_failing: bool,
 }
@@ -43,19 +42,24 @@ impl AuthorFile {
     /// Loads the saved authors into `replica`, which must not have applied an entry yet.
     pub(crate) fn load(replica: Arc<Replica>, disk: Arc<dyn Disk>) -> Self {
         let mut writer = Writer::new(disk, data_dir_of(&replica.config).store().join(FILE_NAME));
-        let revision = replica.store.appended().revision;
+        let commit = replica.store.appended();
+        let loaded = writer.load(&header_of(&replica), commit.revision, commit.compact_revision);
         // The authors of an unreadable file are unknown, and the next write replaces the file.
-        *replica.authors.lock() = writer.load(&header_of(&replica), revision).unwrap_or_default();
-        AuthorFile { replica, writer, is_failing: false }
+        *replica.authors.lock() = loaded.unwrap_or_default();
+        AuthorFile { replica, writer, compacted: 0, is_failing: false }
     }
 
-    /// Saves the authors of the revisions that the store has synced, and forgets those of compacted ones.
+    /// Saves the authors of the revisions that the store has synced, and forgets those of dead ones.
     pub(crate) fn save(&mut self) {
-        let Replica { authors, store, .. } = &*self.replica;
+        let Replica { authors, store, compactions, .. } = &*self.replica;
         let synced = store.synced();
-        if authors.lock().forget_through(synced.compact_revision) {
-            self.writer.needs_rewrite = true;
+        // The store knows which changes are dead only when the compaction has finished.
+        let compacted = compactions.finished().min(synced.compact_revision);
+        if compacted > self.compacted {
+            self.writer.needs_rewrite |= keep_live(authors, compacted, |run| store.has_live_change(run));
+            self.compacted = compacted;
         }
+
         // After an error, such as a full disk, the next call writes the whole file again.
         let saved = self.writer.save(authors, &header_of(&self.replica), synced.revision);
         if let Err(error) = &saved
@@ -97,16 +101,16 @@ impl Writer {
         Writer { disk, path, file: None, header: Vec::new(), bytes: 0, revision: 0, needs_rewrite: true }
     }
 
-    /// Reads the file of a store that is at `revision`.
-    fn load(&mut self, header: &[u8], revision: i64) -> io::Result<Authors> {
+    /// Reads the file of a store that is at `revision`, and has the compact revision `compacted`.
+    fn load(&mut self, header: &[u8], revision: i64, compacted: i64) -> io::Result<Authors> {
         let file = self.disk.open_writable(&self.path)?;
         let is_too_large = file.len()? > FILE_BYTES_MAX as u64;
         let content = if is_too_large { Vec::new() } else { disk::read_file(&*file)? };
-        let mut authors = content.strip_prefix(header).map(decode).unwrap_or_default();
+        let mut authors = decode(content.strip_prefix(header).unwrap_or_default(), compacted);
 
         // A file that is ahead of the store was written for another store. Empty it for good, or its names
         // would seem valid once this store has reached their revisions.
-        if authors.runs.is_empty() || authors.after(revision).next().is_some() {
+        if authors.bytes() == 0 || authors.after(revision).next().is_some() {
             authors = Authors::default();
             file.set_len(0)?;
             file.sync_data()?;
@@ -118,7 +122,7 @@ impl Writer {
     /// Writes the authors up to `revision` that the file lacks.
     fn save(&mut self, authors: &Mutex<Authors>, header: &[u8], revision: i64) -> io::Result<()> {
         self.needs_rewrite |= std::mem::take(&mut authors.lock().was_reset);
-        let current_bytes = authors.lock().bytes;
+        let current_bytes = authors.lock().bytes();
         let file = match &self.file {
             Some(file) => file,
             None if current_bytes == 0 => return Ok(()),
@@ -170,7 +174,10 @@ fn encode(authors: &Authors, after: i64, until: i64, bytes: &mut Vec<u8>) -> Opt
 
 /// Decodes records up to the first that is damaged or out of order. An interrupted rewrite can leave such
 /// records.
-fn decode(mut bytes: &[u8]) -> Authors {
+///
+/// The limits are not applied here. The file may still have runs of dead revisions, which would displace
+/// older runs of live ones. The first save drops them.
+fn decode(mut bytes: &[u8], compacted: i64) -> Authors {
     const LENGTH_OFFSET: usize = RECORD_OVERHEAD_BYTES - CRC_BYTES - 1;
     let mut authors = Authors::default();
     let mut previous = 0;
@@ -183,7 +190,8 @@ fn decode(mut bytes: &[u8]) -> Authors {
         if !is_intact || first <= previous || last < first {
             break;
         }
-        authors.add(first..=last, Author { is_lease_end: fields[0] == 1, user: &fields[2..] });
+        let runs = if last <= compacted { &mut authors.kept } else { &mut authors.recent };
+        runs.push(first..=last, Author { is_lease_end: fields[0] == 1, user: &fields[2..] });
         previous = last;
     }
     authors
@@ -223,7 +231,7 @@ mod tests {
     fn author_file_has_only_synced_revisions() {
         let dir = tempfile::tempdir().unwrap();
         saved(&dir, 9, name_at);
-        let loaded = writer(&dir).load(HEADER, 9).unwrap();
+        let loaded = writer(&dir).load(HEADER, 9, -1).unwrap();
         assert!((2..9).all(|revision| loaded.of(revision) == Some(user(name_at(revision)))));
         assert_eq!(loaded.of(9), None);
     }
@@ -237,8 +245,22 @@ mod tests {
             first.save(&authors, HEADER, 5).unwrap();
             first.needs_rewrite = false;
         }
-        let loaded = writer(&dir).load(HEADER, 5).unwrap();
+        let loaded = writer(&dir).load(HEADER, 5, -1).unwrap();
         assert_eq!([3, 4, 5].map(|revision| loaded.of(revision)), [None, Some(user("bob")), None]);
+    }
+
+    #[test]
+    fn author_file_keeps_old_authors_when_both_limits_are_reached() {
+        let dir = tempfile::tempdir().unwrap();
+        let authors = Mutex::new(Authors::default());
+        for revision in 2..600_000 {
+            authors.lock().add(revision..=revision, user(name_at(revision)));
+            if revision == 200_000 {
+                keep_live(&authors, revision, |_| true);
+            }
+        }
+        writer(&dir).save(&authors, HEADER, 600_000).unwrap();
+        assert!(writer(&dir).load(HEADER, 600_000, 200_000).unwrap() == authors.into_inner());
     }
 
     #[test]
@@ -253,8 +275,8 @@ mod tests {
         for (header, revision) in [(&b"another!"[..], 9), (HEADER, 7)] {
             let dir = tempfile::tempdir().unwrap();
             saved(&dir, 9, name_at);
-            assert_eq!(writer(&dir).load(header, revision).unwrap(), Authors::default());
-            assert_eq!(writer(&dir).load(HEADER, 9).unwrap(), Authors::default());
+            assert_eq!(writer(&dir).load(header, revision, -1).unwrap(), Authors::default());
+            assert_eq!(writer(&dir).load(HEADER, 9, -1).unwrap(), Authors::default());
         }
     }
 
@@ -263,7 +285,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         saved(&dir, 10_000, |_| "ann");
         assert!(fs::read(dir.path().join(FILE_NAME)).unwrap().len() < OUTDATED_BYTES_MAX + 100);
-        assert_eq!(writer(&dir).load(HEADER, 10_000).unwrap().of(2), Some(user("ann")));
+        assert_eq!(writer(&dir).load(HEADER, 10_000, -1).unwrap().of(2), Some(user("ann")));
     }
 
     #[test]
@@ -274,7 +296,7 @@ mod tests {
         for at in 0..records.len() {
             let mut flipped = records.clone();
             flipped[at] ^= 1;
-            for loaded in [decode(&flipped), decode(&records[..at])] {
+            for loaded in [decode(&flipped, 4), decode(&records[..at], 4)] {
                 assert_eq!(loaded.of(8), None, "{at}");
                 assert!(
                     (0..8).all(|it| loaded.of(it).is_none_or(|found| found == user(name_at(it)))),
