@@ -19,6 +19,7 @@ pub const EXAMPLES: &[Example] = &[
     ("Write the file's keys, and delete all others under its prefix", "etcdctl apply app.yaml --prune"),
     ("Deploy from a pipeline, completely or not at all", "etcdctl apply app.yaml --strict --yes"),
     ("Show the last five changes of a key", "etcdctl history /app/config --limit=5 --diff"),
+    ("Show the changes that Patroni has not made", "etcdctl history / --prefix --exclude-user=patroni"),
     ("Show what has changed since 14:05", "etcdctl diff /app/ --prefix --at=14:05"),
     ("Compare a backup with the cluster", "etcdctl diff /app/ --prefix --from=backup.db"),
     ("Preview a return to the state at 14:05", "etcdctl undo /app/ --prefix --at=14:05 --dry-run"),

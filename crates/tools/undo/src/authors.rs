@@ -16,7 +16,7 @@ use tonic::Code;
 use crate::cluster::{Members, has_code};
 
 /// The number of revisions in one request. A member accepts at most 4,096.
-const REQUEST_REVISIONS_MAX: usize = 4096;
+pub(crate) const REQUEST_REVISIONS_MAX: usize = 4096;
 
 /// The total time for finding the other members, and the timeout of each call to them. Their client URLs are
 /// often unreachable from the user's machine.
@@ -84,23 +84,34 @@ impl Authors {
     }
 
     /// Fetches the authors of `revisions`, and forgets those of the previous call.
-    pub async fn look_up(&mut self, mut revisions: BTreeSet<i64>) {
+    pub async fn look_up(&mut self, revisions: BTreeSet<i64>) {
         self.found.clear();
+        if !revisions.is_empty() {
+            self.ask_members(revisions).await;
+        }
+    }
+
+    /// Asks whether the cluster's clients have names, and the caller may see them. A failed call is an error
+    /// here.
+    pub(crate) async fn has_names(&mut self) -> Result<bool, client::Error> {
+        self.ask_members(BTreeSet::new()).await;
+        self.failure.clone().map_or(Ok(self.has_names), Err)
+    }
+
+    async fn ask_members(&mut self, mut revisions: BTreeSet<i64>) {
         let Some(client) = self.client.clone() else { return };
         let asks_others = match self.ask(&client, &mut revisions).await {
-            Ok(()) => self.has_names,
-            // This endpoint runs etcd or an earlier release, but another one may record authors.
-            Err(error) if has_code(&error, Code::Unimplemented) && client.endpoints().len() > 1 => true,
+            Ok(()) => self.has_names && !revisions.is_empty(),
+            // This endpoint runs etcd or an earlier release, but another member may record authors.
+            Err(error) if has_code(&error, Code::Unimplemented) => true,
             Err(error) => {
-                // etcd records no authors, and only root may see them.
-                let is_expected =
-                    has_code(&error, Code::Unimplemented) || has_code(&error, Code::PermissionDenied);
-                self.failure = (!is_expected).then_some(error);
+                // Only root may see authors.
+                self.failure = Some(error).filter(|error| !has_code(error, Code::PermissionDenied));
                 self.client = None;
                 false
             }
         };
-        if !asks_others || revisions.is_empty() {
+        if !asks_others {
             return;
         }
 
@@ -110,16 +121,19 @@ impl Authors {
         };
         let mut responding = Vec::new();
         for member in others {
-            if self.ask(&member, &mut revisions).await.is_ok() {
+            let is_complete = self.has_names && revisions.is_empty();
+            if is_complete || self.ask(&member, &mut revisions).await.is_ok() {
                 responding.push(member);
             }
         }
         self.others = Some(responding);
     }
 
-    /// Asks one member, and removes the revisions whose authors it knows from `missing`.
+    /// Asks one member, and removes the revisions whose authors it knows from `missing`. Makes one call even
+    /// if nothing is missing.
     async fn ask(&mut self, member: &Client, missing: &mut BTreeSet<i64>) -> Result<(), client::Error> {
-        for revisions in Vec::from_iter(missing.iter().copied()).chunks(REQUEST_REVISIONS_MAX) {
+        let all = Vec::from_iter(missing.iter().copied());
+        for revisions in all.chunks(REQUEST_REVISIONS_MAX).chain(all.is_empty().then_some(&all[..])) {
             let request = AuthorsRequest { revisions: revisions.to_vec() };
             let (response, lineage) = member.authors_with_lineage(request).await?;
             if *self.lineage.get_or_insert(lineage) != lineage {

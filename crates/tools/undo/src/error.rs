@@ -21,6 +21,9 @@ pub enum Error {
     Compacted,
     #[error("the cluster does not record the times of revisions")]
     ClusterWithoutTimes,
+    /// Changes were to be left out by their authors, but the source has no names for this caller.
+    #[error("users cannot be left out, because the authors of the changes are not available")]
+    AuthorsUnavailable,
     #[error("{} has no times of revisions", .0.display())]
     PathWithoutTimes(PathBuf),
     #[error("the revision at {} is not known{}", human_time::format(*secs), nearest_text(nearest))]

@@ -13,7 +13,7 @@ use flate2::read::GzDecoder;
 use serde_json::Value;
 use testkit::command::{etcdctl, run};
 use testkit::tools::Tools;
-use testkit::{Server, eventually, text};
+use testkit::{Server, ensure, eventually, text};
 
 /// A revision in the middle of the history.
 const OLD_REVISION: &str = "--rev=4200";
@@ -50,6 +50,9 @@ pub(crate) fn trials() -> Vec<Trial> {
         }),
         Trial::new("key_file_of_release_36db604c_keeps_the_excluded_keys", async |tools| {
             prune_with_exclusion(&tools.with_our_tools(), &release_dir("36db604c")).await
+        }),
+        Trial::new("author_and_time_from_release_83ce00b2_outlive_a_compaction", async |tools| {
+            keep_author(&tools.with_our_tools(), &release_dir("83ce00b2")).await
         }),
         Trial::new("native_restore_of_release_ebf854cf_is_complete", async |tools| {
             format_2::check_native_restore(&tools.with_our_tools(), "ebf854cf").await
@@ -88,6 +91,35 @@ async fn prune_with_exclusion(tools: &Tools, release: &Path) -> TrialResult {
     let found = server.etcdctl(tools, &["get", "/app/", "--prefix"]).await?;
     let expected = "/app/config/host\ndb.internal\n/app/config/pool\n{\"size\":8}\n/app/jobs/1\nbefore\n";
     assert_eq!(found, expected);
+    Ok(())
+}
+
+/// In the release, root has changed the key `undone`.
+async fn keep_author(tools: &Tools, release: &Path) -> TrialResult {
+    let mut server = Server::alone(&tools.ours, &[])?;
+    unpack(release, &server)?;
+    server.launch().await?;
+    let history = async |server: &Server| {
+        let json = as_root(tools, server, &["history", "undone", "-w", "json"]).await?;
+        serde_json::from_str::<Value>(&json).map_err(text)
+    };
+    let before = history(&server).await?;
+    let last = before["Events"].as_array().and_then(|events| events.last()).ok_or("no events")?;
+    assert!(last["user"] == "root" && last["time"].is_string(), "{last}");
+
+    // The second write makes the member save its authors after the compaction.
+    let marks = server.data_dir().join("member/kv/TIMES");
+    as_root(tools, &server, &["put", "later", "1"]).await?;
+    let revision = history(&server).await?["Header"]["revision"].to_string();
+    as_root(tools, &server, &["compaction", &revision, "--physical"]).await?;
+    as_root(tools, &server, &["put", "later", "2"]).await?;
+    eventually("the file begins with a kept mark", async || {
+        ensure(fs::read(&marks).map_err(text)?.get(16..24) == Some(&[0; 8]), "its log index is not 0")
+    })
+    .await?;
+    server.stop().await?;
+    server.launch().await?;
+    assert_eq!(history(&server).await?["Events"], Value::from(vec![last.clone()]));
     Ok(())
 }
 

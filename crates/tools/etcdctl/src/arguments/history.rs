@@ -1,5 +1,6 @@
 //! The commands that show and restore earlier states: `history`, `diff` and `undo`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
@@ -19,6 +20,13 @@ pub struct History {
     /// Show only the changes since this time.
     #[arg(long, value_name = "TIME")]
     pub since: Option<String>,
+    /// Leave out the keys that match this pattern. * matches any text, ? one character, and a directory all
+    /// its keys. Can be repeated.
+    #[arg(long, value_name = "PATTERN")]
+    pub exclude: Vec<OsString>,
+    /// Leave out the changes that this user has made. Requires the role root. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    pub exclude_user: Vec<OsString>,
     /// Show each change as a difference from the version before it. Kubernetes objects are shown as YAML.
     #[arg(long)]
     pub diff: bool,

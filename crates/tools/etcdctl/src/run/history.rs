@@ -1,34 +1,38 @@
 //! The command `history`: prints the changes of keys with their times and authors, as they are read.
 
+mod lines;
+
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io::{IsTerminal, stdout};
 use std::ops::{ControlFlow, RangeInclusive};
+use std::time::Duration;
 
 use bytes::Bytes;
-use cli::terminal::{display_width, pad};
 use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use proto::keelson::v1::ArchiveStatusRequest;
 use proto::mvccpb::Event;
-use proto::mvccpb::event::EventType;
-use types::print::{name, size};
-use undo::{Author, Authors, Change, Coverage, Period, Secrets, Selection, Source, kubernetes};
+use undo::{Author, Change, ChangeFilter, Coverage, Exclusions, Period, Secrets, Selection, Source};
 
-use super::context::Context;
+use super::context::{Context, bytes};
 use super::diff;
 use super::document::{Buffered, Document};
+use super::export::exclusion_patterns;
 use super::interrupt::interruptible;
-use super::moments::{self, Notation, OTHER_SOURCES, label};
+use super::moments::{self, Notation, OTHER_SOURCES};
 use crate::arguments::History;
 use crate::failure::Failure;
-use crate::output::{Format, Output, Style, Value, hex, quoted};
+use crate::output::{Format, Output, Style, Value};
+use lines::{Layout, LineStyle, event_type};
 
-/// Timestamps at the ends of lines are aligned in one column. Lines wider than this limit are ignored when
-/// choosing the column.
-const ALIGNED_WIDTH_MAX: usize = 88;
 /// The limits of a batch of changes that are printed together, by count and by size. The first batch
 /// determines the column in which times are aligned.
 const BATCH_CHANGES_MAX: usize = 1000;
 const BATCH_BYTES_MAX: usize = 4 << 20;
+/// If changes arrive slowly, an incomplete batch of lines is printed at this interval. For a pipe, it is
+/// longer than the wait for the time of a recent change, so that a short history is aligned as a whole.
+const TERMINAL_FLUSH_INTERVAL: Duration = Duration::from_millis(200);
+const PIPE_FLUSH_INTERVAL: Duration = Duration::from_secs(3);
 /// The maximum number of bytes of a value that a line shows, unless `--full-values` is set.
 const VALUE_BYTES_MAX: usize = 200;
 /// The maximum total size of the previous values that `--diff` keeps. Beyond this limit, all values are
@@ -47,13 +51,32 @@ pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> 
         since: since.as_deref().map(|text| moments::time("since", text)).transpose()?,
         until: moments::moment("", past.at.as_deref(), arguments.rev)?.unwrap_or_default(),
     };
+    let filter = filter(arguments, &selection)?;
     let source = moments::source(context, past.from.as_deref(), past).await?;
-    let mut printer = Printer::new(context, arguments, !selection.is_single_key());
-    let coverage = interruptible(read(&source, &selection, period, &mut printer)).await?;
+
+    let history = undo::History::new(&source, &selection, period).without(&filter);
+    let printer = RefCell::new(Printer::new(context, arguments, !selection.is_single_key()));
+    let coverage = interruptible(async {
+        tokio::select! {
+            biased;
+            coverage = read(history, &printer) => coverage,
+            failure = flush_regularly(&printer) => Err(failure),
+        }
+    })
+    .await?;
+    let mut printer = printer.into_inner();
+
+    // The notes must not end up between the lines.
+    if context.is_simple() {
+        printer.print_batch()?;
+    }
     moments::warn(coverage.warning.as_deref());
     let is_after_gap =
         coverage.is_from_archive && coverage.compacted.is_some() && may_have_gap(&source).await;
-    match (coverage.compacted, printer.count) {
+    if printer.count == 0 && coverage.left_out > 0 {
+        eprintln!("All changes were left out by --exclude or --exclude-user.");
+    }
+    match (coverage.compacted, printer.count + coverage.left_out) {
         (Some(revision), 0) => {
             let text = format!("no changes after revision {revision}, and those up to it are compacted");
             let advice = if is_after_gap { BEFORE_A_GAP } else { OTHER_SOURCES };
@@ -73,6 +96,16 @@ pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> 
     printer.finish(coverage.header)
 }
 
+fn filter(arguments: &History, selection: &Selection) -> Result<ChangeFilter, Failure> {
+    if arguments.exclude_user.iter().any(|user| user.is_empty()) {
+        return Err(Failure::arguments("--exclude-user is empty").advice("Check for an unset variable."));
+    }
+    Ok(ChangeFilter {
+        keys: Exclusions::new(&exclusion_patterns(&arguments.exclude, &[selection.common_prefix()])?),
+        users: arguments.exclude_user.iter().map(|user| bytes(user).into()).collect(),
+    })
+}
+
 /// Whether the archive of `source` may have moments before a gap. Only a member's status can rule that out.
 async fn may_have_gap(source: &Source) -> bool {
     let Source::Cluster(client) = source else { return true };
@@ -80,49 +113,49 @@ async fn may_have_gap(source: &Source) -> bool {
     !status.is_ok_and(|status| status.spans.len() < 2)
 }
 
-async fn read(
-    source: &Source,
-    selection: &Selection,
-    period: Period,
-    printer: &mut Printer<'_>,
-) -> Result<Coverage, Failure> {
+async fn read(history: undo::History<'_>, printer: &RefCell<Printer<'_>>) -> Result<Coverage, Failure> {
+    let Printer { context, arguments, .. } = *printer.borrow();
     // Scripts read the columns of piped text, so only a terminal, JSON and YAML get the authors.
-    let shows_authors = match printer.context.style.format {
+    let shows_authors = match context.style.format {
         Format::Simple => stdout().is_terminal(),
         format => matches!(format, Format::Json | Format::Yaml),
     };
+    let history = if shows_authors { history.with_authors() } else { history };
 
-    if let Ok(limit @ 1..) = usize::try_from(printer.arguments.limit) {
-        let mut newest = undo::newest_changes(source, selection, period, limit, Some).await?;
-        if shows_authors && let Source::Cluster(client) = source {
-            let mut authors = Authors::new(client);
-            authors.look_up(newest.changes.iter().map(|change| change.kv.mod_revision).collect()).await;
-            for change in &mut newest.changes {
-                change.author = authors.of(change.kv.mod_revision);
-            }
-            moments::warn(authors.warning().as_deref());
-        }
+    if let Ok(limit @ 1..) = usize::try_from(arguments.limit) {
+        let newest = history.newest(limit, Some).await?;
+        let mut printer = printer.borrow_mut();
         printer.header = newest.coverage.header;
         newest.changes.into_iter().try_for_each(|change| printer.add(change))?;
         return Ok(newest.coverage);
     }
     let mut printed = Ok(());
     let mut sink = |change| {
-        printed = printer.add(change);
+        printed = printer.borrow_mut().add(change);
         if printed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
-    let coverage = if shows_authors {
-        undo::each_change_with_author(source, selection, period, &mut sink).await
-    } else {
-        undo::each_change(source, selection, period, &mut sink).await
-    };
+    let coverage = history.each(&mut sink).await;
     printed.and_then(|()| Ok(coverage?))
+}
+
+/// Prints the lines that are waiting for more changes. Returns only if that fails.
+async fn flush_regularly(printer: &RefCell<Printer<'_>>) -> Failure {
+    let interval = if stdout().is_terminal() { TERMINAL_FLUSH_INTERVAL } else { PIPE_FLUSH_INTERVAL };
+    loop {
+        tokio::time::sleep(interval).await;
+        let mut printer = printer.borrow_mut();
+        if printer.context.is_simple()
+            && let Err(failure) = printer.print_batch()
+        {
+            return failure;
+        }
+    }
 }
 
 struct Printer<'a> {
     context: &'a Context,
     arguments: &'a History,
-    with_keys: bool,
+    layout: Layout,
     count: u64,
     batch: Vec<Change>,
     batch_bytes: usize,
@@ -132,8 +165,6 @@ struct Printer<'a> {
     leading_fields: usize,
     /// The JSON or YAML output. It is created when the first batch is printed.
     document: Option<Document>,
-    /// The column at which times are printed. It is set by the first batch in which a change has a time.
-    width: Option<usize>,
     has_objects: bool,
     /// The last value of each key, for `--diff`.
     values: HashMap<Bytes, Bytes>,
@@ -142,17 +173,23 @@ struct Printer<'a> {
 
 impl<'a> Printer<'a> {
     fn new(context: &'a Context, arguments: &'a History, with_keys: bool) -> Self {
+        let style = LineStyle {
+            with_key: with_keys,
+            notation: Notation::of(context, arguments.raw),
+            value_bytes_max: if arguments.full_values { usize::MAX } else { VALUE_BYTES_MAX },
+            secrets: Secrets::shown_if(arguments.show_secrets),
+        };
+        let columns = stdout().is_terminal().then(|| cli::terminal::size().0);
         Printer {
             context,
             arguments,
-            with_keys,
+            layout: Layout::new(style, columns),
             count: 0,
             batch: Vec::new(),
             batch_bytes: 0,
             header: ResponseHeader::default(),
             leading_fields: 0,
             document: None,
-            width: None,
             has_objects: false,
             values: HashMap::new(),
             values_bytes: 0,
@@ -206,7 +243,7 @@ impl<'a> Printer<'a> {
             let rest = fields.iter().skip(self.leading_fields);
             return document.finish(rest.map(|(name, value)| (name.as_str(), value.clone())).collect());
         }
-        if self.context.is_simple() && self.count > 0 && self.width.is_none() {
+        if self.context.is_simple() && self.count > 0 && !self.layout.has_times() {
             eprintln!("The times of these changes are not known.");
         }
         if self.has_objects && !self.arguments.diff {
@@ -215,32 +252,12 @@ impl<'a> Printer<'a> {
         Ok(())
     }
 
-    /// Prints one line per change. The time and the author come last, so that they do not shift the columns
-    /// that scripts read.
     fn print_lines(&mut self, changes: &[Change]) -> Result<(), Failure> {
-        let style = LineStyle {
-            with_key: self.with_keys,
-            notation: Notation::of(self.context, self.arguments.raw),
-            value_bytes_max: if self.arguments.full_values { usize::MAX } else { VALUE_BYTES_MAX },
-            secrets: Secrets::shown_if(self.arguments.show_secrets),
-        };
-        let lines: Vec<_> = changes.iter().map(|change| line(change, style)).collect();
-        if self.width.is_none() && changes.iter().any(|change| change.time.is_some()) {
-            let widths = lines.iter().map(|line| display_width(line));
-            self.width = Some(widths.filter(|width| *width <= ALIGNED_WIDTH_MAX).max().unwrap_or(0));
-        }
+        let style = self.layout.style;
         let mut out = Buffered::default();
-        for (line, change) in lines.iter().zip(changes) {
+        for (line, change) in self.layout.lines(changes).into_iter().zip(changes) {
             self.has_objects |= change.object.is_some();
-            let timed = match self.width {
-                None => line.clone(),
-                Some(width) if display_width(line) > width => format!("{line}  {}", time(&change.time)),
-                Some(width) => format!("{}  {}", pad(line, width), time(&change.time)),
-            };
-            out.write(match author(&change.author) {
-                None => format!("{timed}\n"),
-                Some(author) => format!("{timed}  {author}\n"),
-            })?;
+            out.write(line + "\n")?;
             if self.arguments.diff {
                 let before = self.remember(change);
                 out.write(diff::of_values(
@@ -269,80 +286,6 @@ impl<'a> Printer<'a> {
         }
         before.unwrap_or_default()
     }
-}
-
-#[derive(Clone, Copy)]
-struct LineStyle {
-    with_key: bool,
-    notation: Notation,
-    value_bytes_max: usize,
-    secrets: Secrets,
-}
-
-/// Formats a change as revision, event type, version, key and value. For a Kubernetes object, the object's
-/// name replaces both key and value.
-fn line(change: &Change, style: LineStyle) -> String {
-    let kv = &change.kv;
-    let in_hex = style.notation == Notation::Hex;
-    let is_masked = style.secrets == Secrets::Masked && kubernetes::is_secret(&kv.key, &kv.value);
-    let object = change.object.as_deref().filter(|_| !in_hex);
-    let is_named = object.is_some() && (style.with_key || is_masked || kv.value.starts_with(b"k8s"));
-    let value = if is_named && kubernetes::is_being_deleted(&kv.key, &kv.value) {
-        "(being deleted)".to_owned()
-    } else if is_named || change.is_deletion {
-        String::new()
-    } else if is_masked {
-        "(masked)".to_owned()
-    } else {
-        shortened(&kv.value, style)
-    };
-    let key =
-        if style.with_key || is_named { label(&kv.key, object, style.notation) + " " } else { String::new() };
-    let version = match kv.version {
-        0 => String::new(),
-        version => format!("v{version}"),
-    };
-    let kind = event_type(change).as_str_name();
-    let line = format!("{:>10} {kind:<6} {version:<6} {key}{value}", kv.mod_revision);
-    line.trim_end().to_owned()
-}
-
-fn shortened(value: &[u8], style: LineStyle) -> String {
-    let show = if style.notation == Notation::Hex { hex } else { quoted };
-    let Some(mut start) = value.get(..style.value_bytes_max).filter(|start| start.len() < value.len()) else {
-        return show(value);
-    };
-    if let Err(error) = str::from_utf8(start)
-        && error.error_len().is_none()
-    {
-        // The cut has split a UTF-8 character, so drop the partial character.
-        start = &start[..error.valid_up_to()];
-    }
-    format!("{}... ({})", show(start), size(value.len() as u64))
-}
-
-fn time(seconds: &Option<RangeInclusive<i64>>) -> String {
-    match seconds.clone().map(RangeInclusive::into_inner) {
-        None => "time unknown".to_owned(),
-        Some((first, last)) if first == last => human_time::format(first),
-        Some((first, last)) => {
-            format!("between {} and {}", human_time::format(first), human_time::format(last))
-        }
-    }
-}
-
-fn author(author: &Author) -> Option<String> {
-    match author {
-        Author::Unnamed => None,
-        Author::Unknown => Some("author unknown".to_owned()),
-        Author::User(user) => Some(format!("by {}", name(user))),
-        Author::LeaseEnd(None) => Some("lease ended".to_owned()),
-        Author::LeaseEnd(Some(user)) => Some(format!("lease ended by {}", name(user))),
-    }
-}
-
-fn event_type(change: &Change) -> EventType {
-    if change.is_deletion { EventType::Delete } else { EventType::Put }
 }
 
 fn as_watch(changes: &[Change], header: ResponseHeader) -> Output {
@@ -397,50 +340,4 @@ fn detailed_events(response: Value, changes: &[Change]) -> Vec<Value> {
         }
     }
     events
-}
-
-#[cfg(test)]
-mod tests {
-    use proto::mvccpb::KeyValue;
-
-    use super::*;
-
-    #[test]
-    fn history_has_a_line_for_each_change() {
-        let change = |mod_revision, version, value: &'static str| Change {
-            kv: KeyValue {
-                key: "k\n".into(),
-                mod_revision,
-                version,
-                value: value.into(),
-                ..Default::default()
-            },
-            is_deletion: version == 0,
-            time: None,
-            author: Author::Unnamed,
-            object: None,
-            header: ResponseHeader::default(),
-        };
-        let line = |change, with_key| {
-            let style = LineStyle {
-                with_key,
-                notation: Notation::Readable,
-                value_bytes_max: 4,
-                secrets: Secrets::Masked,
-            };
-            line(&change, style)
-        };
-        assert_eq!(line(change(12, 3, "a\nbc"), false), r#"        12 PUT    v3     "a\nbc""#);
-        assert_eq!(line(change(12, 3, "節節"), false), r#"        12 PUT    v3     "節"... (6 B)"#);
-        assert_eq!(line(change(13, 0, ""), false), "        13 DELETE");
-        assert_eq!(line(change(13, 0, ""), true), r#"        13 DELETE        "k\n""#);
-    }
-
-    #[test]
-    fn history_does_not_guess_times() {
-        assert_eq!(time(&None), "time unknown");
-        assert_eq!(time(&Some(60..=60)), human_time::format(60));
-        let [first, last] = [60, 90].map(human_time::format);
-        assert_eq!(time(&Some(60..=90)), format!("between {first} and {last}"));
-    }
 }

@@ -277,6 +277,11 @@ impl From<Error> for Failure {
                  --rev."
                     .into()
             }
+            Error::AuthorsUnavailable => {
+                "Only a running Keelson member knows authors, and only if clients have logins or \
+                 certificates. Connect as a user with the role root, or leave out keys instead of users."
+                    .into()
+            }
             Error::PathWithoutTimes(_) => "Use --rev, or omit the time to read its newest state.".into(),
             Error::UnknownTime { .. } => {
                 format!(
