@@ -154,6 +154,12 @@ pub enum Command {
     Diff(Diff),
     /// Restores keys to an earlier time or revision (Keelson)
     Undo(Undo),
+    /// Shows the members, the leader, the alarms and the current user (Keelson)
+    #[command(
+        after_help = "The exit status is 0 whenever the cluster could be described. To check its health in \
+                      a script, use `etcdctl endpoint health` or `etcdctl doctor`."
+    )]
+    Status(Arguments),
     /// Manages the members of the cluster
     Member(Group<MemberCommand>),
     /// Shows the health, status and hashes of endpoints

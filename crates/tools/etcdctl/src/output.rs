@@ -21,7 +21,7 @@ use prost::Message;
 use proto::etcdserverpb as pb;
 
 pub use cli::output::{Format, hex, took};
-pub use diagnosis::Diagnosis;
+pub use diagnosis::{Diagnosis, wrap};
 pub use model::{Health, Output, Style};
 pub use tree::{Value, int, map, text, uint};
 pub use types::print::{quoted, size};

@@ -37,7 +37,8 @@ pub const ADDED: [&str; 18] = [
 ];
 
 /// Words that other tools or earlier versions use for a command, with that command.
-const OTHER_NAMES: [(&str, &str); 7] = [
+const OTHER_NAMES: [(&str, &str); 8] = [
+    ("whoami", "status"),
     ("set", "put"),
     ("delete", "del"),
     ("rm", "del"),

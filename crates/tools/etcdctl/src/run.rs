@@ -45,6 +45,7 @@ mod shell;
 pub mod snapshot;
 mod split_time;
 mod srv;
+mod status;
 mod survey;
 mod top;
 mod txn;
@@ -98,6 +99,7 @@ pub async fn run(line: CommandLine, given: GivenFlags) -> Result<(), Failure> {
         Command::Undo(ref undo) => undo::run(&context, undo).boxed_local(),
         Command::Member(member) => cluster::member(&context, member.command).boxed_local(),
         Command::Endpoint(endpoint) => cluster::endpoint(&context, endpoint).boxed_local(),
+        Command::Status(ref arguments) => status::run(&context, arguments).boxed_local(),
         Command::Doctor(ref doctor) => doctor::run(&context, doctor).boxed_local(),
         Command::Top(ref top) => top::run(&context, top).boxed_local(),
         Command::Console(ref console) => console::run(&context, console).boxed_local(),

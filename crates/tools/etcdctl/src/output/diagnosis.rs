@@ -94,7 +94,7 @@ fn indented(text: &str, style: Style) -> Line {
 }
 
 /// A command in backticks stays on one line even if it is too long, so that it can be copied.
-fn wrap(text: &str, width: usize) -> Vec<String> {
+pub fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     let mut is_in_command = false;
     let is_break = |character: char| {
