@@ -1,8 +1,9 @@
 //! The processes of the demo's members, and their state according to their metrics.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::{Child, Command as Process, ExitStatus, Stdio};
 use std::time::Duration;
 use std::{env, mem};
@@ -309,12 +310,26 @@ async fn request_metrics(planned: &PlannedMember) -> Option<String> {
     response.status().is_success().then(|| response.into_body())
 }
 
-/// Messages about a member that ended by itself: its last log line, and the path of its log.
-fn exit_messages(plan: &DemoPlan, planned: &PlannedMember, status: ExitStatus) -> [String; 2] {
+/// Messages about a member that ended by itself: its exit status or signal, its last log line, and the path
+/// of its log.
+fn exit_messages(plan: &DemoPlan, planned: &PlannedMember, status: ExitStatus) -> Vec<String> {
     let path = plan.log(planned);
-    let log = fs::read_to_string(&path).unwrap_or_default();
-    let last = log.lines().last().map_or_else(|| status.to_string(), message_of);
-    [format!("{} exited unexpectedly: {last}", planned.name), format!("its log file is {}", path.display())]
+    let log = fs::read(&path).unwrap_or_default();
+    let mut messages = vec![format!("{} exited unexpectedly ({status})", planned.name)];
+    let last = String::from_utf8_lossy(&log).lines().last().map(message_of);
+    messages.extend(last.map(|last| format!("its last log line is: {last}")));
+    messages.push(match save_log(&planned.name, &log) {
+        Ok(copy) => format!("its log was saved as {}", copy.display()),
+        Err(_) => format!("its log file is {}, until the demo ends", path.display()),
+    });
+    messages
+}
+
+/// Writes a member's log to a new file outside of the demo's directory, which is deleted at the end.
+fn save_log(name: &str, log: &[u8]) -> io::Result<PathBuf> {
+    let mut file = tempfile::Builder::new().prefix(&format!("{name}-")).suffix(".log").tempfile()?;
+    file.write_all(log)?;
+    Ok(file.keep()?.1)
 }
 
 /// The message and the error of a log line, without time and source location.

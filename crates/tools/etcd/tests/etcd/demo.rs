@@ -265,6 +265,23 @@ fn demo_removes_the_files_of_a_killed_demo() {
 }
 
 #[test]
+fn demo_names_the_signal_that_ended_a_member_and_saves_its_log() {
+    let parent = tempfile::tempdir().expect("a folder");
+    let mut demo = Demo::start_in(parent.path(), &["--members", "1"]);
+    demo.wait_for_line(|line| line == "all members are ready");
+    let children = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", demo.child.id()));
+    let member = children.expect("a machine with /proc").trim().parse().expect("one member");
+    kill_process(Pid::from_raw(member).expect("a process"), Signal::KILL).expect("it runs");
+
+    demo.wait_for_line(|line| line == "etcd1 exited unexpectedly (signal: 9 (SIGKILL))");
+    let saved = demo.wait_for_line(|line| line.starts_with("its log was saved as "));
+    demo.command("quit");
+    assert!(demo.ended().success());
+    let log = std::fs::read_to_string(saved.trim_start_matches("its log was saved as ")).expect("it remains");
+    assert!(log.contains("starting an etcd server"), "{log}");
+}
+
+#[test]
 fn demo_at_a_terminal_is_controlled_by_keys() {
     let parent = tempfile::tempdir().expect("a folder");
     let mut demo = Demo::at_a_terminal(parent.path(), "--members 1");
