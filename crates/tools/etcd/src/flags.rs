@@ -167,6 +167,8 @@ pub enum Note {
     },
     /// A key in the configuration file is ignored because it appears again later.
     KeyOverridden { path: String, line: usize, key: String },
+    /// The configuration file has settings in a second YAML document, which are ignored.
+    LaterDocument { path: String, line: usize },
 }
 
 /// A setting that only earlier etcd releases had. The variant says where it was set.
@@ -264,6 +266,12 @@ impl Note {
             Note::KeyOverridden { path, line, key } => {
                 warn!(path, line, key, "key in the configuration file is ignored, because it is given again")
             }
+            Note::LaterDocument { path, line } => warn!(
+                path,
+                line,
+                cure = "remove the line --- above these settings",
+                "second document in the configuration file is ignored"
+            ),
         }
     }
 }
@@ -673,6 +681,9 @@ impl Settings {
         for file::Key { line, name: key } in document.overridden {
             let path = path.to_owned();
             self.note(Note::KeyOverridden { path, line, key });
+        }
+        if let Some(line) = document.later_document {
+            self.note(Note::LaterDocument { path: path.to_owned(), line });
         }
         for entry in &document.entries {
             if let Some(flag) = entry.flag() {

@@ -78,6 +78,8 @@ pub struct Document {
     pub entries: Vec<Entry>,
     /// Keys that have no effect, because they are given again later.
     pub overridden: Vec<Key>,
+    /// The line of the first value in a later YAML document. As in etcd, only the first document counts.
+    pub later_document: Option<usize>,
 }
 
 /// A value from the file, converted to a form that a flag's parser accepts.
@@ -121,8 +123,7 @@ fn read_yaml(text: &str) -> Result<Document, Problem> {
             return Err(problem(1, "the file contains no settings; write 'key: value' on each line".into()));
         }
     }
-    let overridden = loader.overridden;
-    Ok(Document { entries, overridden })
+    Ok(Document { entries, overridden: loader.overridden, later_document: loader.later_document })
 }
 
 fn problem(line: usize, what: String) -> Problem {
@@ -281,6 +282,14 @@ struct Open {
     value: Value,
 }
 
+/// Whether `event` begins a value other than null, which is what an empty document has.
+fn begins_value(event: &Event<'_>) -> bool {
+    match event {
+        Event::Scalar(text, ..) => !is_null(text),
+        _ => matches!(event, Event::MappingStart(..) | Event::SequenceStart(..)),
+    }
+}
+
 /// Builds the values of the first YAML document in a file.
 #[derive(Default)]
 struct Loader {
@@ -289,12 +298,14 @@ struct Loader {
     values: usize,
     root: Option<Value>,
     overridden: Vec<Key>,
+    later_document: Option<usize>,
 }
 
 impl Loader {
     fn load(&mut self, text: &str) -> Result<Value, Problem> {
         let as_in_etcd = granit_parser::options! { block_scalar_eof_without_line_feed: true };
-        for event in Parser::new_from_str_with_options(text, as_in_etcd) {
+        let mut events = Parser::new_from_str_with_options(text, as_in_etcd);
+        while let Some(event) = events.next() {
             let (event, span) = event.map_err(|error| {
                 let what = format!(
                     "invalid YAML: {}; check the indentation, and quote values that contain ': ' or ' #'",
@@ -304,6 +315,8 @@ impl Loader {
             })?;
             self.take(event, span.start.line())?;
             if let Some(root) = self.root.take() {
+                let mut later = events.map_while(Result::ok).filter(|(event, _)| begins_value(event));
+                self.later_document = later.next().map(|(_, span)| span.start.line());
                 return Ok(root);
             }
         }
@@ -514,6 +527,16 @@ mod tests {
         assert_eq!(flags.client_cert_allowed_cn, ["a", "b"]);
         assert_eq!(flags.initial_cluster_token, "first-second");
         assert_eq!((&*flags.data_dir, &*flags.name), ("x y", "m1"));
+    }
+
+    #[test]
+    fn config_file_with_a_second_document_causes_a_warning() {
+        let two = settings("name: a\n---\n# More.\nname: b\n");
+        assert_eq!(two.flags.name, "a");
+        assert_eq!(two.notes[0], Note::LaterDocument { path: "c.yml".into(), line: 4 });
+        for text in ["---\nname: a\n", "name: a\n---\n# Nothing.\n", "name: a\n...\n"] {
+            assert!(matches!(settings(text).notes[..], [Note::Loaded { .. }]), "{text}");
+        }
     }
 
     #[test]
