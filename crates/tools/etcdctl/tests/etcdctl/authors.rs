@@ -338,6 +338,7 @@ async fn history_with_a_limit_is_the_end_of_the_whole_history() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the real etcd: cargo xtask compare"]
 async fn authors_are_asked_of_other_members_if_the_endpoint_runs_etcd() {
     let cluster = Cluster::start(&[tools::etcd(), tools::ours()], &["--bcrypt-cost=4"]).await.unwrap();
     enable_auth(&flag(&cluster[1]));
