@@ -7,13 +7,14 @@ use std::collections::BTreeSet;
 use cli::terminal::{display_width, escape, pad, pad_left};
 use client::Client;
 use doctor::Alarm;
+use futures_util::future::join_all;
 use proto::etcdserverpb::{AuthStatusRequest, AuthUserGetRequest, StatusResponse};
 use types::ErrorKind;
 
 use super::context::{Context, no_arguments, print};
 use super::members::{self, FoundMember, NoResponse};
 use super::permissions;
-use super::survey::{Members, Survey};
+use super::survey::{self, Members, Survey};
 use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::output::{Value, int, map, size, text, wrap};
@@ -39,7 +40,8 @@ pub async fn run(context: &Context, arguments: &Arguments) -> Result<(), Failure
 
     let mut survey = Survey::new(context);
     survey.accepts_only_learners = true;
-    let members = survey.members().await?;
+    let mut members = survey.members().await?;
+    complete_from_metrics(context, &mut members.found).await;
 
     // The calls about users go through the raft log, so without a leader they would only time out.
     let leader = members::responding(&members.found)
@@ -48,13 +50,38 @@ pub async fn run(context: &Context, arguments: &Arguments) -> Result<(), Failure
     let name = permissions::user_name(context);
     let user = match (survey.client(), leader) {
         (Some(client), Some(follows)) if !members.is_partial => {
-            current_user(&client.at(&follows.endpoint)?, name).await
+            current_user(&client.at(&follows.endpoint).unwrap_or_else(|_| client.clone()), name).await
         }
         _ => User::Unchecked(name),
     };
 
     let status = Status { members: &members, user };
     if context.is_simple() { print(status.text()) } else { print(context.style.render_tree(&status.tree())?) }
+}
+
+/// Describes the members that have refused their status from their metrics. etcd 3.5 shows the status only to
+/// root, but serves its metrics to everyone.
+async fn complete_from_metrics(context: &Context, found: &mut [FoundMember]) {
+    let is_refused = |member: &FoundMember| match &member.found {
+        Err(NoResponse::Other(why)) => why.contains(ErrorKind::PermissionDenied.text()),
+        _ => false,
+    };
+    let has_no_status = members::responding(found).next().is_none();
+    if !has_no_status && !found.iter().any(is_refused) {
+        return;
+    }
+
+    // A given endpoint may be a tunnel to a member whose own URLs are unreachable.
+    let mut endpoints = context.endpoints().await.unwrap_or_default();
+    let refused = found.iter().filter(|member| is_refused(member));
+    endpoints.extend(refused.flat_map(|found| found.member.client_ur_ls.clone()));
+    let described = join_all(endpoints.iter().map(|endpoint| survey::describe(context, endpoint))).await;
+
+    for FoundMember { member, found } in found.iter_mut().filter(|member| member.found.is_err()) {
+        if let Some(responding) = members::responding(&described).find(|it| it.id() == member.id) {
+            *found = Ok(responding.clone());
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -101,10 +128,12 @@ impl Status<'_> {
         members::responding(&self.members.found).map(|member| &member.status)
     }
 
-    /// The ID of the leader, according to the member with the newest term that has one.
+    /// The ID of the leader, according to the member with the newest term that has one. Metrics show no term,
+    /// and only those of the leader itself show its ID.
     fn leader(&self) -> Option<u64> {
         let with_leader = self.statuses().filter(|status| status.leader != 0);
-        with_leader.max_by_key(|status| status.raft_term).map(|status| status.leader)
+        let is_own = |status: &StatusResponse| status.leader == status.header.unwrap_or_default().member_id;
+        with_leader.max_by_key(|status| (status.raft_term, is_own(status))).map(|status| status.leader)
     }
 
     /// The cluster's ID. It is not known if the members are described from their metrics.

@@ -154,7 +154,8 @@ impl<'a> Survey<'a> {
     }
 }
 
-async fn describe(context: &Context, endpoint: &str) -> FoundMember {
+/// Describes the member at `endpoint` from its metrics.
+pub async fn describe(context: &Context, endpoint: &str) -> FoundMember {
     let found = http::metrics(context, endpoint).await.and_then(|metrics| {
         Ok(Responding {
             endpoint: endpoint.to_owned(),

@@ -16,6 +16,7 @@ mod passwords;
 mod prompt;
 mod servers;
 mod snapshot;
+mod status;
 mod terminal;
 mod top;
 mod undo;
