@@ -4,7 +4,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{DecodeContext, WireType, check_wire_type, decode_varint, encode_key, encode_varint};
 use prost::{DecodeError, Message};
-use proto::etcdserverpb::WatchResponse;
+use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 
 use crate::event::EVENTS;
 
@@ -84,6 +84,53 @@ impl Frame {
     }
 }
 
+/// A [`Frame`] in half the memory. A put with many watchers costs mostly the writes to their queues.
+#[derive(Clone, Debug)]
+pub(crate) enum PackedFrame {
+    /// An ordinary response, whose head has only these fields.
+    Events {
+        header: ResponseHeader,
+        watch_id: i64,
+        events: Bytes,
+        count: u32,
+        fragment: bool,
+    },
+    Other(Box<Frame>),
+}
+
+impl From<Frame> for PackedFrame {
+    fn from(frame: Frame) -> Self {
+        let Frame { ref head, count, .. } = frame;
+        match *head {
+            WatchResponse {
+                header: Some(header),
+                watch_id,
+                fragment,
+                created: false,
+                canceled: false,
+                compact_revision: 0,
+                ref cancel_reason,
+                events: _,
+            } if cancel_reason.is_empty() => {
+                PackedFrame::Events { header, watch_id, events: frame.events, count, fragment }
+            }
+            _ => PackedFrame::Other(Box::new(frame)),
+        }
+    }
+}
+
+impl From<PackedFrame> for Frame {
+    fn from(packed: PackedFrame) -> Self {
+        match packed {
+            PackedFrame::Events { header, watch_id, events, count, fragment } => {
+                let head = WatchResponse { header: Some(header), watch_id, fragment, ..Default::default() };
+                Frame::new(head, events, count)
+            }
+            PackedFrame::Other(frame) => *frame,
+        }
+    }
+}
+
 /// Length of the first entry in `events`, tag and length included.
 fn entry_len(events: &[u8]) -> Option<usize> {
     let mut rest = events.get(1..)?;
@@ -132,7 +179,6 @@ impl Message for Frame {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use proto::etcdserverpb::ResponseHeader;
     use proto::mvccpb::{Event, KeyValue};
 
     use super::*;
@@ -164,6 +210,20 @@ mod tests {
             prop_assert_eq!(frame.encoded_len(), plain.encoded_len());
             prop_assert_eq!(frame.encode_to_vec(), plain.encode_to_vec());
             prop_assert_eq!(frame.into_response().unwrap(), plain);
+        }
+
+        #[test]
+        fn packing_keeps_every_field(
+            (created, canceled, fragment, has_header) in any::<(bool, bool, bool, bool)>(),
+            compact_revision in 0..2i64,
+            cancel_reason in "x?",
+        ) {
+            let plain = response(&[3, 5]);
+            let header = plain.header.filter(|_| has_header);
+            let plain =
+                WatchResponse { header, created, canceled, fragment, compact_revision, cancel_reason, ..plain };
+            let frame = Frame::decode(plain.encode_to_vec().as_slice()).unwrap();
+            prop_assert_eq!(Frame::from(PackedFrame::from(frame.clone())), frame);
         }
 
         #[test]

@@ -29,6 +29,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use types::ErrorKind;
 
+use crate::frame::PackedFrame;
 use crate::limits::{BURST_BYTES, BURST_FRAMES};
 use crate::memory::Counter;
 use crate::{Frame, Limits, RuntimeWaker, lock};
@@ -130,7 +131,7 @@ impl Signals {
 
     /// The memory of all queued responses to synced watchers. The heads are estimated: one for each event.
     fn live_bytes(&self) -> usize {
-        self.live.bytes() + self.pending_events() as usize * size_of::<Frame>()
+        self.live.bytes() + self.pending_events() as usize * size_of::<PackedFrame>()
     }
 
     /// The number of events in all outboxes.
@@ -162,7 +163,11 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct Queue {
-    frames: VecDeque<Frame>,
+    frames: VecDeque<PackedFrame>,
+    /// The most frames that the queue has held since it was last empty.
+    peak: usize,
+    /// The `peak` before that. A busy stream's queue regains this capacity in one step.
+    last_peak: usize,
     /// The sum of the [`cost`] of all frames.
     bytes: usize,
     /// Whether a push was refused since the queue was last at most half full.
@@ -190,7 +195,7 @@ enum End {
 
 /// Size of a frame in memory, as if its events were not shared.
 fn cost(frame: &Frame) -> usize {
-    size_of::<Frame>() + frame.events().len()
+    size_of::<PackedFrame>() + frame.events().len()
 }
 
 impl Queue {
@@ -216,11 +221,26 @@ impl Queue {
     fn add(&mut self, frame: Frame, signals: &Signals) {
         signals.pending_events.fetch_add(frame.event_count().into(), Relaxed);
         self.bytes += cost(&frame);
-        self.frames.push_back(frame);
+        if self.frames.len() == self.frames.capacity() {
+            self.frames.reserve(self.last_peak.saturating_sub(self.frames.len()));
+        }
+        self.frames.push_back(frame.into());
+        self.peak = self.peak.max(self.frames.len());
+    }
+
+    fn take(&mut self) -> Option<Frame> {
+        let frame = Frame::from(self.frames.pop_front()?);
+        self.bytes -= cost(&frame);
+        if self.frames.is_empty() {
+            self.last_peak = mem::take(&mut self.peak);
+            self.frames.shrink_to(IDLE_FRAMES);
+        }
+        Some(frame)
     }
 
     fn clear(&mut self, signals: &Signals) {
-        let events: u64 = self.frames.drain(..).map(|frame| u64::from(frame.event_count())).sum();
+        let events: u64 =
+            self.frames.drain(..).map(|frame| u64::from(Frame::from(frame).event_count())).sum();
         signals.pending_events.fetch_sub(events, Relaxed);
         self.frames = VecDeque::new();
         self.bytes = 0;
@@ -390,9 +410,9 @@ impl Outbox {
     }
 
     /// The responses that the reader has not taken yet. `None` if a response is only partly queued.
-    pub(crate) fn queued(&self) -> Option<VecDeque<Frame>> {
+    pub(crate) fn queued(&self) -> Option<Vec<Frame>> {
         let queue = lock(&self.0.queue);
-        queue.after_parts.is_none().then(|| queue.frames.clone())
+        queue.after_parts.is_none().then(|| queue.frames.iter().cloned().map(Frame::from).collect())
     }
 
     /// Ends the stream without an error, after the queued responses.
@@ -451,7 +471,7 @@ impl Frames {
         let Shared { id, limits, signals, queue, .. } = &*self.0.0;
         let mut queue = lock(queue);
         queue.converting = None;
-        let Some(frame) = queue.frames.pop_front() else {
+        let Some(frame) = queue.take() else {
             let end = queue.end.filter(|_| queue.after_parts.is_none());
             return match end {
                 None => {
@@ -466,12 +486,8 @@ impl Frames {
             };
         };
 
-        queue.bytes -= cost(&frame);
         if self.0.weight() > 1 {
             queue.converting = Some(frame.events().clone());
-        }
-        if queue.frames.is_empty() {
-            queue.frames.shrink_to(IDLE_FRAMES);
         }
 
         let events = frame.event_count().into();

@@ -5,12 +5,13 @@
 //!
 //! The stream ends as soon as its caller may no longer read the range of one of its watchers.
 
+mod send_times;
+
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake};
-use std::time::Instant;
 
 use auth::Need;
 use call_middleware::access::open_call::{OpenCall, Permit};
@@ -22,7 +23,6 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
 use grpc::encoded::etcdserverpb::watch_server;
 use logging::Limit;
-use metrics::Metrics;
 use parking_lot::Mutex;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -35,6 +35,7 @@ use tonic::{Request, Response, Status, Streaming};
 use types::ErrorKind;
 use watch::{Create, Frame, Frames, StreamId, TOO_MANY_WATCHERS};
 
+use self::send_times::SendTimes;
 use crate::require_leader::RequireLeader;
 use crate::responses::count_failure;
 
@@ -91,7 +92,7 @@ impl watch_server::Watch for Watches {
             requested: requested.clone(),
             failure,
             replica: self.replica.clone(),
-            sending: None,
+            send_times: SendTimes::default(),
             _counted: counted,
         };
         let responses = RequireLeader::new(&self.replica, &head, responses);
@@ -212,42 +213,8 @@ pub(crate) struct ResponseStream {
     /// would get no response.
     failure: oneshot::Receiver<Status>,
     replica: Arc<Replica>,
-    /// The last response returned, kept to measure how long it takes to send.
-    sending: Option<Sending>,
+    send_times: SendTimes,
     _counted: StreamGuard,
-}
-
-/// A response that is being sent. It counts as sent when the connection polls for the next response.
-struct Sending {
-    since: Instant,
-    events: u32,
-    /// Whether the response confirms a request, and has no events.
-    is_control: bool,
-}
-
-impl Sending {
-    fn new(frame: &Frame) -> Self {
-        Sending {
-            since: Instant::now(),
-            events: frame.event_count(),
-            is_control: frame.head().created || frame.head().canceled,
-        }
-    }
-
-    fn sent(self, metrics: &Metrics) {
-        let took = self.since.elapsed();
-        if self.is_control {
-            return metrics
-                .debugging_server_watch_send_loop_control_stream_duration_seconds
-                .observe_duration(took);
-        }
-        metrics.debugging_server_watch_send_loop_watch_stream_duration_seconds.observe_duration(took);
-        if self.events > 0 {
-            metrics
-                .debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds
-                .observe_duration(took / self.events);
-        }
-    }
 }
 
 impl ResponseStream {
@@ -287,10 +254,6 @@ impl Stream for ResponseStream {
     type Item = Result<Frame, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if let Some(sending) = self.sending.take() {
-            sending.sent(&self.replica.metrics);
-        }
-
         if let Some(ending) = &mut self.ending {
             return ending.poll_next_unpin(context);
         }
@@ -314,12 +277,15 @@ impl Stream for ResponseStream {
             return Poll::Ready(Some(Err(error)));
         }
 
+        let ResponseStream { send_times, replica, .. } = &mut *self;
         if let Poll::Ready(Some(Ok(frame))) = &frame {
             failpoint::hit("beforeSendWatchResponse");
             if frame.head().cancel_reason == TOO_MANY_WATCHERS {
                 WATCHERS.reached(None);
             }
-            self.sending = Some(Sending::new(frame));
+            send_times.add(frame, &replica.metrics);
+        } else {
+            send_times.end_run(&replica.metrics);
         }
         frame.map(|frame| frame.map(|frame| frame.map_err(status)))
     }

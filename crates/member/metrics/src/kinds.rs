@@ -196,10 +196,15 @@ impl Histogram {
     }
 
     pub fn observe(&self, value: f64) {
+        self.observe_times(value, 1);
+    }
+
+    /// Records `times` observations of the same value.
+    pub fn observe_times(&self, value: f64, times: u32) {
         let shard = self.shards.local();
         let bucket = self.bounds.partition_point(|bound| *bound < value);
-        shard.counts[bucket].fetch_add(1, Relaxed);
-        let add = |bits| Some((f64::from_bits(bits) + value).to_bits());
+        shard.counts[bucket].fetch_add(times.into(), Relaxed);
+        let add = |bits| Some((f64::from_bits(bits) + value * f64::from(times)).to_bits());
         let _ = shard.sum.fetch_update(Relaxed, Relaxed, add);
     }
 
