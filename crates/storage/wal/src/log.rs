@@ -30,6 +30,9 @@ const BUFFER_KEPT_BYTES: usize = 1 << 20;
 /// number. With the default segment size, that is 8 MB.
 const FULL_DISK_MARGIN_PART: u64 = 8;
 
+/// While the log fills that margin, it measures the free space this many times.
+const MEASUREMENTS_IN_MARGIN: u64 = 128;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
     /// A new segment is started when the current one reaches this size.
@@ -89,6 +92,9 @@ pub struct Wal {
     sync_mark_due: bool,
     /// Whether the last write was left unsynced.
     unsynced: bool,
+    /// The free space on the disk when it was last measured, and the value of `end` at that time.
+    free_bytes: u64,
+    measured_at: u64,
     stopped: bool,
     preparer: Preparer,
     removed: Arc<RemovedFiles>,
@@ -239,6 +245,8 @@ impl Wal {
             must_sync: false,
             sync_mark_due: false,
             unsynced: false,
+            free_bytes: 0,
+            measured_at: 0,
             stopped: false,
             removed: Arc::default(),
         }
@@ -362,8 +370,12 @@ impl Wal {
     }
 
     /// Free bytes on the log's disk.
-    pub fn free_bytes(&self) -> u64 {
-        self.disk.free_bytes(&self.dir)
+    ///
+    /// Call this every few seconds. The log itself measures only after it has grown, so with few writes it
+    /// would be late to notice that other files have filled the disk.
+    pub fn measure_free_bytes(&mut self) -> u64 {
+        (self.free_bytes, self.measured_at) = (self.disk.free_bytes(&self.dir), self.end);
+        self.free_bytes
     }
 
     fn remove_released(&mut self, files_max: usize) -> io::Result<usize> {
@@ -418,14 +430,13 @@ impl Wal {
             self.filled = filled;
             self.segments.push_back(Segment { name, file: Some(file) });
         } else {
-            let zeros = self.zeros_after(self.end + bytes);
-            self.filled = self.filled.max(self.end + bytes + zeros.len() as u64);
+            let zeros = self.write_zeros_after(self.end + bytes)?;
+            self.filled = self.filled.max(self.end + bytes + zeros);
 
             // A synced write takes one system call, but covers only its own bytes. After an unsynced write,
             // the whole file needs a sync.
             let file = self.active();
-            let buffer = [buffer[0], IoSlice::new(zeros)];
-            if durable && !self.unsynced {
+            if durable && !self.unsynced && zeros == 0 {
                 file.write_synced_at(&buffer, self.end)?;
             } else {
                 file.write_at(&buffer, self.end)?;
@@ -456,14 +467,20 @@ impl Wal {
 
     /// Whether to move on to the next segment. On a full disk the log switches to the prepared segment early,
     /// because a segment's last write usually exceeds the reserved space and would fail.
-    fn is_segment_complete(&self) -> bool {
+    fn is_segment_complete(&mut self) -> bool {
         let rest = self.rest_of_segment();
         if rest == 0 {
             return true;
         }
 
         let margin = self.options.segment_bytes / FULL_DISK_MARGIN_PART;
-        rest < margin && self.preparer.is_ready() && self.free_bytes() < margin
+        if rest >= margin || !self.preparer.is_ready() {
+            return false;
+        }
+        if self.free_bytes < margin || self.end.abs_diff(self.measured_at) > margin / MEASUREMENTS_IN_MARGIN {
+            self.measure_free_bytes();
+        }
+        self.free_bytes < margin
     }
 
     /// Whether the log can't grow beyond its last segment: no further one is prepared, or fits on the disk.
@@ -476,12 +493,14 @@ impl Wal {
         self.options.segment_bytes.saturating_sub(self.end)
     }
 
-    /// Returns the zeros to write after records that end at offset `end`, if the segment was not zero-filled
-    /// in advance. The first write to a reserved block changes the file's metadata, which doubles the sync
-    /// time. Writing zeros ahead pays that cost once for many blocks.
-    fn zeros_after(&self, end: u64) -> &'static [u8] {
-        let reserved = self.options.segment_bytes.saturating_sub(end);
-        if end > self.filled && self.preparer.needs_zeros() { preparer::zeros(reserved) } else { &[] }
+    /// Writes zeros after records that end at offset `end`, if the segment was not zero-filled in advance.
+    /// Returns their number. The first write to a reserved block changes the file's metadata, which doubles
+    /// the sync time. Writing zeros ahead pays that cost once for many blocks.
+    fn write_zeros_after(&self, end: u64) -> io::Result<u64> {
+        if end <= self.filled || !self.preparer.needs_zeros() {
+            return Ok(0);
+        }
+        preparer::write_zeros(&**self.active(), end, self.options.segment_bytes.saturating_sub(end))
     }
 
     /// Ends the last segment. The next append starts a new one.

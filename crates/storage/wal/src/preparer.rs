@@ -9,8 +9,11 @@ use disk::{Disk, File, IfTaken};
 use parking_lot::Mutex;
 
 /// Maximum number of zero bytes written per sync. Kept small, so that appends do not wait long.
-const ZEROS_BYTES: usize = 256 << 10;
-static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
+const ZEROS_BYTES: u64 = 256 << 10;
+
+/// The zeros of one write. Linux caches a write in one folio, and visits all blocks of that folio whenever
+/// one of them is written again. So the smaller this is, the cheaper are the later appends.
+static ZEROS: [u8; 32 << 10] = [0; 32 << 10];
 
 /// Segments are not zero-filled while the average synced write is at least this size. Filling would double
 /// the disk load, and hardly speeds up large writes.
@@ -18,9 +21,14 @@ const LARGE_WRITE_BYTES: u64 = 16 << 10;
 /// Approximate number of writes that the moving average of write sizes covers.
 const AVERAGED_WRITES: u64 = 16;
 
-/// Returns the zeros to write with one sync, at most `room` bytes.
-pub(crate) fn zeros(room: u64) -> &'static [u8] {
-    &ZEROS[..room.min(ZEROS_BYTES as u64) as usize]
+/// Writes the zeros for one sync at `offset`, at most `room` bytes. Returns their number.
+pub(crate) fn write_zeros(file: &dyn File, offset: u64, room: u64) -> io::Result<u64> {
+    let bytes = room.min(ZEROS_BYTES);
+    for start in (0..bytes).step_by(ZEROS.len()) {
+        let piece = &ZEROS[..ZEROS.len().min((bytes - start) as usize)];
+        file.write_at(&[IoSlice::new(piece)], offset + start)?;
+    }
+    Ok(bytes)
 }
 
 /// Creates the file of the next segment ahead of time, so that no append has to wait for the creation. All
@@ -140,21 +148,18 @@ impl Preparer {
     pub fn prepare(&self, mut next_step: impl FnMut() -> u64) -> io::Result<()> {
         let Prepared { path, file, mut filled } = self.reserved_file()?;
         while filled < self.0.segment_bytes && self.needs_zeros() {
-            let zeros = zeros(next_step().clamp(1, self.0.segment_bytes - filled));
+            let room = next_step().clamp(1, self.0.segment_bytes - filled);
             let _turn = self.0.turn.lock();
             if !self.is_ready() {
                 // The log has taken the file. More zeros could overwrite its records.
                 break;
             }
 
-            let written = file.write_at(&[IoSlice::new(zeros)], filled);
-            if let Err(error) = written.and_then(|()| file.sync_data()) {
+            let written = write_zeros(&*file, filled, room);
+            filled += written.and_then(|bytes| file.sync_data().map(|()| bytes)).inspect_err(|_| {
                 *self.0.ready.lock() = None;
                 self.discard(&path);
-                return Err(error);
-            }
-
-            filled += zeros.len() as u64;
+            })?;
             if let Some(ready) = &mut *self.0.ready.lock() {
                 ready.filled = filled;
             }

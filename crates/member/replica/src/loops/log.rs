@@ -158,7 +158,8 @@ impl LogLoop {
     fn free_space_if_nearly_full(&mut self) -> bool {
         // A member that has lost files leaves the remaining ones as they are, so that its data can be saved.
         let has_lost_files = self.replica.status.file_loss.is_found();
-        if has_lost_files || !self.replica.store.is_below_reserve(self.wal.free_bytes()) {
+        let free_bytes = self.wal.measure_free_bytes();
+        if has_lost_files || !self.replica.store.is_below_reserve(free_bytes) {
             return false;
         }
 
