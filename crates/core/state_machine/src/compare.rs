@@ -27,10 +27,19 @@ pub(crate) fn all_hold(state: &impl TxnState, compares: &[Compare]) -> Result<bo
     Ok(true)
 }
 
+/// Whether `compare` only looks up one key in the index.
+pub(crate) fn is_lookup(compare: &Compare) -> bool {
+    compare.range_end.is_empty() && is_in_index(compare)
+}
+
+/// The index has versions and revisions. Only values and leases have to be read.
+fn is_in_index(compare: &Compare) -> bool {
+    !matches!(target(compare), Some(CompareTarget::Value | CompareTarget::Lease))
+}
+
 fn holds(state: &impl TxnState, compare: &Compare) -> Result<bool, RangeError> {
     let range = KeyRange::from_wire(compare.key.clone(), compare.range_end.clone());
-    // The index has versions and revisions; only values and leases have to be read.
-    let keys_only = !matches!(target(compare), Some(CompareTarget::Value | CompareTarget::Lease));
+    let keys_only = is_in_index(compare);
     if let (KeyRange::One(key), true) = (&range, keys_only) {
         let kv = state.get(key)?.map_or_else(KvFields::default, |meta| KvFields {
             create_rev: meta.create_rev,

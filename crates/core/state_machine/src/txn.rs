@@ -286,7 +286,7 @@ fn check_put(state: &impl TxnState, lessor: &Mutex<Lessor>, request: &PutRequest
     }
 }
 
-fn keeps_previous(request: &PutRequest) -> bool {
+pub(crate) fn keeps_previous(request: &PutRequest) -> bool {
     request.ignore_value || request.ignore_lease
 }
 

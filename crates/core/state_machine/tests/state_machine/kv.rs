@@ -2,11 +2,12 @@
 
 use mvcc::Wait;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{
     Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest,
 };
-use proto::etcdserverpb::{TxnResponse, range_request};
+use proto::etcdserverpb::{RequestOp, TxnResponse, range_request};
 use state_machine::{Outcome, read};
 use types::{ErrorKind, LeaseId};
 
@@ -571,4 +572,38 @@ fn txn_response_size_is_that_of_the_larger_branch() {
             assert_eq!(bytes(&otherwise), bytes(&then));
         }
     }
+}
+
+#[test]
+fn plain_put_is_an_entry_that_reads_no_value_and_no_range() {
+    let mut replica = Replica::new();
+    let plain = PutRequest { key: bytes("a"), value: bytes("1"), ..Default::default() };
+    replica.put(plain.clone()).unwrap();
+    let mut is_plain = |request| state_machine::is_plain_put(&mut replica.head, &entry(2, &request));
+    let of_put = |put| InternalRaftRequest { put: Some(put), ..Default::default() };
+    let of_txn = |txn| InternalRaftRequest { txn: Some(txn), ..Default::default() };
+    let op = |request| RequestOp { request: Some(request) };
+    let write = op(Op::RequestPut(plain.clone()));
+    let read = op(Op::RequestRange(RangeRequest { key: bytes("a"), ..Default::default() }));
+    let update = |compare| when(compare, vec![write.clone()], vec![read.clone()]);
+
+    assert!(is_plain(of_put(plain.clone())));
+    assert!(is_plain(of_txn(update(version_is("a", 1)))));
+
+    let value_is = compare("a", CompareTarget::Value, CompareResult::Equal, TargetUnion::Value(bytes("1")));
+    let nested = vec![op(Op::RequestTxn(update(version_is("a", 1))))];
+    let deletion = DeleteRangeRequest { key: bytes("a"), range_end: bytes("b"), ..Default::default() };
+    for request in [
+        of_put(PutRequest { prev_kv: true, ..plain.clone() }),
+        of_put(PutRequest { ignore_lease: true, ..plain.clone() }),
+        of_put(PutRequest { value: vec![0; 1 << 20].into(), ..plain }),
+        of_txn(update(version_is("a", 2))),
+        of_txn(update(value_is)),
+        of_txn(update(Compare { range_end: bytes("b"), ..version_is("a", 1) })),
+        of_txn(when(version_is("a", 1), nested, vec![])),
+        InternalRaftRequest { delete_range: Some(deletion), ..Default::default() },
+    ] {
+        assert!(!is_plain(request));
+    }
+    assert_eq!(replica.head.revision(), 2);
 }

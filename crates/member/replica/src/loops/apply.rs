@@ -4,9 +4,10 @@
 //! store in memory, publishes the new revision, and only then returns the results. The loop does no I/O
 //! except to read values for transactions.
 //!
-//! The loop has a thread, but waking that thread costs as much as applying ten entries. So the log thread,
-//! which learns of commits first, applies short batches itself. Entries stay in order, because a thread takes
-//! them from the queue only while it holds the lock on the [`Applier`].
+//! The loop has a thread, but waking that thread costs as much as applying ten entries. So the thread that
+//! learns of a commit applies it if that cannot delay its other work. The log thread applies short batches.
+//! The other threads also carry heartbeats, so they apply only a lone put that reads nothing. Entries stay in
+//! order, because a thread takes them from the queue only while it holds the lock on the [`Applier`].
 
 mod applier;
 mod completion;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use state_machine::is_plain_put;
 
 use self::applier::ApplyError;
 use crate::loops::work::Committed;
@@ -42,10 +44,10 @@ const LOG_THREAD_BYTES_MAX: usize = 96 << 10;
 const REPAIR_PAUSE: Duration = Duration::from_millis(20);
 const REPAIR_PAUSES_MAX: u32 = 500;
 
-/// The queue of committed entries, and the applier behind a lock, so that two threads can apply them.
+/// The queue of committed entries, and the applier behind a lock, so that several threads can apply them.
 pub(crate) struct ApplyLoop {
     queue: Arc<Queue<Committed>>,
-    /// It is `None` after a failure, so that later entries are not applied to a state that lacks the failed
+    /// It is `None` once the loop has ended, and after a failure, so that later entries are not applied to a state that lacks the failed
     /// one.
     applier: Mutex<Option<Applier>>,
 }
@@ -70,17 +72,31 @@ impl ApplyLoop {
             self.queue.drain_now(&mut committed);
             self.apply_or_stop(&mut applier, &mut committed);
         }
+        // The store is closed next, so wait for any other thread that is still applying.
+        *self.applier.lock() = None;
     }
 
     /// Applies the queued entries on the calling log thread. Wakes the apply thread instead if the entries
     /// are many or large, or if applying them could block.
-    pub(crate) fn apply_here(&self) {
+    pub(crate) fn apply_if_short(&self) {
+        self.apply_if(|_, entries| is_short(entries));
+    }
+
+    /// Like [`apply_if_short`](Self::apply_if_short), for a thread that must never wait for a disk.
+    pub(crate) fn apply_if_lone_put(&self) {
+        self.apply_if(|applier, entries| match entries.front() {
+            Some(Committed::Entry(entry)) if entries.len() == 1 => is_plain_put(&mut applier.head, entry),
+            _ => false,
+        });
+    }
+
+    fn apply_if(&self, accepts: impl FnOnce(&mut Applier, &VecDeque<Committed>) -> bool) {
         let mut committed = Vec::new();
         if let Some(mut locked) = self.applier.try_lock()
-            && let Some(applier) = &*locked
+            && let Some(applier) = &mut *locked
             && !applier.replica.store.backlog().is_full()
             && !applier.replica.store.has_known_damage()
-            && self.queue.drain_if(&mut committed, is_short)
+            && self.queue.drain_if(&mut committed, |entries| accepts(applier, entries))
         {
             self.apply_or_stop(&mut locked, &mut committed);
         } else {

@@ -232,7 +232,7 @@ impl LogDriver for LogLoop {
 
     fn report_persisted(&mut self, number: u64, has_entries: bool) {
         self.replica.raft.persisted(number, has_entries);
-        self.apply.apply_here();
+        self.apply.apply_if_short();
     }
 }
 

@@ -22,14 +22,15 @@ mod driver;
 mod group_commit;
 mod leader_log;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use self::clock::next_wake_up;
 use self::group_commit::GroupCommit;
+use crate::loops::apply::ApplyLoop;
 use crate::loops::work::Committed;
 use crate::queue::{Queue, Refused};
 
@@ -51,6 +52,8 @@ pub(crate) struct RaftLoop {
     is_syncing: AtomicBool,
     group_commit: Mutex<GroupCommit>,
     committed: Arc<Queue<Committed>>,
+    /// The loop that takes `committed`. The reference is weak, because that loop owns this one.
+    apply: OnceLock<Weak<ApplyLoop>>,
     /// Requests for a round on the clock thread. Closing this queue ends the thread.
     clock: Queue<()>,
     tick: Duration,
@@ -65,9 +68,15 @@ impl RaftLoop {
             is_syncing: AtomicBool::new(false),
             group_commit: Mutex::default(),
             committed,
+            apply: OnceLock::new(),
             clock: Queue::new(1),
             tick,
         }
+    }
+
+    /// Lets the threads that run rounds apply a lone put themselves.
+    pub(crate) fn set_apply_loop(&self, apply: &Arc<ApplyLoop>) {
+        self.apply.get_or_init(|| Arc::downgrade(apply));
     }
 
     /// Adds a command from a handler or another member, and runs a round. Refuses it if the queue is full.
@@ -87,7 +96,7 @@ impl RaftLoop {
         // A command that stays in the queue is taken by the round that ends the gathering or the sync.
         let stays_queued = waits_for_others || (is_own_proposal && self.is_syncing.load(SeqCst));
         if !stays_queued {
-            self.run_rounds_and_wake_apply();
+            self.run_rounds_and_apply();
         }
         Ok(())
     }
@@ -95,7 +104,7 @@ impl RaftLoop {
     /// Adds a command from another loop, and runs a round.
     pub(crate) fn send(&self, command: Command) {
         self.queue.push_unbounded(command);
-        self.run_rounds_and_wake_apply();
+        self.run_rounds_and_apply();
     }
 
     /// Queues an item for the apply loop, behind the entries that are committed so far.
@@ -118,7 +127,7 @@ impl RaftLoop {
     }
 
     /// Reports that all appends up to `number` are durable, and runs a round. The calling log loop must then
-    /// call [`ApplyLoop::apply_here`](super::apply::ApplyLoop::apply_here) to apply the entries that the
+    /// call [`ApplyLoop::apply_if_short`] to apply the entries that the
     /// round committed.
     pub(crate) fn persisted(&self, number: u64, has_entries: bool) {
         if has_entries {
@@ -143,7 +152,7 @@ impl RaftLoop {
     pub(crate) fn run_clock(&self) {
         let mut next = Instant::now() + self.tick;
         while self.clock.drain(&mut Vec::new(), Some(next)) {
-            self.run_rounds_and_wake_apply();
+            self.run_rounds_and_apply();
             next = next_wake_up(next, Instant::now(), self.tick);
         }
     }
@@ -155,9 +164,12 @@ impl RaftLoop {
         self.send(Input::Stop.into());
     }
 
-    fn run_rounds_and_wake_apply(&self) {
+    fn run_rounds_and_apply(&self) {
         if self.run_rounds() {
-            self.committed.wake();
+            match self.apply.get().and_then(Weak::upgrade) {
+                Some(apply) => apply.apply_if_lone_put(),
+                None => self.committed.wake(),
+            }
         }
     }
 

@@ -79,6 +79,7 @@ pub(crate) fn run(
         failure: channels.failure.clone(),
     };
     let apply = Arc::new(ApplyLoop::new(channels.committed.clone(), applier));
+    replica.raft.set_apply_loop(&apply);
 
     let maintenance = MaintenanceLoop {
         replica: replica.clone(),
