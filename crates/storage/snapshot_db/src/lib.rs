@@ -35,8 +35,8 @@ pub use import::{ImportError, LogPosition, OnProgress, import, load, log_positio
 pub use mvcc::HashKv;
 pub use received::{UnfitError, received, received_position, remove_incomplete, remove_received};
 pub use restore::{restore_file, restore_snapshot};
-pub use revocation::SHORT_TTL_SECS;
-pub use rewrite::{Change, NewCluster, Outcome, restore_digest, rewrite};
+pub use revocation::{SHORT_TTL_SECS, restore_digest};
+pub use rewrite::{Change, NewCluster, Outcome, rewrite};
 pub use status::{DatabaseStatus, status, storage_version};
 
 /// The bucket with the key changes. Each other bucket becomes a table of the store.

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use bytes::BytesMut;
-use mvcc::{Change, KvFields, Table};
+use mvcc::{Change, Digest, KvFields, Table};
 use prost::Message;
 use proto::leasepb::Lease;
 use store::Tables;
@@ -17,6 +17,19 @@ use types::Revision;
 /// A restore revokes the leases that were granted for at most this time. Longer leases usually expire data,
 /// such as Kubernetes' events, which is still wanted.
 pub const SHORT_TTL_SECS: i64 = 300;
+
+fn short_leases(tables: &Tables) -> impl Iterator<Item = i64> {
+    let rows = tables.get(&Table::Lease).into_iter().flatten();
+    let leases = rows.filter_map(|(_, row)| Lease::decode(row.clone()).ok());
+    leases.filter(|it| it.id != 0 && it.ttl <= SHORT_TTL_SECS).map(|it| it.id)
+}
+
+/// Returns a non-negative digest of what a restore has left in `tables`. It covers the short leases that
+/// remain, because a lease without keys changes neither the revision nor the number of keys.
+pub fn restore_digest(tables: &Tables) -> i64 {
+    let of_lease = |id: i64| (Digest::of([id.cast_unsigned()]).finish() >> 1).cast_signed();
+    short_leases(tables).fold(state_transfer::restored_digest(tables), |digest, id| digest ^ of_lease(id))
+}
 
 /// The leases to revoke, and the keys that are attached to them.
 #[derive(Default)]
@@ -28,10 +41,7 @@ pub(crate) struct Revocation {
 impl Revocation {
     /// Selects the short leases. The caller must then [`note`](Self::note) all changes, in order.
     pub(crate) fn of_short_leases(tables: &Tables) -> Self {
-        let rows = tables.get(&Table::Lease).into_iter().flatten();
-        let leases = rows.filter_map(|(_, row)| Lease::decode(row.clone()).ok());
-        let short = leases.filter(|it| it.id != 0 && it.ttl <= SHORT_TTL_SECS);
-        Revocation { leases: short.map(|it| it.id).collect(), keys: BTreeSet::new() }
+        Revocation { leases: short_leases(tables).collect(), keys: BTreeSet::new() }
     }
 
     pub(crate) fn lease_count(&self) -> usize {

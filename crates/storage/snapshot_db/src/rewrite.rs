@@ -13,13 +13,13 @@ use disk::Disk;
 use mvcc::Table;
 use proto::raftpb::ConfState;
 use state_machine::Version;
-use state_transfer::{FORCED_COPY_ROW, digest_tables, restored_digest};
+use state_transfer::FORCED_COPY_ROW;
 use store::Tables;
 use types::{Index, Revision, Term};
 
 use crate::export::{key_len, write_bolt_key};
 use crate::import::{ImportError, ImportFile, STORAGE_VERSION};
-use crate::revocation::Revocation;
+use crate::revocation::{Revocation, restore_digest};
 use crate::{
     CONF_STATE, CONSISTENT_INDEX, KEY_BUCKET, SCHEDULED_COMPACT, TERM, compact_revision, conf_state,
 };
@@ -58,13 +58,6 @@ pub struct Outcome {
     pub deleted_keys: usize,
     /// The [`restore_digest`] of the result.
     pub digest: i64,
-}
-
-/// Returns a non-negative digest of what a restore has left in `tables`. It covers the leases, alarms, users,
-/// roles and the switch for authentication, because these change without a new revision.
-pub fn restore_digest(tables: &Tables) -> i64 {
-    // The archive's digest has that of the tables as a summand, so an XOR could cancel it.
-    restored_digest(tables).wrapping_add(digest_tables(tables).cast_signed()) & i64::MAX
 }
 
 /// The result of [`apply`].
