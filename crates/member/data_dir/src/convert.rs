@@ -19,7 +19,6 @@ use std::time::SystemTime;
 use disk::{Disk, RealDisk};
 use snapshot_db::Export;
 pub use state_machine::Version;
-use store::Store;
 use thiserror::Error;
 use wal::Wal;
 
@@ -48,8 +47,6 @@ pub enum ConvertError {
     Read(#[from] mvcc::ReadError),
     #[error(transparent)]
     Freeze(#[from] store::SyncError),
-    #[error(transparent)]
-    Rewrite(#[from] store::RewriteError),
     #[error("cannot write {}: {error}", path.display())]
     Write { path: PathBuf, error: io::Error },
 }
@@ -149,19 +146,6 @@ pub fn to_native(dir: &DataDir, now: SystemTime) -> Result<ConversionReport, Con
     }
     let (_, old_database) = Storage::open_existing(disk, dir, &Options::default(), now)?;
     Ok(ConversionReport { database: dir.store(), old_database, cluster_version: None, etcd_bytes: None })
-}
-
-/// Converts a directory to the first version of Keelson's layout, for releases that do not know compressed
-/// segments. Returns the path of the store.
-pub fn to_first_native(dir: &DataDir, now: SystemTime) -> Result<PathBuf, ConvertError> {
-    let ConversionReport { database, .. } = to_native(dir, now)?;
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let _locked = lock_log(&disk, dir)?;
-    let options = store::Options { compression: false, ..store::Options::default() };
-    let (store, _) = Store::open(disk, &database, options).map_err(StorageError::Store)?;
-    store.rewrite_all(|_, _| {})?;
-    store.close()?;
-    Ok(database)
 }
 
 /// Returns the report for a directory that already has the requested layout. Fails if there is no database at

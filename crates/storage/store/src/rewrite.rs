@@ -397,7 +397,6 @@ impl Writer {
             let extent = segment.extent(tombstones_kept_after);
             let failed_with = self.damaged.get(&segment.id);
             Extent {
-                is_outdated: extent.is_compressed && !store.options.compression,
                 is_skipped: segment.ends_after(held_after)
                     || failed_with.is_some_and(|live| *live == segment.liveness.lock().live_bytes),
                 ..extent

@@ -72,7 +72,7 @@ impl RewritePolicy {
                 segment.id < created_before && segment.needs_thorough_rewrite()
             }
         };
-        (has_enough_dead || segment.is_outdated) && !segment.is_skipped
+        has_enough_dead && !segment.is_skipped
     }
 
     /// The number of adjacent small segments that are worth merging.
@@ -189,7 +189,6 @@ pub(crate) fn rewritten(live: u64) -> Option<Extent> {
         plain: live,
         has_dead_changes: false,
         is_compressed: false,
-        is_outdated: false,
         is_skipped: false,
     })
 }
@@ -235,7 +234,6 @@ mod tests {
             plain: payload,
             has_dead_changes: false,
             is_compressed: false,
-            is_outdated: false,
             is_skipped: false,
         }
     }

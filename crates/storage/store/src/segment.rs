@@ -94,8 +94,6 @@ pub(crate) struct Extent {
     /// Whether the file has a compacted change of a key. Its other dead bytes are commits and table records.
     pub has_dead_changes: bool,
     pub is_compressed: bool,
-    /// Whether the segment has to be rewritten because it is compressed and compression is now turned off.
-    pub is_outdated: bool,
     /// Whether the segment cannot be rewritten, because an archive still needs its changes or a live record
     /// cannot be read.
     pub is_skipped: bool,
@@ -381,7 +379,6 @@ impl Segment {
             plain: self.plain_bytes,
             has_dead_changes: self.liveness.lock().dead.words().iter().any(|word| *word != 0),
             is_compressed: !self.file.dictionary.is_empty(),
-            is_outdated: false,
             is_skipped: false,
         }
     }

@@ -40,8 +40,7 @@ pub struct Options {
     pub segment_bytes_max: u64,
     /// Minimum bytes of segments that a restart would have to read before an index checkpoint is written.
     pub index_checkpoint_min: u64,
-    /// Whether sealed segments are compressed in the background. If false, compressed segments are rewritten
-    /// without compression, so that older releases can open the store.
+    /// Whether sealed segments are compressed in the background.
     pub compression: bool,
     /// Memory for batches that are already synced, so that reading recent changes needs no file access. Older
     /// changes are read from the files, usually from the page cache.

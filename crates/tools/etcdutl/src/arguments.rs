@@ -330,9 +330,6 @@ pub enum Layout {
     Bolt,
     /// The format of Keelson.
     Native,
-    /// The format of Keelson without compressed segments, for older releases.
-    #[value(name = "native-1")]
-    FirstNative,
 }
 
 fn version(text: &str) -> Result<Version, String> {

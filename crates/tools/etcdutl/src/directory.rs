@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use cli::progress::Steps;
 use data_dir::DataDir;
-use data_dir::convert::{Version, to_bolt, to_first_native, to_native};
+use data_dir::convert::{Version, to_bolt, to_native};
 use data_dir::maintain::{self, MaintainError};
 use types::go;
 
@@ -62,10 +62,6 @@ pub fn convert(dir: &DataDir, to: Layout, target_version: Option<Version>) -> Re
     let report = match to {
         Layout::Bolt => to_bolt(dir, target_version, now)?,
         Layout::Native => to_native(dir, now)?,
-        Layout::FirstNative => {
-            let database = to_first_native(dir, now)?;
-            return Ok(format!("Converted: every release opens {}\n", database.display()));
-        }
     };
     Ok(format!("{report}\n"))
 }

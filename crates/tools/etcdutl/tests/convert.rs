@@ -105,9 +105,6 @@ async fn convert_both_ways(ending: Ending) {
     assert!(data_dir.join("member/snap/db.imported").exists());
     let (done, text) = convert(&data_dir, "native");
     assert!(done && text.contains("Nothing to convert") && !text.contains("quota"), "{text}");
-    let (done, text) = convert(&data_dir, "native-1");
-    assert!(done && text.contains("every release opens"), "{text}");
-    assert_hashes(&data_dir, &hashes);
 
     let (done, text) = convert(&data_dir, "bolt --target-version 3.4.9");
     assert!(
@@ -180,7 +177,7 @@ async fn etcd_refuses_a_native_restore_until_it_is_converted() {
 #[test]
 fn convert_refuses_directory_without_member_data() {
     let directory = tempfile::tempdir().unwrap();
-    for to in ["bolt", "native", "native-1"] {
+    for to in ["bolt", "native"] {
         let (done, text) = convert(directory.path(), to);
         assert!(!done && text.contains("is not the data directory of a member"), "{text}");
     }

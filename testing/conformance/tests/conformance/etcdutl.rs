@@ -150,8 +150,7 @@ async fn root_leaves_files_to_the_owner_of_the_data_directory(tools: &Tools) -> 
     };
     let flag = format!("--data-dir={}", dir.display());
     for words in [
-        &["convert", "--to=native-1"][..],
-        &["defrag"],
+        &["defrag"][..],
         &["convert", "--to=bolt"],
         &["defrag"],
         &["migrate", "--target-version=3.6", "--force"],

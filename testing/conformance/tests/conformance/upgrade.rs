@@ -1,6 +1,6 @@
 //! Data of released versions. `released/COMMIT` has a data directory that the release of that commit has
 //! written, and the output of its `etcdctl`. This version has to read all of it. Store format 1 is also
-//! checked after its migration to the current format, and after the documented way back.
+//! checked after its migration to the current format.
 
 mod format_2;
 
@@ -41,7 +41,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     };
 
     let mut trials = vec![
-        Trial::new("data_of_release_1201a22_is_complete_after_migration_and_back", async |tools| {
+        Trial::new("data_of_release_1201a22_is_complete_after_migration", async |tools| {
             check_data(&tools.with_our_tools(), &release_dir("1201a22")).await
         }),
         data_is_complete("5a6b4db"),
@@ -142,14 +142,6 @@ async fn check_data(tools: &Tools, release: &Path) -> TrialResult {
     .await?;
     compare(tools, &server, release).await?;
     server.stop().await?;
-    server.launch().await?;
-    compare(tools, &server, release).await?;
-
-    server.stop().await?;
-    let data_dir = format!("--data-dir={}", server.data_dir().display());
-    run(&tools.etcdutl, &["convert", &data_dir, "--to=native-1"])?;
-    let versions = segment_versions(&server)?;
-    assert!(!versions.iter().any(|version| *version != 1), "converted back, but has versions {versions:?}");
     server.launch().await?;
     compare(tools, &server, release).await
 }

@@ -1,4 +1,4 @@
-//! Format versions: a store that the first release wrote, compression, and the way back to that release.
+//! Format versions: a store that the first release wrote, and compression.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use disk::Disk;
 use mvcc::{KvRef, RangeOptions, Wait};
-use sim_disk::{Keep, SimDisk, crash_everywhere};
+use sim_disk::{SimDisk, crash_everywhere};
 use store::{Options, Rewriting, Store};
 use types::KeyRange;
 
@@ -73,26 +73,4 @@ fn version_1_store_migrates_and_survives_power_loss_at_every_step() {
     let names = disk.list(Path::new(DIR)).unwrap();
     assert!(versions(&disk).contains(&2), "{names:?}");
     assert!(names.iter().any(|name| name.starts_with("index-")), "{names:?}");
-}
-
-/// Rewrites a store without compression, as `etcdutl convert --to=native-1` does.
-fn convert_back(disk: &SimDisk) -> Option<()> {
-    let options = Options { compression: false, ..small_options() };
-    let (store, _) = Store::open(Arc::new(disk.clone()), DIR, options).ok()?;
-    store.rewrite_all(|_, _| {}).ok()?;
-    store.close().ok()
-}
-
-#[test]
-fn store_converts_back_to_version_1_and_survives_power_loss_at_every_step() {
-    let migrated = version_1();
-    migrate(&migrated).unwrap();
-    let setup = || migrated.after_crash(Keep::All);
-    crash_everywhere(2, setup, convert_back, |done, disk| {
-        // Opening removes the files that the manifest no longer names.
-        check_version_1_keys(&open(&disk, true));
-        if done.is_some() {
-            assert!(versions(&disk).iter().all(|version| *version == 1));
-        }
-    });
 }
