@@ -14,7 +14,7 @@ use super::Archiver;
 use super::record::Entry;
 
 /// The peer path that returns the member's archive history and retention. A member without an archive
-/// responds with 204; etcd and release 0.3.0 respond with 404.
+/// responds with 204; etcd responds with 404.
 pub const RUNS_PATH: &str = "/keelson/runs";
 /// The longest wait of a member without a record for its peers. It then goes on, so that a link that is
 /// always slow can't keep a cluster from archiving.
@@ -34,13 +34,7 @@ pub(super) struct Records {
 struct Response {
     #[serde(flatten)]
     entry: Entry,
-    /// `None` from release 0.4.0, which has a retention but does not report it.
     retention_secs: Option<u64>,
-    /// Release 0.4.0 requires these three fields, and takes their default values to mean that the member
-    /// knows nothing.
-    run: u64,
-    earlier_runs: Vec<(u64, u64)>,
-    has_history: bool,
 }
 
 impl Response {
@@ -60,11 +54,7 @@ impl Archiver {
     /// because until then its data may descend from another bootstrap or restore than the cluster's.
     pub fn runs_json(&self) -> Option<Vec<u8>> {
         let record = self.record.get();
-        let response = Response {
-            entry: record.entry,
-            retention_secs: Some(record.retention_secs),
-            ..Response::default()
-        };
+        let response = Response { entry: record.entry, retention_secs: Some(record.retention_secs) };
         serde_json::to_vec(&response).ok().filter(|_| self.state.lock().is_uploading)
     }
 

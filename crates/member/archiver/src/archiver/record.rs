@@ -38,10 +38,6 @@ pub(crate) struct Content {
     inode: u64,
     /// The retention that each other member has last reported, in seconds.
     pub retentions: BTreeMap<String, Option<u64>>,
-    /// Preserves the fields that only release 0.4.0 uses. Without them, that release would take the member
-    /// for a copy after a downgrade.
-    #[serde(flatten)]
-    others: BTreeMap<String, serde_json::Value>,
 }
 
 /// The history that a member has last continued, and the URL at which it did so.
@@ -223,8 +219,6 @@ mod tests {
         assert_eq!(["s3://b/p", "file:///p"].map(seen_from), [false, true].map(recorded));
 
         RecordFile::read(dir.path()).change(|it| it.entry = Entry::new(history, "s3://b/p"));
-        let saved = std::fs::read_to_string(dir.path().join(FILE_NAME)).unwrap();
-        assert!(saved.contains(r#""runs":[[1,null]]"#), "{saved}");
         assert_eq!(["s3://b/p/", "s3://b/q"].map(seen_from), [true, false].map(recorded));
     }
 }
