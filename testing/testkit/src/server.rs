@@ -395,6 +395,12 @@ impl Server {
         self.flags.extend(flags.to_strings());
     }
 
+    /// Lets the member replace itself as soon as it starts without its data, however often that happens.
+    pub fn enable_immediate_replacement(&mut self) {
+        self.add_flag("--auto-replace-delay=1ms");
+        self.add_flag("--auto-replace-interval=0s");
+    }
+
     /// Removes the flags that the test has added and that begin with `start`, for the next start.
     pub fn remove_flag(&mut self, start: &str) {
         self.flags.retain(|flag| !flag.starts_with(start));

@@ -220,7 +220,7 @@ class Heal(Cluster):
 
     def record(self) -> None:
         (a, _, c), load = self.members, self.load
-        c.flags.append("--auto-replace-delay=1s")
+        c.flags += ["--auto-replace-delay=1s", "--auto-replace-interval=0s"]
         start_all(self.members)
         self.lead(a)
         self.small(a)

@@ -271,8 +271,7 @@ flags! {
     auto_replace_delay: Duration = "30s", Served, "How long a member that has lost its data waits before it \
         rejoins the cluster under a new ID. 0 disables this automatic replacement. (Keelson)";
     auto_replace_interval: Duration = "1h0m0s", Served, "Minimum time between two automatic replacements of \
-        members. 0 means no limit. There is also no limit if you omit this flag and explicitly set \
-        --auto-replace-delay to 30s or less. (Keelson)";
+        members. 0 means no limit. (Keelson)";
     pre_vote: bool = "true", Served, "Enable raft pre-vote, which avoids disruptive elections.";
     slow_leader_handover: bool = "true", Served, "Hand over the leadership if another voting member would \
         serve clearly better, because the leader's links, process or disk are slow. If you omit this flag, \

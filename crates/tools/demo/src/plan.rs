@@ -156,6 +156,7 @@ impl DemoPlan {
             format!("--initial-cluster={cluster}"),
             "--initial-cluster-token=demo".to_owned(),
             format!("--auto-replace-delay={REPLACE_DELAY}"),
+            "--auto-replace-interval=0s".to_owned(),
             format!("--quota-backend-bytes={QUOTA_BYTES}"),
             format!("--archive-url={}", self.archive_url()),
             format!("--nospace-clear-delay={NOSPACE_CLEAR_DELAY}"),

@@ -108,7 +108,6 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         initial_cluster_token,
         max_learners: usize::try_from(flags.max_learners)
             .map_err(|_| Invalid::MaxLearnersNegative(flags.max_learners))?,
-        auto_replace_interval: unchecked.auto_replace_interval.filter(|_| !lifts_replacement_limit(settings)),
         wait_for_all_bootstrap_members: settings
             .is_given("wait_for_all_bootstrap_members")
             .then_some(flags.wait_for_all_bootstrap_members),
@@ -405,14 +404,6 @@ fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompaction, Invali
             period => Ok(AutoCompaction::Periodic(period)),
         },
     }
-}
-
-/// Unless `--auto-replace-interval` is set, setting `--auto-replace-delay` to its default or less also lifts
-/// the limit on automatic member replacements. Release 0.3.0, which had no interval flag, advised doing so.
-fn lifts_replacement_limit(settings: &Settings) -> bool {
-    let is_hurried = settings.is_given("auto_replace_delay")
-        && positive(settings.flags.auto_replace_delay) <= Config::default().auto_replace_delay;
-    is_hurried && !settings.is_given("auto_replace_interval")
 }
 
 #[cfg(test)]

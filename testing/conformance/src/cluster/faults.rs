@@ -353,7 +353,7 @@ impl Run<'_> {
         self.cluster[number].wipe()?;
         self.check_progress(number).await?;
         if self.binaries[number] == self.tools.ours {
-            self.cluster[number].add_flag("--auto-replace-delay=1ms");
+            self.cluster[number].enable_immediate_replacement();
 
             // Earlier faults may have removed every other member that its flags list.
             let listed = self.cluster[number].member.initial_cluster.clone();

@@ -33,7 +33,7 @@ const FLAGS: [&str; 3] =
     ["--heartbeat-interval=50", "--election-timeout=500", "--strict-reconfig-check=false"];
 /// Without syncs, a start takes a fraction of the time. No write is lost, because only processes crash.
 const CHEAP_FLAGS: [&str; 2] = ["--unsafe-no-fsync", "--heartbeat-interval=100"];
-const REPLACE_SOON: &str = "--auto-replace-delay=500ms";
+const REPLACE_SOON: [&str; 2] = ["--auto-replace-delay=500ms", "--auto-replace-interval=0s"];
 const SHORT_LOG_FLAGS: [&str; 2] = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
 
 /// The names of directories on the disk.
@@ -183,7 +183,7 @@ impl Machine {
         let settings = &self.settings;
         let mut flags = FLAGS.to_vec();
         if !settings.is_go && !settings.is_replaced_late {
-            flags.push(REPLACE_SOON);
+            flags.extend(REPLACE_SOON);
         }
         if !settings.is_go && !settings.waits_for_all {
             flags.push(MAJORITY_BOOTSTRAPS);

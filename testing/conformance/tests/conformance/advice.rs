@@ -84,7 +84,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 
 async fn start_and_replace(tools: &Tools) -> TrialResult {
     const CONNECTED: &str = "all members are connected";
-    let mut members = Cluster::new(&tools.member_binaries(3), &["--auto-replace-delay=1ms"])?;
+    let mut members = Cluster::new(&tools.member_binaries(3), &["--auto-replace-delay=1ms", "--auto-replace-interval=0s"])?;
     members[0].spawn()?;
     members[0].wait_for_log_fields(&["waiting for another member to confirm"]).await?;
     members[1..].iter_mut().try_for_each(Server::spawn)?;
@@ -383,7 +383,7 @@ async fn start_a_clone(tools: &Tools, shape: Shape, takes_its_place: bool) -> Tr
     if takes_its_place {
         members.remove(1).stop().await?;
         clone.ports = original;
-        clone.add_flag("--auto-replace-delay=1ms");
+        clone.enable_immediate_replacement();
     } else {
         retry(tools, &members, 0, &format!("member add m4 --peer-urls={}", own.peer_url())).await?;
         let initial_cluster = format!("{},m4={}", members.initial_cluster(), own.peer_url());

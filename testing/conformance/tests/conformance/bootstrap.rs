@@ -14,6 +14,7 @@ use tokio::net::{TcpStream, UnixDatagram};
 
 const ADD_AT_ONCE: &str = "--strict-reconfig-check=false";
 const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
+const NO_LIMIT: &str = "--auto-replace-interval=0s";
 const NEW_TOKEN: &str = "--initial-cluster-token=again";
 const WAIT_FOR_ALL: &str = "--wait-for-all-bootstrap-members";
 const WAIT_TO_JOIN: &str = "--join-timeout=1h";
@@ -164,7 +165,7 @@ async fn lose_two_directories_while_the_third_is_away(tools: &Tools) -> TrialRes
 
 /// The cluster begins with one member. All later ones have flags that would bootstrap a cluster of three.
 async fn scale_like_a_stateful_set(tools: &Tools) -> TrialResult {
-    let flags = [WAIT_TO_JOIN, WAIT_FOR_ALL, REPLACE_AT_ONCE, ADD_AT_ONCE].map(String::from);
+    let flags = [WAIT_TO_JOIN, WAIT_FOR_ALL, REPLACE_AT_ONCE, NO_LIMIT, ADD_AT_ONCE].map(String::from);
     let mut members = Cluster::new(&[tools.ours.as_path(); 3], &flags)?;
     let (tools, three) = (&tools.with_our_tools(), members.initial_cluster());
     let (first, ports) = (members[0].address(), members[0].ports);
@@ -355,7 +356,7 @@ async fn restart_all_during_the_wait(tools: &Tools) -> TrialResult {
     let files = files_ending(&directory, "")?;
 
     members.kill();
-    members[0].add_flag(REPLACE_AT_ONCE);
+    members[0].enable_immediate_replacement();
     members[0].add_flag(WAIT_TO_JOIN);
     members[0].spawn()?;
     members[0].wait_for_health(&["the members of its cluster do not respond"]).await?;
@@ -406,7 +407,7 @@ async fn bootstrap_with_a_new_token(tools: &Tools) -> TrialResult {
         let server = &mut members[number];
         server.wipe()?;
         server.add_flag(NEW_TOKEN);
-        server.add_flag(REPLACE_AT_ONCE);
+        server.enable_immediate_replacement();
         server.spawn()?;
         if number == 0 {
             server.wait_for_health(&["TWO HISTORIES"]).await?;
@@ -430,7 +431,7 @@ async fn start_stranger_at_a_members_url(tools: &Tools) -> TrialResult {
     let last = &mut members[LAST];
     last.wipe()?;
     last.set_member(MemberConfig { initial_cluster, ..MemberConfig::discovered("stranger", last.ports) });
-    last.add_flag(REPLACE_AT_ONCE);
+    last.enable_immediate_replacement();
     last.spawn()?;
     last.wait_for_health(&["another name or other initial members"]).await?;
     assert_eq!(members.id_of(tools, LAST).await?, id, "the member was replaced");
@@ -449,7 +450,7 @@ async fn wipe_first_of_a_restored_cluster(tools: &Tools) -> TrialResult {
     members.launch().await?;
     has_keys(tools, &members[LAST], "saved\nkept\n").await?;
     members[0].wipe()?;
-    members[0].add_flag(REPLACE_AT_ONCE);
+    members[0].enable_immediate_replacement();
     members[0].spawn()?;
     members[0].wait_for_health(&["`etcdctl member replace NAME`"]).await?;
     let replace = async || members[1].etcdctl(tools, &["member", "replace", "m1"]).await;

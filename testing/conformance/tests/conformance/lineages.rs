@@ -14,7 +14,6 @@ use testkit::{Cluster, MAJORITY_BOOTSTRAPS, Server, eventually, http};
 
 use crate::raft_log::append_uncommitted;
 
-const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
 
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = vec![
@@ -93,7 +92,7 @@ async fn wipe_in_grown_cluster(tools: &Tools, others: &Path, wiped: usize) -> Tr
     let lost_id = members.id_of(tools, wiped).await?;
     members[wiped].wipe()?;
     members[wiped].set_binary(&tools.ours);
-    members[wiped].add_flag(REPLACE_AT_ONCE);
+    members[wiped].enable_immediate_replacement();
     members[wiped].launch().await?;
     // On a busy machine, the others may connect only after the member has begun to serve its empty store.
     eventually("the member has the data", async || has_keys(tools, &members[wiped], "before\nkept\n").await)
@@ -475,7 +474,7 @@ async fn wipe_after_restore(tools: &Tools) -> TrialResult {
         server.ready().await?;
     }
     members[LAST].wipe()?;
-    members[LAST].add_flag(REPLACE_AT_ONCE);
+    members[LAST].enable_immediate_replacement();
     members[LAST].spawn()?;
     // Its flags give another member ID, so it takes itself for a bootstrap member.
     members[LAST].wait_for_health(&["run `etcdctl member replace "]).await?;
@@ -545,7 +544,7 @@ async fn draw_identity_later(tools: &Tools) -> TrialResult {
         identities.push(wait_for_one_identity(&members).await?);
     }
     members[LAST].wipe()?;
-    members[LAST].add_flag(REPLACE_AT_ONCE);
+    members[LAST].enable_immediate_replacement();
     members[LAST].launch().await?;
     identities.push(wait_for_one_identity(&members).await?);
     assert!(

@@ -268,7 +268,7 @@ pub(crate) async fn check_waiting_for_quorum(tools: &Tools, binaries: [&Path; 3]
     members[LAST].wipe()?;
     members[0].kill();
     members[1].spawn()?;
-    members[LAST].add_flag("--auto-replace-delay=1ms");
+    members[LAST].enable_immediate_replacement();
     members[LAST].add_flag("--join-timeout=1h");
     // It is refused only if another member responds. Without one, it would bootstrap the cluster again.
     eventually("the second member responds to others", async || {
@@ -379,7 +379,7 @@ pub(crate) async fn check_restart_without_data(tools: &Tools, binaries: [&Path; 
     members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
     members.kill();
     members[LAST].remove_data()?;
-    members[LAST].add_flag("--auto-replace-delay=1ms");
+    members[LAST].enable_immediate_replacement();
     members[LAST].spawn()?;
     let ports = members[LAST].ports;
     eventually("the last member has created a log", async || {
@@ -405,7 +405,7 @@ pub(crate) async fn check_second_loss(tools: &Tools, binaries: [&Path; 3]) -> Tr
     let mut members = Cluster::start(&binaries, &[]).await?;
     let first_id = members.id_of(tools, LAST).await?;
     members[LAST].wipe()?;
-    members[LAST].add_flag("--auto-replace-delay=1ms");
+    members[LAST].enable_immediate_replacement();
     members[LAST].spawn()?;
     eventually("the last member has a new ID", async || match members.id_of(tools, LAST).await? {
         id if id == first_id => Err(id),

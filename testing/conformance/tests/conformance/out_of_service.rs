@@ -189,7 +189,7 @@ async fn bootstrap_without_the_replaced_member(tools: &Tools) -> TrialResult {
     members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
     let last = &mut members[LAST];
     last.wipe()?;
-    last.add_flag("--auto-replace-delay=1ms");
+    last.enable_immediate_replacement();
     last.add_flag("--join-timeout=1h");
     last.launch().await?;
     last.stop().await?;

@@ -15,7 +15,6 @@ use testkit::server::MemberConfig;
 use testkit::tools::Tools;
 use testkit::{Cluster, Server, eventually, http};
 
-const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
 const NEEDS_OPERATOR: &str = "`etcdctl member replace NAME`";
 
 pub(crate) fn trials() -> Vec<Trial> {
@@ -80,7 +79,7 @@ async fn lose_two_members(tools: &Tools, mut binaries: [&Path; 3]) -> TrialResul
     let mut members = Cluster::start(&binaries, &[]).await?;
     members[0].etcdctl(tools, &["put", "before", "kept"]).await?;
     members[LAST].wipe()?;
-    members[LAST].add_flag(REPLACE_AT_ONCE);
+    members[LAST].enable_immediate_replacement();
     members[LAST].launch().await?;
     let metrics = http::request(members[LAST].address(), "GET", "/metrics", "").await;
     let metrics = metrics?.body;
@@ -102,9 +101,9 @@ async fn lose_two_members(tools: &Tools, mut binaries: [&Path; 3]) -> TrialResul
     members[1].ready().await?;
     check_served(tools, &members, "before\nkept\n").await?;
 
-    // With the flag there is no limit.
+    // With an interval of 0 there is no limit.
     members[1].wipe()?;
-    members[1].add_flag(REPLACE_AT_ONCE);
+    members[1].enable_immediate_replacement();
     members[1].launch().await?;
 
     // An explicit interval keeps the limit, and the advice lifts it.
@@ -127,7 +126,7 @@ async fn wipe_learner(tools: &Tools, binaries: [&Path; 3]) -> TrialResult {
     let (link, missing) = (last.directory().join("link"), last.directory().join("missing"));
     std::os::unix::fs::symlink(&missing, &link)?;
     last.add_flag(format!("--wal-dir={}", link.join("wal").display()));
-    last.add_flag(REPLACE_AT_ONCE);
+    last.enable_immediate_replacement();
     last.spawn()?;
     last.wait_for_exit().await?;
     let log = last.log_end();
@@ -208,7 +207,7 @@ async fn log_membership(tools: &Tools) -> TrialResult {
     members.launch().await?;
     let lost = members.id_of(tools, LAST).await?;
     members[LAST].wipe()?;
-    members[LAST].add_flag(REPLACE_AT_ONCE);
+    members[LAST].enable_immediate_replacement();
     members[LAST].launch().await?;
     eventually("the changes are in the audit log", async || {
         // The leader and the new member both try the promotion, and the one that succeeds records it.

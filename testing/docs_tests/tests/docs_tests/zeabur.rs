@@ -366,7 +366,7 @@ const THREE_MEMBERS: &str = "
 fn lost_volume(programs: &Programs) -> Outcome {
     let project = project("cluster")?;
     let commands = format!(
-        "set_variables 'etcd1 etcd2 etcd3' ETCD_AUTO_REPLACE_DELAY=1s
+        "set_variables 'etcd1 etcd2 etcd3' ETCD_AUTO_REPLACE_DELAY=1s ETCD_AUTO_REPLACE_INTERVAL=0s
         {THREE_MEMBERS}
         eventually etcdctl --endpoints=etcd3:2379 member list >members
         old=$(grep etcd1 members | cut -d, -f1)

@@ -46,14 +46,6 @@ pub fn advise(settings: &Settings, config: &Config) {
             "quota exceeds the maximum value"
         );
     }
-    let is_unlimited = config.auto_replace_delay.is_some() && config.auto_replace_interval.is_none();
-    if is_unlimited && !settings.is_given("auto_replace_interval") {
-        warn!(
-            cure = "to keep the limit of one replacement per hour, also set --auto-replace-interval=1h. If \
-                    you want no limit, set --auto-replace-interval=0s to silence this warning",
-            "--auto-replace-delay is set to its default or less, which lifts the limit on replacements"
-        );
-    }
     if !config.fsync {
         warn!("--unsafe-no-fsync is set: acknowledged writes are lost if the machine crashes");
     }

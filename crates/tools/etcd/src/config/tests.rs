@@ -44,6 +44,13 @@ fn slow_leader_handover_follows_the_older_flag_unless_it_is_set() {
 }
 
 #[test]
+fn only_the_interval_lifts_the_limit_on_replacements() {
+    let interval = |args: &[&str]| config(args).auto_replace_interval;
+    assert_eq!(interval(&["--auto-replace-delay=5s"]), Some(Duration::from_secs(3600)));
+    assert_eq!(interval(&["--auto-replace-interval=0s"]), None);
+}
+
+#[test]
 fn defaults_of_the_flags_are_those_of_the_config() {
     // Tests that run a member in their own process must keep their access to files.
     let without_flags = config(&["--confine-files=false"]);

@@ -313,23 +313,6 @@ fn check_config_reports_the_test_of_the_archive() {
 }
 
 #[test]
-fn auto_replace_delay_warns_only_if_it_lifts_the_limit_on_replacements() {
-    for (args, warns) in [
-        (&["--auto-replace-delay=5s"][..], true),
-        (&["--auto-replace-delay=30s"], true),
-        (&[], false),
-        (&["--auto-replace-delay=31s"], false),
-        (&["--auto-replace-delay=0s"], false),
-        (&["--auto-replace-delay=5s", "--auto-replace-interval=1h"], false),
-        (&["--auto-replace-delay=5s", "--auto-replace-interval=0s"], false),
-    ] {
-        let (output, _) = checked(args, &[]);
-        assert_eq!(output.status.code(), Some(0), "{args:?}");
-        assert_eq!(text(&output.stderr).contains("lifts the limit on replacements"), warns, "{args:?}");
-    }
-}
-
-#[test]
 fn check_config_finds_the_errors_of_a_start() {
     for (args, error) in [
         (&["--heartbeat-interval=0"][..], "--heartbeat-interval must be >0 (set to 0ms)"),

@@ -84,7 +84,7 @@ pub(super) async fn damage_the_record_of_a_replacement(tools: &Tools, shape: Sha
     );
 
     fs::remove_file(&record)?;
-    last.add_flag("--auto-replace-delay=1ms");
+    last.enable_immediate_replacement();
     members.join_existing_as(LAST);
     members[LAST].launch().await?;
     check_served(tools, &members, KEYS).await

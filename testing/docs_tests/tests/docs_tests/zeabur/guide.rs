@@ -337,7 +337,7 @@ pub(super) fn turn_on_tls(programs: &Programs) -> Outcome {
     let commands = format!(
         r#"{THREE_MEMBERS}
         prints peerURLs curl http://etcd1:2380/members
-        set_variables "$members" {both_schemes} ETCD_AUTO_REPLACE_DELAY=1s
+        set_variables "$members" {both_schemes} ETCD_AUTO_REPLACE_DELAY=1s ETCD_AUTO_REPLACE_INTERVAL=0s
         one_by_one $members
 
         eventually {list} >list
