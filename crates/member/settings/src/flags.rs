@@ -274,8 +274,7 @@ flags! {
         members. 0 means no limit. (Keelson)";
     pre_vote: bool = "true", Served, "Enable raft pre-vote, which avoids disruptive elections.";
     slow_leader_handover: bool = "true", Served, "Hand over the leadership if another voting member would \
-        serve clearly better, because the leader's links, process or disk are slow. If you omit this flag, \
-        --slow-disk-handover=false turns it off. (Keelson)";
+        serve clearly better, because the leader's links, process or disk are slow. (Keelson)";
     slow_disk_handover: bool = "true", Served, "Count a slow disk of the leader as a reason to hand over the \
         leadership while the cluster is under a heavy write load. (Keelson)";
     fail_lost_writes_early: bool = "true", Served, "If a pending write is lost in a leader change, return \

@@ -111,9 +111,6 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         wait_for_all_bootstrap_members: settings
             .is_given("wait_for_all_bootstrap_members")
             .then_some(flags.wait_for_all_bootstrap_members),
-        // The older flag turns all handovers off, unless the newer one is set too.
-        slow_leader_handover: unchecked.slow_leader_handover
-            && (settings.is_given("slow_leader_handover") || unchecked.slow_disk_handover),
         raft_read_timeout: peer_timeout("read", flags.raft_read_timeout),
         raft_write_timeout: peer_timeout("write", flags.raft_write_timeout),
         keepalive: Keepalive {

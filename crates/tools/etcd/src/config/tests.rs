@@ -35,11 +35,10 @@ fn config_defaults_make_a_cluster_of_one_member() {
 }
 
 #[test]
-fn slow_leader_handover_follows_the_older_flag_unless_it_is_set() {
+fn slow_leader_handover_does_not_depend_on_the_flag_for_disks() {
     let is_on = |args: &[&str]| config(args).slow_leader_handover;
     assert!(is_on(&[]));
-    assert!(!is_on(&["--slow-disk-handover=false"]));
-    assert!(is_on(&["--slow-disk-handover=false", "--slow-leader-handover=true"]));
+    assert!(is_on(&["--slow-disk-handover=false"]));
     assert!(!is_on(&["--slow-disk-handover=true", "--slow-leader-handover=false"]));
 }
 

@@ -115,7 +115,7 @@ async fn renew_at_deposed_leader(binary: &Path) -> TrialResult {
 async fn renew_over_slow_link(tools: &Tools) -> TrialResult {
     const DELAY: Duration = Duration::from_millis(550);
     // The slow member has to remain the leader.
-    let flags = ["--peer-auto-tls", "--election-timeout=5000", "--slow-disk-handover=false"];
+    let flags = ["--peer-auto-tls", "--election-timeout=5000", "--slow-leader-handover=false"];
     let mut cluster = Cluster::new_in(relayed_network()?, &binaries(tools, false), &flags)?;
     cluster.use_tls_for_peers();
     cluster.launch().await?;
