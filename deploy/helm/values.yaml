@@ -7,7 +7,7 @@ image:
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
-# global.imageRegistry replaces the registry of image.repository, unless Helm upgraded the release from chart 0.4.0 with it.
+# global.imageRegistry replaces the registry of image.repository.
 global: {}
 
 # The name of the StatefulSet and the service. The default is RELEASE-etcd, or RELEASE if that contains "etcd".

@@ -3,11 +3,6 @@
 #
 #   kubectl apply -k deploy/kubernetes
 #
-# Before an upgrade from 0.4.0 or earlier, label the pods. Otherwise clients have an outage: the services reach no pod until
-# the first new one is ready. With a GitOps tool, run the command before you commit this file.
-#
-#   kubectl label pod etcd-0 etcd-1 etcd-2 app.kubernetes.io/instance=keelson-kubernetes
-#
 # ETCD_INITIAL_CLUSTER counts at a member's first start only, so `kubectl scale` alone adds nobody. Up, one at a time:
 # `etcdctl member add etcd-3 --learner --peer-urls=http://etcd-3.etcd-peers:2380`, then etcd-3 into ETCD_INITIAL_CLUSTER,
 # ETCD_INITIAL_CLUSTER_STATE=existing and `replicas: 4`, then `etcdctl member promote` with its id until that is taken: a

@@ -88,10 +88,6 @@ these checks only refuse, and nothing that is rendered depends on them.
 {{/* A restore fills only empty volumes, and would silently skip the others. */}}
 {{- define "keelson.checkRestore" -}}
 {{- $moment := dig "metadata" "annotations" "keelson/restored-moment" "" .Old -}}
-{{- /* Charts before 0.6.0 have the moment only in the pods. */ -}}
-{{- range dig "spec" "template" "spec" "initContainers" list .Old -}}
-  {{- if eq .name "restore" }}{{ $moment = regexFindAll `--(at|revision|history)=\S+` (join " " .command) -1 | default list | toJson }}{{ end -}}
-{{- end -}}
 {{- $hasClaims := or .Old (include "keelson.hasClaims" .Top) -}}
 {{- $wanted := include "keelson.restoreArguments" .Top }}{{ $exists := include "keelson.clusterExists" .Top -}}
 {{- if and (not .Values.restore.enabled) (ne $wanted "[]") (not $exists) (not .Old) (include "keelson.seesKubernetes" .Top) -}}
@@ -183,22 +179,14 @@ majority of the pods that stay is not enough.
     {{- if and (lt $number $wanted) (not $isReady) -}}
       {{- fail (printf "Pod %s is not ready, so scaling down could cost the quorum. Keep replicaCount=%d until it is. To accept an outage, run: kubectl -n %s annotate --overwrite statefulset %s keelson/outage-in-revision=%d" $name $.Size $.Namespace $.Name $.Top.Release.Revision) -}}
     {{- end -}}
-    {{- if and (ge $number $wanted) $isReady (include "keelson.stopsAtOnce" (list $.Top $pod)) -}}
-      {{- $hint := "" -}}
-      {{- with get (include "keelson.history" $.Top | fromJson) "keelson/image-of-0.4.0" -}}
-        {{- $hint = printf "\nChart 0.4.0 ran the image %s. If all pods have since pulled a later release under that name, run: kubectl -n %s annotate configmap %s-members keelson/image-of-0.4.0-" . $.Namespace $.Name -}}
-      {{- end -}}
-      {{- fail (printf "Pod %s may stop before its member has left, which would cost the quorum. It waits only with Keelson 0.5.0 and Kubernetes 1.28, or later ones. Upgrade these first. Or remove the members, and scale down when their pods are no longer ready: kubectl -n %s exec deploy/%s-admin -- etcdctl member set %s%s" $name $.Namespace $.Name (include "keelson.members" (list $.Top $wanted)) $hint) -}}
+    {{- if and (ge $number $wanted) $isReady (include "keelson.stopsAtOnce" $pod) -}}
+      {{- fail (printf "Pod %s may stop before its member has left, which would cost the quorum. It waits only with Kubernetes 1.28 or later. Upgrade Kubernetes first. Or remove the members, and scale down when their pods are no longer ready: kubectl -n %s exec deploy/%s-admin -- etcdctl member set %s" $name $.Namespace $.Name (include "keelson.members" (list $.Top $wanted))) -}}
     {{- end -}}
   {{- end -}}
 {{- end -}}
 {{- end }}
 
-{{/* Takes the context and a pod. Is not empty if its image may not know KEELSON_HOLD_URL, or that URL lacks the pod's number. */}}
+{{/* Takes a pod. Is not empty if its KEELSON_HOLD_URL lacks the pod's number. */}}
 {{- define "keelson.stopsAtOnce" -}}
-{{- $history := include "keelson.history" (index . 0) | fromJson }}{{ $pod := index . 1 -}}
-{{- $image := "" }}{{ range $pod.spec.containers }}{{ if eq .name "etcd" }}{{ $image = .image }}{{ end }}{{ end -}}
-{{- $isOld := eq $image (get $history "keelson/image-of-0.4.0") -}}
-{{- with regexFind `:v?0\.[0-9]+\.` $image }}{{ $isOld = regexMatch `\.[0-4]\.` . }}{{ end -}}
-{{- if or $isOld (not (hasKey $pod.metadata.labels "apps.kubernetes.io/pod-index")) }}true{{ end -}}
+{{- if not (hasKey .metadata.labels "apps.kubernetes.io/pod-index") }}true{{ end -}}
 {{- end }}

@@ -2,9 +2,7 @@
 What Helm has learned about the release, as JSON. These are the annotations of the ConfigMap NAME-members, which passes them
 on to the next revision until the release is uninstalled. Only they and NAME-served make the objects depend on `lookup`.
 
-  keelson/has-served        the cluster has existed, so its pods must not bootstrap another
-  keelson/image-of-0.4.0    the image that chart 0.4.0 ran, whose tag may not show its version
-  keelson/ignored-registry  a global.imageRegistry that chart 0.4.0 ignored, and that may not have the image
+  keelson/has-served  the cluster has existed, so its pods must not bootstrap another
 */}}
 {{- define "keelson.history" -}}
 {{- /* It is read once, so that all objects agree even if a pod becomes ready meanwhile. */ -}}
@@ -18,28 +16,16 @@ on to the next revision until the release is uninstalled. Only they and NAME-ser
 {{- $set := lookup "apps/v1" "StatefulSet" $namespace $name -}}
 {{- $members := lookup "v1" "ConfigMap" $namespace (print $name "-members") -}}
 {{- $annotations := dig "metadata" "annotations" dict $members -}}
-{{- $history := pick $annotations "keelson/has-served" "keelson/image-of-0.4.0" "keelson/ignored-registry" -}}
+{{- $history := pick $annotations "keelson/has-served" -}}
 
 {{- /* `helm template --is-upgrade` sees no pods, and takes the side that can't give an empty cluster. */ -}}
 {{- $hasServed := or (dig "status" "readyReplicas" 0 $set) (and .Release.IsUpgrade (not (include "keelson.seesKubernetes" .))) -}}
 {{- /* A rollback removes the annotation, but not this object. Without its owner, it is left over from an earlier release. */ -}}
 {{- if and $members (lookup "v1" "ConfigMap" $namespace (print $name "-served")) }}{{ $hasServed = true }}{{ end -}}
-{{- /* Chart 0.4.0 kept the state in this object. It outlasts its release, so it says nothing about a later installation. */ -}}
-{{- $record := lookup "v1" "ConfigMap" $namespace (print $name "-initial-cluster") -}}
-{{- if eq (dig "data" "ETCD_INITIAL_CLUSTER_STATE" "" $record) "existing" -}}
-  {{- range compact (list $set (lookup "v1" "PersistentVolumeClaim" $namespace (print "data-" $name "-0"))) -}}
-    {{- if le .metadata.creationTimestamp $record.metadata.creationTimestamp }}{{ $hasServed = true }}{{ end -}}
-  {{- end -}}
-{{- end -}}
 {{- if $hasServed }}{{ $_ := set $history "keelson/has-served" "true" }}{{ end -}}
 {{- /* A restore begins a new cluster if nothing is left of the old one. A subchart can't be uninstalled for that. */ -}}
 {{- if and .Values.restore.enabled (not $set) (not (include "keelson.hasClaims" .)) -}}
   {{- $_ := unset $history "keelson/has-served" -}}
-{{- end -}}
-
-{{- if eq (dig "metadata" "labels" "app.kubernetes.io/version" "" $set) "0.4.0" -}}
-  {{- $_ := set $history "keelson/image-of-0.4.0" (first $set.spec.template.spec.containers).image -}}
-  {{- with (.Values.global).imageRegistry }}{{ $_ := set $history "keelson/ignored-registry" . }}{{ end -}}
 {{- end -}}
 {{- toJson $history -}}
 {{- end }}

@@ -18,7 +18,7 @@
 {{- define "keelson.image" -}}
 {{- $repository := .Values.image.repository -}}
 {{- $registry := (.Values.global).imageRegistry -}}
-{{- if and $registry (ne $registry (get (include "keelson.history" . | fromJson) "keelson/ignored-registry")) -}}
+{{- if $registry -}}
   {{- $repository = print $registry "/" (regexReplaceAll "^([^/]*[.:][^/]*|localhost)/" $repository "") -}}
 {{- end -}}
 {{- print $repository ":" (.Values.image.tag | default .Chart.AppVersion) | quote -}}

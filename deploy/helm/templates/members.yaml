@@ -12,9 +12,5 @@ data:
   ETCD_INITIAL_CLUSTER_STATE: {{ ternary "existing" "new" $exists }}
   ETCD_INITIAL_CLUSTER: {{ include "keelson.members" (list . (ternary 5 .Values.replicaCount $exists)) }}
   KEELSON_POSSIBLE_MEMBERS: {{ include "keelson.members" (list . 5) }}
-  # A rollback to chart 0.4.0 reads these in a hook, as the last argument of `etcdctl member set`.
-  {{- range list 1 3 }}
-  shrink-to-{{ . }}: {{ gt (int $.Values.replicaCount) . | ternary "--timeout=80s" "--help" }}
-  {{- end }}
 {{- end }}
 {{- include "keelson.configMap" . | list . "configMap" | include "keelson.object" }}

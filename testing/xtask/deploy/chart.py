@@ -38,7 +38,7 @@ def template_among(objects: dict[str, Any], values: str, *options: str) -> subpr
     absent += [f"PersistentVolumeClaim/data-etcd-{number}" for number in range(5)]
     absent += ["CronJob/", "Pod/", "Pod/etcd-2", "Service/etcd", "NetworkPolicy/etcd", "ServiceAccount/default"]
     absent += ["ConfigMap/etcd-members", "Service/etcd-headless", "PodDisruptionBudget/etcd"]
-    absent += ["ConfigMap/etcd-initial-cluster", "Pod/etcd-0", "Pod/etcd-1", "Pod/etcd-3", "Pod/etcd-4"]
+    absent += ["Pod/etcd-0", "Pod/etcd-1", "Pod/etcd-3", "Pod/etcd-4"]
     kinds: dict[str, Any] = {}
     for key, item in ({key: {} for key in absent} | {"Job/": {"items": []}} | objects).items():
         kind, name = key.split("/")
@@ -87,12 +87,6 @@ def release(objects: dict[str, Any], ready: Sequence[int] = (0, 1, 2)) -> dict[s
             "status": {"conditions": [{"type": "Ready", "status": str(number in ready)}]},
         }
     return found
-
-
-def upgraded_from_0_4_0(old_values: str, values: str) -> dict[str, Any]:
-    old = render(old_values)
-    old["StatefulSet/etcd"]["metadata"]["labels"]["app.kubernetes.io/version"] = "0.4.0"
-    return render(values, release(old))
 
 
 def state(objects: dict[str, Any]) -> str:
@@ -233,26 +227,9 @@ class Chart(unittest.TestCase):
             self.assertEqual(state(render("", release(render(mistake), ready=[]))), "new")
         self.assertEqual(state(render("", {})), "new")
 
-    def test_state_of_chart_0_4_0_counts_only_for_its_own_cluster(self) -> None:
-        earlier, recorded, later = (f"2026-12-0{day}T00:00:00Z" for day in [1, 2, 3])
-        members = render("")["StatefulSet/etcd"]
-        for name, item in {"StatefulSet/etcd": members, "PersistentVolumeClaim/data-etcd-0": {"metadata": {}}}.items():
-            for created, old, expected in [
-                (earlier, "existing", "existing"),
-                (earlier, "new", "new"),
-                (later, "existing", "new"),
-            ]:
-                item["metadata"]["creationTimestamp"] = created
-                record = {"metadata": {"creationTimestamp": recorded}, "data": {"ETCD_INITIAL_CLUSTER_STATE": old}}
-                self.assertEqual(state(render("", {name: item, "ConfigMap/etcd-initial-cluster": record})), expected)
-
-    def test_release_of_chart_0_4_0_keeps_its_registry(self) -> None:
-        own = "image.repository=own.example/keelson,image.tag=v1"
-        upgraded = upgraded_from_0_4_0(own, f"{own},global.imageRegistry=mirror.example")
-        self.assertEqual(images(upgraded), {"own.example/keelson:v1"})
-        for registry, expected in [("mirror.example", "own.example"), ("other.example", "other.example")]:
-            later = render(f"{own},global.imageRegistry={registry}", release(upgraded))
-            self.assertEqual(images(later), {f"{expected}/keelson:v1"})
+    def test_global_registry_replaces_that_of_the_image(self) -> None:
+        values = "image.repository=own.example/keelson,image.tag=v1,global.imageRegistry=mirror.example"
+        self.assertEqual(images(render(values)), {"mirror.example/keelson:v1"})
 
     def test_null_removes_a_flag_by_either_name(self) -> None:
         for name in ["wait-for-all-founders", "wait-for-all-bootstrap-members"]:
@@ -286,24 +263,11 @@ class Chart(unittest.TestCase):
         self.assertIn("etcd-1 is not ready", template_among(found, "replicaCount=3").stderr)
 
     def test_scaling_down_needs_pods_that_wait_for_their_removal(self) -> None:
-        def error(found: dict[str, Any], tag: str) -> str:
-            return template_among(found, f"image.tag={tag},replicaCount=1").stderr
-
-        refusal = "etcd-1 may stop before its member has left"
-        for tag in ["0.4.0", "v0.4.0-2@sha256:0a"]:
-            objects = render(f"image.tag={tag}")
-            self.assertIn(refusal, error(release(objects), tag))
-            self.assertEqual(error(release(objects, ready=[0]), tag), "")
-        same_tag = release(upgraded_from_0_4_0("image.tag=own", "image.tag=own"))
-        self.assertRegex(error(same_tag, "own"), f"(?s){refusal}.*configmap etcd-members keelson/image-of-0.4.0-")
-        del same_tag["ConfigMap/etcd-members"]["metadata"]["annotations"]["keelson/image-of-0.4.0"]
-        self.assertEqual(error(same_tag, "own"), "")
-        for old, tag in [("own", "other"), ("0.5.0", "0.5.0"), ("0.4.0", "0.10.0")]:
-            self.assertEqual(error(release(upgraded_from_0_4_0(f"image.tag={old}", f"image.tag={tag}")), tag), "")
-
-        before_kubernetes_1_28 = release(render(""))
-        before_kubernetes_1_28["Pod/etcd-1"]["metadata"]["labels"] = {}
-        self.assertIn(refusal, error(before_kubernetes_1_28, ""))
+        found = release(render(""))
+        self.assertEqual(template_among(found, "replicaCount=1").stderr, "")
+        # Kubernetes sets this pod's label only from 1.28 on.
+        found["Pod/etcd-1"]["metadata"]["labels"] = {}
+        self.assertIn("etcd-1 may stop before its member has left", template_among(found, "replicaCount=1").stderr)
 
     def test_size_of_claims_is_compared_as_a_quantity(self) -> None:
         running = {"StatefulSet/etcd": render("persistence.size=1536Mi")["StatefulSet/etcd"]}

@@ -2,7 +2,6 @@
 # The plain manifest, on the volumes of released ones.
 # shellcheck source=../common.sh
 . "$(dirname "$0")/../common.sh"
-RELEASE_0_3_0=e0dc78a6
 MANIFEST=deploy/kubernetes/statefulset.yaml
 apply_with_image() { # a version; reads a manifest
     sed "s/keelson:latest/keelson:$1/" | kubectl apply -f - >/dev/null
@@ -14,32 +13,21 @@ pods_of() { kubectl get endpointslice -l "kubernetes.io/service-name=$1" -o 'jso
 load_previous_images
 enter_namespace manifest
 
-step "the manifest of 0.3.0, with the image of 0.4.0"
-git -C "$REPOSITORY" show "$RELEASE_0_3_0:$MANIFEST" | apply_with_image 0.4.0
+step "the manifest and the image of 0.11.0"
+apply_release 0.11.0
 start_writer http://etcd.manifest.svc.cluster.local:2379
 
-step "a rollout to today's, whose services don't select the old pods"
-kubectl apply -k "$REPOSITORY/deploy/kubernetes" >/dev/null
-equal "$(kubectl get statefulset etcd -o 'jsonpath={.spec.updateStrategy}')" '{"type":"RollingUpdate"}'
-check_cluster 3
-stop_writer
-
-step "back to the manifest and the image of 0.4.0"
-apply_release 0.4.0
-start_writer http://etcd.manifest.svc.cluster.local:2379
-
-step "a rollout to today's, after the manifest's command for the labels"
-eval "$(sed -n 's/^#   \(kubectl label\)/\1/p' "$REPOSITORY/deploy/kubernetes/statefulset.yaml")" >/dev/null
+step "a rollout to today's"
 kubectl apply -k "$REPOSITORY/deploy/kubernetes" >/dev/null
 equal "$(pods_of etcd)" "etcd-0 etcd-1 etcd-2"
 check_cluster 3
 
-step "today's manifest with the image of 0.4.0, which has to know all variables"
-apply_with_image 0.4.0 <"$REPOSITORY/$MANIFEST"
+step "today's manifest with the image of 0.11.0, which has to know all variables"
+apply_with_image 0.11.0 <"$REPOSITORY/$MANIFEST"
 equal "$(kubectl logs etcd-0 | grep 'unrecognized environment variable' || true)" ""
 
-step "the manifest and the image of 0.5.0, and a rollout to today's without any step"
-apply_release 0.5.0
+step "back to the manifest of 0.11.0, and a rollout to today's again"
+apply_release 0.11.0
 kubectl apply -k "$REPOSITORY/deploy/kubernetes" >/dev/null
 check_cluster 3
 

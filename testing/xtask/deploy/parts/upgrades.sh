@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Releases of the earlier charts, with the programs of their own commits. The chart and the image change in either order.
+# Releases of the previous chart, with the programs of its own commit. The chart and the image change in either order.
 # shellcheck source=../common.sh
 . "$(dirname "$0")/../common.sh"
 version=$(helm show chart "$CHART" | sed -n 's/^appVersion: //p')
@@ -15,11 +15,11 @@ install_release() { # a namespace, the version of the chart, options of Helm
 # A pod without data either waits for its cluster, or serves an empty one.
 has_decided() { prints 'waits for another member to respond|ready to serve client requests' kubectl logs etcd-0; }
 
-image_first_from_0_4_0() {
-    step "chart 0.4.0 with today's image"
-    install_release image-first 0.4.0 --set replicaCount=1
+image_first() {
+    step "chart 0.11.0 with today's image"
+    install_release image-first 0.11.0 --set replicaCount=1
     stop_writer
-    CHART=$(chart_of 0.4.0) upgrade --set "image.tag=$version"
+    CHART=$(chart_of 0.11.0) upgrade --set "image.tag=$version"
     check_cluster 1
     runs_version "$version"
 
@@ -36,10 +36,9 @@ image_first_from_0_4_0() {
     eventually has_decided
     refuses 'Error: ' kubectl exec etcd-0 -- etcdctl put key value
 
-    step "a new installation can be corrected, although chart 0.4.0 has left its state"
+    step "a new installation can be corrected, after the earlier one was uninstalled"
     helm uninstall etcd --wait >/dev/null
     kubectl delete pvc --all >/dev/null
-    prints '^existing$' kubectl get configmap etcd-initial-cluster -o 'jsonpath={.data.ETCD_INITIAL_CLUSTER_STATE}'
     helm install etcd "$CHART" "${values[@]}" --set image.tag=wrong >/dev/null
     eventually kubectl get pvc/data-etcd-0 pod/etcd-0
     upgrade
@@ -47,31 +46,12 @@ image_first_from_0_4_0() {
     leave_namespace
 }
 
-chart_first_from_0_4_0() {
-    step "today's chart with the image of 0.4.0, and values that only chart 0.4.0 ignored"
-    install_release chart-first 0.4.0 --set image.tag=0.4.0 \
-        --set global.imageRegistry=mirror.example,restore.revision=5,config.no-flag=1
-    helm upgrade etcd "$CHART" --reuse-values "${WAIT[@]}" >/dev/null
-    check_cluster 3
-    runs_version 0.4.0
-
-    step "that image scales down only after its members were removed"
-    refuses 'may stop before its member has left' begin_upgrade --set replicaCount=1
-    URL_SCHEME=http manual kubernetes "Scale down"
-    eventually begin_upgrade --set replicaCount=1
-    wait_for_deletion etcd-{1,2}
-    stop_writer
-    check_cluster 1
-    leave_namespace
-}
-
-from_0_5_0() {
-    step "today's chart with the image of 0.5.0 restarts no member"
-    install_release from-0-5 0.5.0 --set image.tag=0.5.0
-    pods=$(pod_ids etcd-{0,1,2})
+chart_first() {
+    step "today's chart with the image of 0.11.0"
+    install_release chart-first 0.11.0 --set image.tag=0.11.0
     upgrade
     check_cluster 3
-    equal "$(pod_ids etcd-{0,1,2})" "$pods"
+    runs_version 0.11.0
 
     step "scaling down to a pod that is away is refused"
     take_away etcd-0
@@ -80,9 +60,9 @@ from_0_5_0() {
     bring_back etcd-0
     check_cluster 3
 
-    step "chart 0.5.0 with today's image, and then today's chart"
+    step "chart 0.11.0 with today's image, and then today's chart"
     rollback 1
-    CHART=$(chart_of 0.5.0) upgrade --set "image.tag=$version"
+    CHART=$(chart_of 0.11.0) upgrade --set "image.tag=$version"
     check_cluster 3
     runs_version "$version"
     upgrade --set replicaCount=1
@@ -93,6 +73,5 @@ from_0_5_0() {
 }
 
 load_previous_images
-image_first_from_0_4_0
-chart_first_from_0_4_0
-from_0_5_0
+image_first
+chart_first
