@@ -168,7 +168,7 @@ impl Cluster {
 
 /// A donor's response to a request for its state. `None` if it cannot read that.
 fn respond(donor: &Process, request: Bytes) -> Option<Bytes> {
-    let recipient = decode_position(request).expect("the request is intact");
+    let position = decode_position(request).expect("the request is intact");
     let state = donor.data.store.snapshot().ok()?;
     let message = Message {
         r#type: MessageType::MsgSnap.into(),
@@ -176,8 +176,8 @@ fn respond(donor: &Process, request: Bytes) -> Option<Bytes> {
         ..Message::default()
     };
     let message = (donor.compacted() >= state.commit().compact_revision).then_some(message);
-    let source = TransferSource::new(state, recipient.version);
-    source.respond(recipient.position, message).ok()
+    let source = TransferSource::new(state);
+    source.respond(position, message).ok()
 }
 
 /// Whether all changes in a store can be read and hashed. Hashing also reads dead records. Both mark the

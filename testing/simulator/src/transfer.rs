@@ -16,7 +16,7 @@ use data_dir::Installer;
 use parking_lot::Mutex;
 use proto::raftpb::{Message, Snapshot, SnapshotMetadata};
 use snapshot_db::{Export, v2store};
-use state_transfer::{Received, TransferRefusal, TransferSource, Version};
+use state_transfer::{Received, TransferRefusal, TransferSource};
 use store::Store;
 
 use crate::process::{ProcessError, failed};
@@ -52,13 +52,7 @@ pub(crate) fn take(store: &Store, finished: i64, part_bytes: usize) -> Result<Im
     let is_compacted = finished == commit.compact_revision;
     let source = (is_compacted && commit.applied_index % 4 > 0).then(|| store.snapshot());
     let source = source.transpose().map_err(failed("freezing the store"))?;
-    let version = match commit.applied_index % 7 {
-        0 => Version::Plain,
-        1 => Version::Compressed,
-        _ => Version::Stored,
-    };
-    let source =
-        source.map(|state| Mutex::new(TransferSource::new(state, version).with_part_bytes(part_bytes)));
+    let source = source.map(|state| Mutex::new(TransferSource::new(state).with_part_bytes(part_bytes)));
     let mut pieces = Vec::new();
     let written = Export::new(snapshot, finished).write(|piece| {
         pieces.push(piece);

@@ -63,7 +63,7 @@ pub async fn state(replica: &Arc<Replica>, request: &Parts, body: Bytes) -> Http
             return Err((StatusCode::SERVICE_UNAVAILABLE, "this member has no quorum".to_owned()));
         }
 
-        let recipient = decode_position(body).map_err(invalid)?;
+        let position = decode_position(body).map_err(invalid)?;
         let finished = replica.compactions.finished();
         let snapshot = replica.store.snapshot().map_err(failed)?;
         let message = Message {
@@ -75,9 +75,9 @@ pub async fn state(replica: &Arc<Replica>, request: &Parts, body: Bytes) -> Http
 
         // The message ends the transfer, which must not happen during a compaction.
         let message = (finished >= snapshot.commit().compact_revision).then_some(message);
-        let source = TransferSource::new(snapshot, recipient.version)
-            .within_budget(replica.config.memory_limit.transfer_part_bytes());
-        source.respond(recipient.position, message).map_err(failed)
+        let source =
+            TransferSource::new(snapshot).within_budget(replica.config.memory_limit.transfer_part_bytes());
+        source.respond(position, message).map_err(failed)
     })
     .await
 }

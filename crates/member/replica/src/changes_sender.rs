@@ -10,7 +10,7 @@ use mvcc::ReadError;
 use peer::{ChangesError, ChangesSender, Transport};
 use proto::raftpb::Message;
 use snapshot_db::v2store;
-use state_transfer::{Recipient, TransferSource, decode_position};
+use state_transfer::{TransferSource, decode_position};
 use store::Store;
 use tokio::time::{Instant, timeout_at};
 use tracing::info;
@@ -44,16 +44,15 @@ pub(crate) async fn send(
     let ChangeSources { store, compactions, transfers, lineages, part_bytes_max } = sources;
     let to = MemberId(message.to);
     let sender = transport.changes_sender(to).ok_or_else(|| failed("the member is unknown"))?;
-    let Recipient { mut position, version } = exchange(&sender, Bytes::new()).await?;
+    let mut position = exchange(&sender, Bytes::new()).await?;
     info!("remote-peer-id" = %to, "from-revision" = position.main, "sending changes instead of a database");
     let compares = position.main > Revision::FIRST + 1 && lineages.needs_comparison(to);
     let (transfer, mut bytes) = (transfers.begin(to, Content::Changes), 0);
     loop {
         let finished = compactions.finished();
         let snapshot = blocking(store, Store::snapshot).await?;
-        let source = TransferSource::new(snapshot, version)
-            .within_budget(*part_bytes_max)
-            .with_finished_compaction(finished);
+        let source =
+            TransferSource::new(snapshot).within_budget(*part_bytes_max).with_finished_compaction(finished);
         let expires = Instant::now() + SNAPSHOT_AGE_MAX;
         let mut reading = Some(start_reading(source, position));
         while let Some(read) = reading.take().filter(|_| Instant::now() < expires) {
@@ -98,11 +97,11 @@ pub(crate) async fn send(
             let next = match timeout_at(expires, &mut sending).await {
                 Ok(next) => {
                     reading = Some(ahead);
-                    next?.position
+                    next?
                 }
                 Err(_) => {
                     drop(ahead);
-                    sending.await?.position
+                    sending.await?
                 }
             };
             if next <= position {
@@ -133,7 +132,7 @@ fn start_reading(
     })
 }
 
-async fn exchange(sender: &ChangesSender, request: Bytes) -> Result<Recipient, ChangesError> {
+async fn exchange(sender: &ChangesSender, request: Bytes) -> Result<Revision, ChangesError> {
     let response = sender.send(request).await?;
     // A response that can't be decoded may have a newer format, so the sender falls back to a whole database.
     decode_position(response).map_err(|error| ChangesError::NeedsDatabase(error.to_string()))

@@ -10,19 +10,8 @@ use types::Revision;
 
 use crate::compression::decompress;
 
-/// The versions of the format. A sender uses the newest one that the receiver knows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Version {
-    Plain = 1,
-    /// A part may be compressed as a whole.
-    Compressed = 2,
-    /// A part may have the records as they are stored.
-    Stored = 3,
-}
-
-impl Version {
-    pub const NEWEST: Version = Version::Stored;
-}
+/// The version of the format. A member with an earlier one gets a whole database instead.
+const VERSION: u32 = 3;
 
 const CRC_LEN: usize = 4;
 
@@ -80,9 +69,9 @@ pub(crate) struct Part {
     /// Set if the records are as the sender has stored them. Empty for uncompressed segments.
     #[prost(bytes = "bytes", optional, tag = "6")]
     pub dictionary: Option<Bytes>,
-    /// The revision of the last compaction that the sender had finished. Releases before 0.11.0 omit it.
-    #[prost(int64, optional, tag = "7")]
-    pub compacted: Option<i64>,
+    /// The revision of the last compaction that the sender had finished.
+    #[prost(int64, required, tag = "7")]
+    pub compacted: i64,
 }
 
 /// The last request of a transfer. It carries all of the state except the key changes.
@@ -126,7 +115,7 @@ pub(crate) struct TableEntry {
 
 impl From<Revision> for TransferPosition {
     fn from(rev: Revision) -> Self {
-        TransferPosition { version: Version::NEWEST as u32, main: rev.main, sub: rev.sub }
+        TransferPosition { version: VERSION, main: rev.main, sub: rev.sub }
     }
 }
 
@@ -175,25 +164,13 @@ pub fn encode_position(rev: Revision) -> Bytes {
     encode(&TransferPosition::from(rev))
 }
 
-/// The receiving member's position and capabilities, as its response reports them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Recipient {
-    /// The first revision that the member lacks.
-    pub position: Revision,
-    /// The newest version that both members know.
-    pub version: Version,
-}
-
 /// Decodes the response that `encode_position` produces.
-pub fn decode_position(body: Bytes) -> Result<Recipient, FormatError> {
+pub fn decode_position(body: Bytes) -> Result<Revision, FormatError> {
     let position: TransferPosition = decode(body)?;
-    let version = match position.version {
-        0 => return Err(FormatError::Unknown),
-        1 => Version::Plain,
-        2 => Version::Compressed,
-        3.. => Version::Stored,
-    };
-    Ok(Recipient { position: position.revision(), version })
+    if position.version < VERSION {
+        return Err(FormatError::Unknown);
+    }
+    Ok(position.revision())
 }
 
 /// Reads the response of [`Source::respond`](crate::TransferSource::respond). Returns the messages for
@@ -228,14 +205,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn recipient_gets_the_newest_version_that_both_members_know() {
+    fn position_is_accepted_from_version_3_on() {
         let position = Revision::new(7, 2);
-        let known =
-            [(1, Version::Plain), (2, Version::Compressed), (3, Version::Stored), (4, Version::Stored)];
-        for (number, version) in known {
-            let body = encode(&TransferPosition { version: number, ..position.into() });
-            assert_eq!(decode_position(body), Ok(Recipient { position, version }));
-        }
-        assert_eq!(decode_position(encode_position(position)).unwrap().version, Version::NEWEST);
+        let decoded = |version| decode_position(encode(&TransferPosition { version, ..position.into() }));
+        assert_eq!([0, 2].map(decoded), [Err(FormatError::Unknown); 2]);
+        assert_eq!([3, 4].map(decoded), [Ok(position); 2]);
+        assert_eq!(decode_position(encode_position(position)), Ok(position));
     }
 }

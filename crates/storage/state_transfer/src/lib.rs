@@ -47,7 +47,7 @@ pub use contents::{
     Contents, ContentsError, FORCED_COPY_ROW, RESTORED_DIGEST_ROW, digest_current, digest_tables,
     meta_number, restored_digest,
 };
-pub use format::{FormatError, Recipient, Version, decode_position, decode_state, encode_position};
+pub use format::{FormatError, decode_position, decode_state, encode_position};
 pub use received::{Handled, LoadError, Received, TransferProgress, TransferRefusal};
 pub use records::{decode_records, read_records, record_requests};
 pub use source::TransferSource;

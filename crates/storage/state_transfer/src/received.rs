@@ -276,9 +276,7 @@ impl Received {
     /// Whether the sender of `part` may have compacted some of the changes that are staged for a store at
     /// `revision`.
     fn may_have_obsolete_changes(&self, staging: &Staging, part: &Part, revision: i64) -> bool {
-        // An older release does not report its compactions. With such a sender, only a restart of this member
-        // lets the transfer start again.
-        let compacted = part.compacted.unwrap_or(i64::MAX);
+        let compacted = part.compacted;
         if staging.bytes() == 0 {
             self.compacted_at_first_part.store(compacted, Ordering::Relaxed);
         }

@@ -7,7 +7,7 @@ use store::{ChangeSize, Excerpt, Snapshot};
 use types::Revision;
 
 use crate::compression::compress;
-use crate::format::{LastRequest, Part, Request, RequestKind, StateResponse, Version, encode};
+use crate::format::{LastRequest, Part, Request, RequestKind, StateResponse, encode};
 use crate::live::LiveList;
 
 /// A part (one request) ends at this size of its records: large enough to use the connection well, and
@@ -20,7 +20,6 @@ pub struct TransferSource {
     /// The expected first revision of the next part, and the bytes of the changes from there on.
     rest: Option<(Revision, u64)>,
     part_bytes: usize,
-    version: Version,
     /// See [`Part::compacted`].
     compacted: i64,
     /// The buffer for the records of a part. It is reused, because growing it copies the records.
@@ -31,14 +30,12 @@ pub struct TransferSource {
 }
 
 impl TransferSource {
-    /// `version` is the newest one that the receiving member knows.
-    pub fn new(snapshot: Snapshot, version: Version) -> TransferSource {
+    pub fn new(snapshot: Snapshot) -> TransferSource {
         TransferSource {
             compacted: snapshot.commit().compact_revision,
             snapshot,
             rest: None,
             part_bytes: PART_BYTES,
-            version,
             records: BytesMut::new(),
             read_bytes: 0,
             sent_bytes: 0,
@@ -67,9 +64,7 @@ impl TransferSource {
     /// Returns the request with the next changes from revision `position` on, or `None` if there are none.
     pub fn part(&mut self, position: Revision) -> Result<Option<Bytes>, ReadError> {
         self.records.clear();
-        let as_stored = self.version >= Version::Stored;
-        let excerpt =
-            self.snapshot.excerpt(position, self.part_bytes as u64, as_stored, &mut self.records)?;
+        let excerpt = self.snapshot.excerpt(position, self.part_bytes as u64, &mut self.records)?;
         let Some(Excerpt { dictionary, next, kv_bytes: bytes }) = excerpt else {
             return Ok(None);
         };
@@ -83,8 +78,7 @@ impl TransferSource {
         // An uncompressed segment may only be waiting for its compression. If the records can be compressed,
         // the part has no dictionary, so that the receiver stores them compressed too.
         let is_plain = dictionary.as_ref().is_none_or(Bytes::is_empty);
-        let block =
-            if is_plain && self.version >= Version::Compressed { compress(&self.records) } else { None };
+        let block = if is_plain { compress(&self.records) } else { None };
         let (plain_len, records, dictionary) = match block {
             Some(block) => (self.records.len() as u64, block, None),
             None => (0, self.records.split().freeze(), dictionary),
@@ -98,7 +92,7 @@ impl TransferSource {
             bytes_left: self.bytes_left(),
             plain_len,
             dictionary,
-            compacted: Some(self.compacted),
+            compacted: self.compacted,
         };
         Ok(Some(request(RequestKind::Part(part))))
     }

@@ -51,13 +51,11 @@ impl Count {
 
 impl Snapshot {
     /// Appends verified live records from revision `from` on to `out`, until they have `bytes_max` bytes or
-    /// the next one needs another dictionary. Without `as_stored`, all records are decompressed. Returns
-    /// `None` if there are no records.
+    /// the next one needs another dictionary. Returns `None` if there are no records.
     pub fn excerpt(
         &self,
         from: Revision,
         bytes_max: u64,
-        as_stored: bool,
         out: &mut BytesMut,
     ) -> Result<Option<Excerpt>, ReadError> {
         let mut count = Count { bytes_max: bytes_max.max(1), bytes: 0, kv_bytes: 0, next: from };
@@ -71,7 +69,7 @@ impl Snapshot {
             let Some(first) = live.next() else {
                 continue;
             };
-            let dictionary = if as_stored { frozen.sendable_dictionary() } else { None };
+            let dictionary = frozen.sendable_dictionary();
             is_ended = count.is_full() || *chosen.get_or_insert(dictionary) != dictionary;
             if is_ended {
                 break;
@@ -80,7 +78,7 @@ impl Snapshot {
         }
 
         // The unsynced changes continue the open segment, which is never compressed.
-        let dictionary = as_stored.then_some(&[][..]);
+        let dictionary = Some(&[][..]);
         for change in self.tail_changes(false).filter(|change| change.rev >= from) {
             if is_ended || count.is_full() || *chosen.get_or_insert(dictionary) != dictionary {
                 break;

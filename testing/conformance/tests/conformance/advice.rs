@@ -84,7 +84,8 @@ pub(crate) fn trials() -> Vec<Trial> {
 
 async fn start_and_replace(tools: &Tools) -> TrialResult {
     const CONNECTED: &str = "all members are connected";
-    let mut members = Cluster::new(&tools.member_binaries(3), &["--auto-replace-delay=1ms", "--auto-replace-interval=0s"])?;
+    let mut members =
+        Cluster::new(&tools.member_binaries(3), &["--auto-replace-delay=1ms", "--auto-replace-interval=0s"])?;
     members[0].spawn()?;
     members[0].wait_for_log_fields(&["waiting for another member to confirm"]).await?;
     members[1..].iter_mut().try_for_each(Server::spawn)?;

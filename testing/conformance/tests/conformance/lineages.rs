@@ -14,7 +14,6 @@ use testkit::{Cluster, MAJORITY_BOOTSTRAPS, Server, eventually, http};
 
 use crate::raft_log::append_uncommitted;
 
-
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = vec![
         Trial::new("lineage_bootstrapped_again_serves_beside_a_forgotten_member", async |tools| {

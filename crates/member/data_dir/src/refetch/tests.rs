@@ -9,7 +9,7 @@ use initial_cluster::{Bootstrap, parse_initial_cluster};
 use mvcc::Head;
 use proto::raftpb::{ConfState, Entry, HardState, Message, MessageType};
 use sim_disk::{Keep, SimDisk, crash_everywhere};
-use state_transfer::{TransferSource, Version, decode_position};
+use state_transfer::{TransferSource, decode_position};
 use types::LeaseId;
 
 use super::*;
@@ -84,8 +84,8 @@ fn respond((index, term): (u64, u64), request: Bytes) -> Bytes {
         Snapshot { data: Some("{}".into()), metadata: Some(SnapshotMetadata { conf_state, index, term }) };
     let message =
         Message { r#type: MessageType::MsgSnap.into(), snapshot: Some(snapshot), ..Message::default() };
-    let source = TransferSource::new(store.snapshot().unwrap(), Version::NEWEST).with_part_bytes(500);
-    source.respond(decode_position(request).unwrap().position, Some(message)).unwrap()
+    let source = TransferSource::new(store.snapshot().unwrap()).with_part_bytes(500);
+    source.respond(decode_position(request).unwrap(), Some(message)).unwrap()
 }
 
 fn refetch(disk: &SimDisk, state: (u64, u64)) -> Result<(), Box<dyn Error>> {

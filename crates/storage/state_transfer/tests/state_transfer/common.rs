@@ -8,7 +8,7 @@ use disk::Disk;
 use mvcc::{Cursor, Head, Mvcc, Table};
 use proto::raftpb::{ConfState, Message, MessageType, Snapshot, SnapshotMetadata};
 use sim_disk::{Keep, SimDisk};
-use state_transfer::{Contents, Handled, LoadError, Received, TransferRefusal, TransferSource, Version};
+use state_transfer::{Contents, Handled, LoadError, Received, TransferRefusal, TransferSource};
 use store::{OpenError, Options, Rewriting, Store, Tables};
 use testkit::pods::pod;
 use types::{Index, KeyRange, LeaseId, Revision};
@@ -201,7 +201,7 @@ impl Member {
 
     /// Reads the state in small parts.
     pub(crate) fn source(&self) -> TransferSource {
-        TransferSource::new(self.store.snapshot().unwrap(), Version::NEWEST).with_part_bytes(500)
+        TransferSource::new(self.store.snapshot().unwrap()).with_part_bytes(500)
     }
 
     pub(crate) fn snapshot_message(&self) -> Message {

@@ -11,7 +11,7 @@ use common::{Member, complete, received_files, send_end};
 use mvcc::Wait;
 use proto::raftpb::Message;
 use sim_disk::{Keep, SimDisk, crash_everywhere};
-use state_transfer::{LoadError, TransferRefusal, TransferSource, Version};
+use state_transfer::{LoadError, TransferRefusal};
 use testkit::pods::pod;
 use types::Revision;
 
@@ -54,26 +54,23 @@ fn new_member_needs_less_disk_than_the_values_take_without_compression() {
         leader.put(format!("pods/{n}").as_bytes(), &pod(n));
     }
     let disk_bytes = |member: &Member| member.disk.files().values().map(Vec::len).sum::<usize>();
-    for version in [Version::Plain, Version::Compressed] {
-        let mut follower = Member::open_with_segments(SimDisk::new(), 64 << 10, 256 << 10).unwrap();
-        let mut source =
-            TransferSource::new(leader.store.snapshot().unwrap(), version).with_part_bytes(200_000);
-        let mut position = follower.handle(Bytes::new()).unwrap().position;
-        let mut sent = 0;
-        while let Some(part) = source.part(position).unwrap() {
-            sent += part.len();
-            position = follower.handle(part).unwrap().position;
-        }
-        assert_eq!(sent < values / 3, version == Version::Compressed, "{sent} of {values} bytes");
-        let staged = disk_bytes(&follower);
-        assert!(staged < values / 3, "{staged} of {values} bytes");
-
-        send_end(&leader, &follower).unwrap();
-        follower.install(leader.index);
-        assert!(follower.content() == leader.content());
-        let store = disk_bytes(&follower);
-        assert!(store < values / 2, "{store} of {values} bytes");
+    let mut follower = Member::open_with_segments(SimDisk::new(), 64 << 10, 256 << 10).unwrap();
+    let mut source = leader.source().with_part_bytes(200_000);
+    let mut position = follower.handle(Bytes::new()).unwrap().position;
+    let mut sent = 0;
+    while let Some(part) = source.part(position).unwrap() {
+        sent += part.len();
+        position = follower.handle(part).unwrap().position;
     }
+    assert!(sent < values / 3, "{sent} of {values} bytes");
+    let staged = disk_bytes(&follower);
+    assert!(staged < values / 3, "{staged} of {values} bytes");
+
+    send_end(&leader, &follower).unwrap();
+    follower.install(leader.index);
+    assert!(follower.content() == leader.content());
+    let store = disk_bytes(&follower);
+    assert!(store < values / 2, "{store} of {values} bytes");
 }
 
 #[test]

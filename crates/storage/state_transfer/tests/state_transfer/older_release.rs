@@ -3,12 +3,26 @@
 use std::io::IoSlice;
 use std::path::Path;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use mvcc::record::encode_encoded;
+use prost::Message;
 use sim_disk::{Keep, SimDisk, crash_everywhere};
-use state_transfer::{TransferSource, Version};
 use types::Revision;
 
 use crate::common::{KV, Member, complete, received_files, send_end, send_from};
+
+/// A request with a part, as 0.9.0 has saved it. It has only the fields that an upgraded member reads.
+#[derive(Message)]
+struct SavedRequest {
+    #[prost(message, required, tag = "1")]
+    part: SavedPart,
+}
+
+#[derive(Message)]
+struct SavedPart {
+    #[prost(bytes = "bytes", tag = "3")]
+    records: Bytes,
+}
 
 fn save(disk: &SimDisk, name: &str, request: &Bytes) {
     let dir = Path::new(KV).join("received");
@@ -20,13 +34,16 @@ fn save(disk: &SimDisk, name: &str, request: &Bytes) {
 fn with_saved_parts(leader: &Member, parts_max: usize) -> (SimDisk, Revision) {
     let follower = Member::with_entries(60);
     let snapshot = leader.store.snapshot().unwrap();
-    let mut source = TransferSource::new(snapshot, Version::Compressed).with_part_bytes(800);
     let mut position = Revision::new(follower.store.synced().revision + 1, 0);
-    for _ in 0..parts_max {
-        let Some(part) = source.part(position).unwrap() else {
-            break;
-        };
-        position = source.position();
+    let changes: Vec<_> = snapshot.changes_from(position).map(Result::unwrap).collect();
+    for changes in changes.chunks(10).take(parts_max) {
+        let mut records = BytesMut::new();
+        for change in changes {
+            encode_encoded(&mut records, change.rev, change.tombstone, &change.kv);
+            position = Revision::new(change.rev.main, change.rev.sub + 1);
+        }
+        let request = SavedRequest { part: SavedPart { records: records.freeze() } }.encode_to_vec();
+        let part = Bytes::from([&crc32c::crc32c(&request).to_le_bytes()[..], &request[..]].concat());
         save(&follower.disk, &format!("{:016x}-{:08x}.part", position.main, position.sub), &part);
     }
     (follower.disk.after_crash(Keep::None), position)

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mvcc::Wait;
 use sim_disk::{Keep, Op, SimDisk, crash_everywhere};
-use state_transfer::{TransferSource, Version};
+use state_transfer::TransferSource;
 use store::Copies;
 use testkit::pods::pod;
 
@@ -15,7 +15,7 @@ const SECRET: &[u8] = b"hunter2 is the password";
 const HEADER: usize = 32;
 
 fn source(leader: &Member, part_bytes: usize) -> TransferSource {
-    TransferSource::new(leader.store.snapshot().unwrap(), Version::NEWEST).with_part_bytes(part_bytes)
+    TransferSource::new(leader.store.snapshot().unwrap()).with_part_bytes(part_bytes)
 }
 
 /// The compressed segments without their headers, in revision order.
@@ -139,29 +139,27 @@ fn put_stays_deleted_if_its_tombstone_is_compacted_before_it_is_sent() {
     assert!(follower.after_crash(Keep::None).content() == leader.content());
 }
 
-/// Each leader has other segments and dictionaries, and one of them is an older release.
+/// Each leader has other segments and dictionaries, and one of them has no compressed segment.
 #[test]
 fn leaders_can_change_within_a_transaction() {
-    let leaders = [(16 << 10, Version::Stored), (40 << 10, Version::Stored), (1 << 20, Version::Compressed)];
-    let leaders = leaders.map(|(segment_bytes, version)| {
+    let leaders = [16 << 10, 40 << 10, 1 << 20].map(|segment_bytes| {
         let mut leader = Member::open_with_segments(SimDisk::new(), segment_bytes, segment_bytes).unwrap();
         for first in (0..100).step_by(5) {
             leader.put_pods_together(first..first + 5);
         }
-        (leader, version)
+        leader
     });
 
     let follower = Member::for_pods(SimDisk::new());
     let mut parts = 0;
-    for (leader, version) in leaders.iter().cycle() {
-        let source = TransferSource::new(leader.store.snapshot().unwrap(), *version).with_part_bytes(1500);
-        if send_from(source, &follower, 1).is_empty() {
+    for leader in leaders.iter().cycle() {
+        if send_from(source(leader, 1500), &follower, 1).is_empty() {
             break;
         }
         parts += 1;
     }
     assert!(parts > 20);
-    complete(&leaders[0].0, follower);
+    complete(&leaders[0], follower);
 }
 
 #[test]

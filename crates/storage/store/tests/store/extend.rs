@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use mvcc::Head;
+use mvcc::record::encode_encoded;
 use proptest::prelude::*;
 use sim_disk::{Keep, SimDisk, crash_everywhere};
 use store::{LoadError, Options, Rewriting, Snapshot, Staging, Store};
@@ -40,7 +41,7 @@ fn stage(store: &Store, source: &Snapshot) -> Result<Staging, Box<dyn Error>> {
     loop {
         let position = staging.position(revision);
         let mut records = BytesMut::new();
-        let Some(excerpt) = source.excerpt(position, 700, true, &mut records)? else {
+        let Some(excerpt) = source.excerpt(position, 700, &mut records)? else {
             return Ok(staging);
         };
         staging.append(store, position, excerpt.dictionary.as_deref(), &records)?;
@@ -141,7 +142,10 @@ fn plain_records_are_staged_compressed_only_if_the_store_compresses() {
     let (_, source) = member(160, 2);
     let start = Revision::new(1, 0);
     let mut records = BytesMut::new();
-    source.store.snapshot().unwrap().excerpt(start, u64::MAX, false, &mut records).unwrap();
+    let snapshot = source.store.snapshot().unwrap();
+    for change in snapshot.changes().map(Result::unwrap) {
+        encode_encoded(&mut records, change.rev, change.tombstone, &change.kv);
+    }
 
     for compression in [true, false] {
         let disk = SimDisk::new();

@@ -35,7 +35,10 @@ async fn misread_value_is_refused_if_a_new_cluster_would_keep_it() {
 
 #[tokio::test]
 async fn member_with_misread_values_restarts_and_rejoins_with_warnings() {
-    let mut cluster = Cluster::start(&[ours(); 3], &["--auto-replace-delay=1s", "--auto-replace-interval=0s"]).await.unwrap();
+    let mut cluster =
+        Cluster::start(&[ours(); 3], &["--auto-replace-delay=1s", "--auto-replace-interval=0s"])
+            .await
+            .unwrap();
     cluster[0].put_eventually("k", "v").await.unwrap();
     let member = &mut cluster[2];
     member.set_variable("ETCD_ROOT_PASSWORD", "\"s3cret\"");
