@@ -40,8 +40,7 @@ pub struct Digests {
     pub changes: u64,
     pub index: u64,
     pub tables: u64,
-    /// Release 0.3.0 does not send this digest.
-    pub tables_without_passwords: Option<u64>,
+    pub tables_without_passwords: u64,
     /// Releases before 0.12.0 do not send this digest. Their digests can differ for equal users and roles.
     pub known_fields: Option<u64>,
 }
@@ -64,8 +63,9 @@ impl Part {
             return (one.changes, one.index) == (other.changes, other.index);
         }
         let known_fields = one.known_fields.zip(other.known_fields);
-        let best = known_fields.or(one.tables_without_passwords.zip(other.tables_without_passwords));
-        best.map_or(one.tables == other.tables, |(one, other)| one == other)
+        let (one, other) =
+            known_fields.unwrap_or((one.tables_without_passwords, other.tables_without_passwords));
+        one == other
     }
 }
 
@@ -116,7 +116,7 @@ mod tests {
             changes: keys.into(),
             index: 0,
             tables: 0,
-            tables_without_passwords: Some(0),
+            tables_without_passwords: 0,
             known_fields: Some(0),
         }
     }
@@ -146,13 +146,9 @@ mod tests {
     #[test]
     fn comparison_judges_keys_and_tables_apart_and_without_passwords() {
         let own = with_keys(0);
-        for (changes, tables, tables_without_passwords, equal) in [
-            (1, 0, Some(0), [false, true]),
-            (0, 1, Some(1), [true, false]),
-            (0, 1, Some(0), [true, true]),
-            (0, 1, None, [true, false]),
-            (0, 0, None, [true, true]),
-        ] {
+        for (changes, tables, tables_without_passwords, equal) in
+            [(1, 0, 0, [false, true]), (0, 1, 1, [true, false]), (0, 1, 0, [true, true])]
+        {
             let other = Digests { changes, index: 0, tables, tables_without_passwords, known_fields: None };
             assert_eq!(Part::ALL.map(|part| part.is_equal(&own, &other)), equal, "{other:?}");
         }
@@ -182,7 +178,7 @@ mod tests {
     fn unknown_fields_of_users_and_roles_outvote_no_member() {
         let own = with_keys(0);
         for (known_fields, expected) in [(Some(0), false), (None, false), (Some(1), true)] {
-            let other = Digests { tables: 1, tables_without_passwords: Some(1), known_fields, ..own };
+            let other = Digests { tables: 1, tables_without_passwords: 1, known_fields, ..own };
             let listed = [(MemberId(1), own), (MemberId(2), other), (MemberId(3), other)];
             assert_eq!(is_outvoted(Part::Tables, &own, &listed, 3), expected, "{known_fields:?}");
             let is_confirmed = judge(Part::Tables, &own, &listed, 3) == Verdict::Confirmed;

@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::leases::ExpiredLeases;
 use crate::{
-    Archive, Directory, Finding, Language, LinkReport, Links, MemberFacts, PERCENTILE_SYNCS_MIN, SetAside,
-    Severity, Text, TlsFacts,
+    Archive, Directory, Finding, Language, LinkReport, Links, MemberFacts, SetAside, Severity, Text, TlsFacts,
 };
 
 /// A member's report about its own state. Members also fetch each other's reports.
@@ -56,10 +55,8 @@ pub struct MemberReport {
     /// The 99th percentile of the raft log's sync latency in the last minute.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sync_p99_secs: Option<f64>,
-    /// Number of syncs of the raft log in the last minute.
-    pub recent_syncs: u64,
     /// The sync latency by which the disk is judged. Unlike `sync_p99_secs`, it ignores single slow syncs of
-    /// a quiet member. It is 0 if there were too few syncs, and `None` in older releases.
+    /// a quiet member. It is 0 if there were too few syncs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recent_sync_secs: Option<f64>,
     pub open_files: Option<u64>,
@@ -154,9 +151,7 @@ impl MemberFacts {
             self.probes.links = Links::Reported(probes.clone());
         }
 
-        // Older releases report only the last minute.
-        let of_last_minute = report.sync_p99_secs.filter(|_| report.recent_syncs >= PERCENTILE_SYNCS_MIN);
-        if let Some(secs) = report.recent_sync_secs.or(of_last_minute) {
+        if let Some(secs) = report.recent_sync_secs {
             self.measurements.sync_p99_secs = (secs > 0.0).then_some(secs);
             self.measurements.is_sync_recent = true;
         }

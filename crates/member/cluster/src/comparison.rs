@@ -49,7 +49,7 @@ fn to_digests(contents: Contents) -> Digests {
         changes: contents.changes,
         index: contents.index,
         tables: contents.tables,
-        tables_without_passwords: Some(contents.tables_without_passwords),
+        tables_without_passwords: contents.tables_without_passwords,
         known_fields: Some(contents.known_fields),
     }
 }

@@ -30,9 +30,6 @@ pub(crate) fn stage(
     staging: &mut Staging,
     store: &Store,
 ) -> Result<(), LoadError> {
-    // After a rollback, the older release must not find its end without the parts.
-    files.rename_older_ends().map_err(|error| files.unreadable("", error))?;
-
     let revision = store.synced().revision;
     for name in parts {
         let position = staging.position(revision);

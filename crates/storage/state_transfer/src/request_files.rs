@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use disk::{Disk, IfTaken, error_at};
+use disk::{Disk, error_at};
 use types::Index;
 
 use crate::LoadError;
@@ -14,8 +14,7 @@ use crate::format::{FormatError, LastRequest, Request, RequestKind, decode};
 /// The subdirectory of the store's directory that holds the files.
 const DIR: &str = "received";
 
-/// The file extension of a saved end. Releases up to 0.9.0 use [`OLDER_END`], and must not recognize this
-/// file, because they can't find its changes.
+/// The file extension of a saved end. Releases up to 0.9.0 have used [`OLDER_END`].
 const END: &str = ".state";
 const OLDER_END: &str = ".end";
 
@@ -71,19 +70,6 @@ impl RequestFiles {
         disk::create_dir(&*self.disk, &self.dir)?;
         let path = self.dir.join(end_name(index));
         disk::replace_file(&*self.disk, &path, &[IoSlice::new(request)]).map_err(error_at(&path))
-    }
-
-    /// Durably changes the extension of the ends that an older release has saved to [`END`].
-    pub(crate) fn rename_older_ends(&self) -> io::Result<()> {
-        for name in self.names()?.iter().filter(|name| name.ends_with(OLDER_END)) {
-            let Some(index) = index_of(name) else {
-                continue;
-            };
-            let old = self.dir.join(name);
-            let new = self.dir.join(end_name(index));
-            disk::rename(&*self.disk, &old, &new, IfTaken::Replace).map_err(error_at(&old))?;
-        }
-        Ok(())
     }
 
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {

@@ -48,9 +48,7 @@ pub(super) struct Report {
     /// The median time of a sync.
     #[prost(uint32, tag = "1")]
     pub disk_ms: u32,
-    /// Only leaders of release 0.10.0 use this.
-    #[prost(uint32, tag = "2")]
-    pub starved_ms: u32,
+    // Tags 2 and 3 are reserved.
     #[prost(message, repeated, tag = "4")]
     pub links: Vec<Link>,
     /// The recent requests of this member's clients.
@@ -183,7 +181,6 @@ impl Prober {
         let requests = local.requests.within(now_ms, CLIENT_PERIODS * self.config.period_ms);
         Report {
             disk_ms: narrow(percentile(local.syncs.latest(DISK_WRITES), 50).unwrap_or(0)),
-            starved_ms: narrow(local.starved_ms),
             links: self.pings.iter().map(|(to, pings)| self.summarize(now_ms, *to, pings)).collect(),
             requests: narrow(requests.sum()),
         }

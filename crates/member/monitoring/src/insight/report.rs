@@ -146,7 +146,6 @@ pub(crate) fn member_report(insight: &Insight) -> MemberReport {
         memory_limit_bytes: insight.replica.memory_limit().0,
         uptime_secs: insight.replica.now_ms() / 1000,
         sync_p99_secs: samples.sync_p99_secs(),
-        recent_syncs: samples.recent_syncs(),
         recent_sync_secs: Some(insight.recent_sync_secs()),
         open_files,
         open_files_max,

@@ -97,11 +97,6 @@ impl Samples {
         rates
     }
 
-    /// Syncs of the raft log in the last minute.
-    pub(crate) fn recent_syncs(&self) -> u64 {
-        self.period(SYNC_INTERVALS).map_or(0, |(before, now)| now.log_syncs.since(&before.log_syncs).total())
-    }
-
     /// The 99th percentile of the raft log's sync latency in the last minute. `None` if there were no syncs.
     pub(crate) fn sync_p99_secs(&self) -> Option<f64> {
         let (before, now) = self.period(SYNC_INTERVALS)?;

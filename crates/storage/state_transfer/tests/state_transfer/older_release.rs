@@ -1,4 +1,4 @@
-//! An upgrade or a rollback in the middle of a transfer.
+//! An upgrade in the middle of a transfer.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -9,7 +9,7 @@ use prost::Message;
 use sim_disk::{Keep, SimDisk, crash_everywhere};
 use types::Revision;
 
-use crate::common::{KV, Member, complete, received_files, send_end, send_from};
+use crate::common::{KV, Member, complete, received_files};
 
 /// A request with a part, as 0.9.0 has saved it. It has only the fields that an upgraded member reads.
 #[derive(Message)]
@@ -64,7 +64,6 @@ fn upgraded_member_installs_the_saved_state_despite_power_loss_at_every_step() {
     let leader = Member::with_entries(130);
     let (disk, _) = with_saved_parts(&leader, usize::MAX);
     save(&disk, &format!("{:016x}.end", leader.index), &leader.source().end(leader.snapshot_message()));
-    let saved = received_files(&disk);
     let content = leader.content();
 
     crash_everywhere(
@@ -72,10 +71,6 @@ fn upgraded_member_installs_the_saved_state_despite_power_loss_at_every_step() {
         || disk.after_crash(Keep::None),
         |disk| Member::open(disk.clone()).is_ok_and(|mut it| it.try_install(leader.index).is_ok()),
         |_, image| {
-            // After a rollback, 0.9.0 would trust its end, and needs all parts for that.
-            let files = received_files(&image);
-            assert!(files == saved || !files.iter().any(|path| path.ends_with(".end")), "{files:?}");
-
             let mut follower = Member::open(image).unwrap();
             if follower.index < leader.index {
                 assert!(follower.received.has(leader.index).unwrap());
@@ -96,18 +91,4 @@ fn damaged_saved_part_is_not_installed() {
 
     let error = Member::open(disk).unwrap().try_install(leader.index).unwrap_err();
     assert!(error.is_damage() && error.to_string().contains(&part), "{error}");
-}
-
-/// Older releases remove every `.tmp` file of a store, and all files in `received` but parts and ends.
-#[test]
-fn rolled_back_member_mistakes_no_file_for_its_own() {
-    let leader = Member::with_entries(130);
-    let follower = Member::with_entries(60);
-    let before = follower.disk.files();
-    send_from(leader.source(), &follower, usize::MAX);
-    send_end(&leader, &follower).unwrap();
-
-    let added = Vec::from_iter(follower.disk.files().into_keys().filter(|path| !before.contains_key(path)));
-    let is_removed = |path: &Path| path.extension().is_some_and(|it| it == "tmp" || it == "state");
-    assert!(added.len() > 1 && added.iter().all(|path| is_removed(path)), "{added:?}");
 }

@@ -180,7 +180,7 @@ fn add_others(status: &mut ArchiveStatusResponse, reports: &[(&str, &ArchiveStat
             status.notes.push(format!("{name} encrypts with {}", report.public_key));
         }
     }
-    // Members of Keelson 0.3.0 do not report an empty archive as a problem themselves.
+    // The status must not pass while nothing can be restored, even if no member reports a problem.
     if status.spans.is_empty() && status.problems.is_empty() {
         status.problems.push("nothing can be restored yet".to_owned());
     }

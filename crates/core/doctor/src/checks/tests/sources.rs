@@ -65,8 +65,6 @@ fn report_of_a_member_gives_the_findings_that_direct_probes_would() {
         reported(MemberReport { recent_sync_secs: Some(0.2), ..none() }),
         second("slow-disk", Warning)
     );
-    let of_older_release = MemberReport { sync_p99_secs: Some(0.2), recent_syncs: 100, ..none() };
-    assert_eq!(reported(of_older_release), second("slow-disk", Warning));
     let halted = MemberReport { out_of_service: Some("TWO HISTORIES".into()), ..none() };
     assert_eq!(reported(halted), second("out-of-service", Critical));
     let probes = LinkReport { write_error: Some("its disk is full".into()), ..LinkReport::default() };
