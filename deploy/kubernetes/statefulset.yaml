@@ -122,8 +122,7 @@ spec:
               value: etcd-0=http://etcd-0.etcd-peers:2380,etcd-1=http://etcd-1.etcd-peers:2380,etcd-2=http://etcd-2.etcd-peers:2380
             - {name: ETCD_INITIAL_CLUSTER_STATE, value: new}
             - {name: ETCD_INITIAL_CLUSTER_TOKEN, value: keelson-kubernetes}
-            # This is --wait-for-all-bootstrap-members, by the name that an image of 0.4.0 knows too.
-            - {name: ETCD_WAIT_FOR_ALL_FOUNDERS, value: "true"}
+            - {name: ETCD_WAIT_FOR_ALL_BOOTSTRAP_MEMBERS, value: "true"}
             - {name: ETCD_JOIN_TIMEOUT, value: 1h}
             - {name: ETCD_AUTO_COMPACTION_MODE, value: periodic}
             - {name: ETCD_AUTO_COMPACTION_RETENTION, value: 1h}

@@ -31,8 +31,6 @@
   {{- $_ := set $flags "auth-token" (print "jwt,priv-key=/etc/etcd/jwt/" .Values.auth.jwt.privateKey ",sign-method=RS256,ttl=10m") -}}
 {{- end -}}
 {{- range $flag, $value := .Values.config -}}
-  {{- /* Images of 0.4.0 know this flag only by its old name. */ -}}
-  {{- $flag = replace "wait-for-all-bootstrap-members" "wait-for-all-founders" $flag -}}
   {{- /* JSON prints a large number without an exponent. Kubernetes expands $(NAME) unless the sign is doubled. */ -}}
   {{- $_ := set $flags $flag (kindIs "string" $value | ternary $value (toJson $value) | replace "$" "$$") -}}
   {{- /* Helm removes a null only if values.yaml has the same key. */ -}}

@@ -165,9 +165,9 @@ class Chart(unittest.TestCase):
         accepted = (CHART / "files/flags.txt").read_text().split()
         self.assertEqual(set(flags) - set(accepted), set(), "generate the flags page again")
 
-    def test_old_name_of_a_flag_overrides_its_default(self) -> None:
-        for name in ["wait-for-all-founders", "wait-for-all-bootstrap-members"]:
-            self.assertEqual(settings(render(f"config.{name}=false"), 0)["ETCD_WAIT_FOR_ALL_FOUNDERS"], "false")
+    def test_config_overrides_the_default_of_a_flag(self) -> None:
+        objects = render("config.wait-for-all-bootstrap-members=false")
+        self.assertEqual(settings(objects, 0)["ETCD_WAIT_FOR_ALL_BOOTSTRAP_MEMBERS"], "false")
 
     def test_objects_do_not_depend_on_a_cluster_that_has_not_served(self) -> None:
         running = {"StatefulSet/etcd": render("replicaCount=3")["StatefulSet/etcd"]}
@@ -231,9 +231,9 @@ class Chart(unittest.TestCase):
         values = "image.repository=own.example/keelson,image.tag=v1,global.imageRegistry=mirror.example"
         self.assertEqual(images(render(values)), {"mirror.example/keelson:v1"})
 
-    def test_null_removes_a_flag_by_either_name(self) -> None:
-        for name in ["wait-for-all-founders", "wait-for-all-bootstrap-members"]:
-            self.assertNotIn("ETCD_WAIT_FOR_ALL_FOUNDERS", settings(render(f"config.{name}=null"), 0))
+    def test_null_removes_a_flag(self) -> None:
+        objects = render("config.wait-for-all-bootstrap-members=null")
+        self.assertNotIn("ETCD_WAIT_FOR_ALL_BOOTSTRAP_MEMBERS", settings(objects, 0))
 
     def test_unknown_flag_that_the_pods_have_does_not_stop_an_upgrade(self) -> None:
         old = release(render(""))

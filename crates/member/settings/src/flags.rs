@@ -55,14 +55,7 @@ pub struct Flag {
 impl Flag {
     /// Finds a flag by its name on the command line.
     pub fn find(name: &str) -> Option<&'static Flag> {
-        FLAGS.iter().find(|flag| flag.name() == name).or_else(|| Self::renamed(name))
-    }
-
-    /// Returns the flag that was called `name` in an earlier release of Keelson. The old name still works,
-    /// without a warning.
-    pub fn renamed(name: &str) -> Option<&'static Flag> {
-        let is_former = name.eq_ignore_ascii_case("wait-for-all-founders");
-        is_former.then(|| Self::find("wait-for-all-bootstrap-members"))?
+        FLAGS.iter().find(|flag| flag.name() == name)
     }
 
     /// Name on the command line, without dashes before it.

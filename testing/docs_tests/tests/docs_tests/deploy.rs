@@ -335,9 +335,6 @@ fn variables_of(text: &str) -> BTreeSet<String> {
 }
 
 fn variables() -> Told {
-    // The second one is the former name of a flag, which the image of 0.4.0 understands too.
-    const WITHOUT_FLAG: [&str; 2] = ["ETCD_ROOT_PASSWORD", "ETCD_WAIT_FOR_ALL_FOUNDERS"];
-
     let mut files = vec!["deploy/systemd/etcd.env", "deploy/systemd/etcd.service"];
     files.extend([
         "deploy/compose/docker-compose.yml",
@@ -352,7 +349,7 @@ fn variables() -> Told {
         for variable in variables_of(&read(file)?) {
             let flag = variable["ETCD_".len()..].to_ascii_lowercase();
             let is_known = Regex::new(&format!(r"\b{flag}\b")).expect("a pattern").is_match(&flags);
-            assert!(is_known || WITHOUT_FLAG.contains(&&*variable), "{file}: {variable} is no flag's");
+            assert!(is_known || variable == "ETCD_ROOT_PASSWORD", "{file}: {variable} is no flag's");
         }
     }
     Ok(())

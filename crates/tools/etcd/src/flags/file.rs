@@ -153,11 +153,10 @@ impl Entry {
     /// The flag that this key sets.
     pub fn flag(&self) -> Option<&'static Flag> {
         let is_meant = |key: &str| key.eq_ignore_ascii_case(&self.key);
-        let found = FLAGS.iter().find(|flag| {
+        FLAGS.iter().find(|flag| {
             let own = || flag.extra_keys().iter().any(|key| is_meant(key));
             flag.key().is_some_and(|key| is_meant(&key)) || own()
-        });
-        found.or_else(|| Flag::renamed(&self.key))
+        })
     }
 
     /// Converts the entry's value for a flag of type `kind`. Returns `None` if the flag's default applies.
@@ -697,12 +696,6 @@ mod tests {
         assert_eq!(count(|note| matches!(note, Note::Dropped { .. })), 3);
         let strict = parsed(&format!("{text}strict-flags: true\n"), &[], &[]);
         assert!(matches!(strict, Err(FlagError::Usage(_))));
-    }
-
-    #[test]
-    fn wait_for_all_bootstrap_members_keeps_its_former_name() {
-        let by_file = settings("wait-for-all-founders: false\nstrict-flags: true\n");
-        assert!(!by_file.flags.wait_for_all_bootstrap_members);
     }
 
     #[test]

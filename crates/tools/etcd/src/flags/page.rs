@@ -14,8 +14,7 @@ const MARK: &str = "<!-- The rest of this page is generated from crates/member/s
 /// The keys that the chart accepts in its value `config`.
 const CHART_LIST: &str = "../../../deploy/helm/files/flags.txt";
 /// Settings that have a variable, but are in neither the table of flags nor that of removed flags.
-const OTHER_SETTINGS: [&str; 4] =
-    ["log-output", "root-password", "root-password-file", "wait-for-all-founders"];
+const OTHER_SETTINGS: [&str; 3] = ["log-output", "root-password", "root-password-file"];
 
 #[test]
 fn flags_page_is_up_to_date() {

@@ -100,16 +100,6 @@ fn malformed_prefix_quota_and_compact_when_full_stop_the_start() {
 }
 
 #[test]
-fn wait_for_all_bootstrap_members_keeps_its_former_flag_and_variable() {
-    let by_flag = settings(&["--wait-for-all-founders=false", "--strict-flags"], &[]);
-    let by_variable = settings(&["--strict-flags"], &[("ETCD_WAIT_FOR_ALL_FOUNDERS", "false")]);
-    for settings in [by_flag, by_variable] {
-        assert!(!settings.flags.wait_for_all_bootstrap_members);
-        assert!(settings.is_given("wait_for_all_bootstrap_members"));
-    }
-}
-
-#[test]
 fn flags_have_all_spellings_of_go() {
     let args = ["-name", "a", "--data-dir=d", "--pre-vote=F", "-max-wals", "0x10", "--name=b"];
     let flags = settings(&args, &[]).flags;
