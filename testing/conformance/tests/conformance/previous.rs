@@ -7,13 +7,12 @@ mod piped_output;
 mod rollout;
 
 use std::path::Path;
-use std::process::Command;
 
 use conformance::mistakes;
 use conformance::mistakes::{parallel_sequences, selected_seeds};
 use conformance::script::pairing::Agreement;
 use conformance::script::{self, Script};
-use conformance::trial::{Trial, TrialError, TrialResult};
+use conformance::trial::{Trial, TrialResult};
 use testkit::tools::Tools;
 
 /// The sequences of mistakes, unless `KEELSON_SEED` and `KEELSON_ROUNDS` select others.
@@ -36,15 +35,6 @@ pub(crate) fn trials(programs: &Path) -> Vec<Trial> {
             exchange_tools(&script, &earlier(tools, &programs), &tools.with_our_tools())
         }));
     }
-
-    let old_etcd = programs.join("etcd");
-    trials.push(Trial::new("slow_leader_stays_beside_members_without_reports", async move |tools| {
-        let help = Command::new(&old_etcd).arg("--help").output()?;
-        if String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).contains("slow-leader-handover") {
-            return Err(TrialError::Unsupported("this release reports its links".to_owned()));
-        }
-        crate::slow_members::delay_leader_without_reports(&[&tools.ours, &old_etcd, &old_etcd]).await
-    }));
 
     let old_etcdctl = programs.join("etcdctl");
     trials.push(Trial::new("piped_output_and_exit_codes_are_unchanged", async move |tools| {

@@ -238,9 +238,9 @@ async fn disturb_follower(tools: &Tools, fault: Fault) -> TrialResult {
     }
 }
 
-/// Some followers run etcd, or a release that reports neither its links nor its clients. So the leader cannot
-/// know that a handover would help.
-pub(crate) async fn delay_leader_without_reports(binaries: &[&Path]) -> TrialResult {
+/// Some followers run etcd, which reports neither its links nor its clients. So the leader cannot know
+/// that a handover would help.
+async fn delay_leader_without_reports(binaries: &[&Path]) -> TrialResult {
     let mut cluster = Cluster::start_in(relayed_network()?, binaries, &[]).await?;
     cluster.move_leader(0).await?;
     // A leader that was moved first records how it performs, and would accept a fault that it has by then.

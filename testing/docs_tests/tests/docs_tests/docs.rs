@@ -342,7 +342,7 @@ fn links() -> Told {
     Ok(())
 }
 
-/// The sections that the programs and deployment files of earlier releases refer to.
+/// The sections that the programs and deployment files of the previous release refer to.
 const RELEASED_REFERENCES: &str = include_str!("../released_references.txt");
 
 /// Messages, alerts and deployment files refer to the manual, and `etcdctl docs` has to find each reference.

@@ -82,10 +82,6 @@ const MASKS: [(&str, &str); 5] = [
 pub(super) async fn compare(old_etcdctl: &Path, new: &Tools) -> TrialResult {
     let old = Release::start(old_etcdctl, &new.ours).await?;
     let new = Release::start(&new.etcdctl, &new.ours).await?;
-    // Release 0.8.0 added `export`, and made two changes to the output. It indents JSON in differences, so
-    // today's `--raw` must match earlier releases. And it alone quotes too many keys in listings.
-    let is_before_0_8 = !old.supports("export").await?;
-    let is_0_8 = !is_before_0_8 && !old.supports("diff --raw").await?;
 
     let mut compared = 0;
     let mut differences = Vec::new();
@@ -93,13 +89,8 @@ pub(super) async fn compare(old_etcdctl: &Path, new: &Tools) -> TrialResult {
         if !old.supports(line).await? {
             continue;
         }
-        let mut words = Vec::from_iter(line.split(' '));
-        let mut expected = old.run(&words).await?;
-        match words[0] {
-            "diff" | "history" if is_before_0_8 => words.push("--raw"),
-            "ls" | "tree" | "du" if is_0_8 && !words.contains(&"-w") => expected = unquoted(expected),
-            _ => {}
-        }
+        let words = Vec::from_iter(line.split(' '));
+        let expected = old.run(&words).await?;
         let found = new.run(&words).await?;
         compared += 1;
         if found != expected {
@@ -110,16 +101,6 @@ pub(super) async fn compare(old_etcdctl: &Path, new: &Tools) -> TrialResult {
         return Err("the earlier release supports none of the commands".into());
     }
     if differences.is_empty() { Ok(()) } else { Err(differences.join("\n\n").into()) }
-}
-
-/// Removes the quoting from the keys that have no control character.
-fn unquoted(mut listing: String) -> String {
-    for key in KEYS.into_iter().filter(|key| !key.contains(char::is_control)) {
-        for name in [key, key.trim_start_matches("/t/")] {
-            listing = listing.replace(&types::print::quoted(name.as_bytes()), name);
-        }
-    }
-    listing
 }
 
 /// The etcdctl of one release, with a server of its own.
