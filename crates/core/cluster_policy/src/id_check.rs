@@ -134,7 +134,7 @@ impl UnconfirmedMember {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerReport {
     pub cluster_id: ClusterId,
-    /// The member ID of the process that has responded. etcd members and older releases do not report it.
+    /// The member ID of the process that has responded. etcd members do not report it.
     pub id: Option<MemberId>,
     /// The random number of the process that has responded. etcd members do not report it.
     pub process: Option<u64>,
@@ -146,7 +146,7 @@ pub struct PeerReport {
     pub promised_by: Vec<MemberId>,
     /// The members that are connected to the reporting member. etcd members do not report them.
     pub connected: Vec<MemberId>,
-    /// The identity of the reporting member's lineage. etcd members and older releases do not report it.
+    /// The identity of the reporting member's lineage. etcd members do not report it.
     pub lineage: Option<LineageIdentity>,
     /// Whether the reporting member has applied all committed entries that its log had when it started. etcd
     /// members and older releases do not report this.

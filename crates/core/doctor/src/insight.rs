@@ -22,7 +22,7 @@ pub struct MemberReport {
     pub name: String,
     /// The etcd version that this member is compatible with.
     pub version: String,
-    /// The member's Keelson release. Empty before release 0.3.0.
+    /// The member's Keelson release.
     pub keelson_version: String,
     /// The leader's ID in hexadecimal. Empty if there is no leader.
     pub leader: String,
@@ -37,7 +37,7 @@ pub struct MemberReport {
     pub compacted_secs: i64,
     pub db_size: u64,
     pub db_size_in_use: u64,
-    /// The size of the store without compression. 0 in older releases.
+    /// The size of the store without compression.
     pub db_size_plain: u64,
     /// 0 if there is no quota.
     pub quota: u64,

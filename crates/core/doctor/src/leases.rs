@@ -50,7 +50,7 @@ pub enum RenewalsUnavailable {
     NeedsRoot,
     /// The member was asked by a peer, and names its clients only to peers with a certificate.
     NeedsPeerCertificate,
-    /// The member runs etcd, or a release of Keelson before 0.8.0.
+    /// The member runs etcd.
     Unsupported,
     NoResponse,
 }

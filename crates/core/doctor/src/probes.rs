@@ -24,7 +24,7 @@ pub struct ListedMember {
 /// The outcome of a request for a member's [`LinkReport`].
 #[derive(Clone, Debug, Default)]
 pub enum Links {
-    /// The member does not serve the route, as etcd and older releases don't.
+    /// The member does not serve the route, because it runs etcd.
     #[default]
     Unsupported,
     /// The caller lacks the role `root`.

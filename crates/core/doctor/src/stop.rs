@@ -335,8 +335,7 @@ fn unchecked(remaining: &[&MemberFacts]) -> Vec<String> {
             "is connected to the others"
         };
         format!(
-            "whether {} {connections} and can write to its disk. etcd and Keelson before 0.8.0 do not \
-             report this",
+            "whether {} {connections} and can write to its disk. etcd does not report this",
             member.label()
         )
     };

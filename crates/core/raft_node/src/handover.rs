@@ -144,7 +144,7 @@ impl HandoverMonitor {
                 }
             }
             (MessageType::MsgTimeoutNow, _) => {
-                // etcd and older releases send 0, so their transfers count as an operator's choice.
+                // etcd sends 0, so its transfers count as an operator's choice.
                 message.index = u64::from(!self.is_transfer_by_operator);
                 message.log_term = self.limit.recovery_ms(now_ms);
             }

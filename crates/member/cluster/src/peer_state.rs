@@ -8,7 +8,7 @@ use state_machine::Member;
 use crate::member_client::{MemberClient, RESPONSE_TIMEOUT, Unanswered};
 use crate::reports::CONTACTS_PATH;
 
-/// etcd and older releases report none of this, and get the default values.
+/// etcd reports none of this, and gets the default values.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PeerState {

@@ -81,7 +81,7 @@ pub fn order(replica: &Replica, donor: MemberId) -> BoxFuture<'_, Result<FetchSt
             replica.raft_group().connected_since(Instant::now()) - usize::from(!replica.is_learner());
 
         let problem = if !reports.iter().any(can_provide) {
-            "it does not respond, has no quorum, or runs etcd or a release before 0.3.0"
+            "it does not respond, has no quorum, or runs etcd"
         } else if others < types::quorum(replicated.membership.voters().count()) {
             "the other members would have no quorum meanwhile"
         } else if is_store_mounted(&replica.config) {
@@ -157,7 +157,7 @@ pub fn fetch_store<'a>(context: &'a Context, why: &'a FetchStore) -> LocalBoxFut
                 tracing::warn!(error, "no other member has provided its state");
                 fetching.abandon().map_err(failed)?;
                 let advice = if donors.is_empty() {
-                    "the other members run etcd or an older release, and can't provide their state"
+                    "the other members run etcd, and can't provide their state"
                 } else {
                     "no member with a quorum has provided its state, so keep this data directory until the \
                      other members serve"

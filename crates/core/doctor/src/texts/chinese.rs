@@ -54,9 +54,9 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::NotPublished => Text::new(
             format!("{member} 已啟動，但有成員清單缺少它的名稱或用戶端 URL"),
             "帶有 --cluster 的指令與讀取清單的用戶端會漏掉它。可能是它的 --advertise-client-urls 為空，\
-             或 Keelson 0.7.0 或更早版本從 etcd 3.5 遷移時遺失了這些欄位。",
+             或從 etcd 3.5 遷移時遺失了這些欄位。",
             "請確認該成員的 --advertise-client-urls 不是空值，\
-             再以 Keelson 0.8.0 或更新版本重新啟動該成員，它會再次發布這些資料。",
+             再重新啟動該成員，它會再次發布這些資料。",
         ),
         Problem::PeerUrlsDiffer { id, lists } => Text::new(
             format!("各成員列出的 {member} 對等 URL 不一致：{}", pairs(lists)),

@@ -68,10 +68,10 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::NotPublished => Text::new(
             format!("{member} has started, but a member list lacks its name or client URLs"),
             "Commands with --cluster skip this member, and so do clients that take their endpoints from the \
-             member list. Either its --advertise-client-urls is empty, or Keelson 0.7.0 or older lost these \
-             fields in a migration from etcd 3.5.",
-            "Make sure that the member's --advertise-client-urls is not empty. Then restart the member with \
-             Keelson 0.8.0 or newer, which publishes its name and URLs again.",
+             member list. Either its --advertise-client-urls is empty, or these fields were lost in a \
+             migration from etcd 3.5.",
+            "Make sure that the member's --advertise-client-urls is not empty. Then restart the member, \
+             which publishes its name and URLs again.",
         ),
         Problem::PeerUrlsDiffer { id, lists } => Text::new(
             format!("The members list different peer URLs for {member}: {}", pairs(lists)),

@@ -48,7 +48,7 @@ pub async fn probe(context: &Context, client: &Client, member: &Member, found: &
     Probes { current_list, links }
 }
 
-/// Whether the link report is unavailable because the member runs etcd or an older release.
+/// Whether the link report is unavailable because the member runs etcd.
 async fn is_older(context: &Context, member: &Member, found: &Responding) -> bool {
     if found.reports_links {
         return false;
@@ -92,7 +92,7 @@ async fn links(context: &Context, found: &Responding, token: Option<&str>) -> Li
         StatusCode::BAD_REQUEST if response.body.contains(ErrorKind::UserNotFound.text()) => Links::Denied,
         // With a token, this status is temporary: the member may have restarted.
         StatusCode::UNAUTHORIZED if token.is_none() => Links::Denied,
-        // etcd and older releases apply `--host-whitelist` before they look at the path.
+        // etcd applies `--host-whitelist` before it looks at the path.
         StatusCode::MISDIRECTED_REQUEST => Links::Unsupported,
         status => Links::Failed(format!("status {status}")),
     }

@@ -115,7 +115,7 @@ fn notes(silent: &[(String, RenewalsUnavailable)]) -> Vec<String> {
             RenewalsUnavailable::NeedsPeerCertificate,
             "name these members in --endpoints, or use peer certificates",
         ),
-        (RenewalsUnavailable::Unsupported, "etcd and Keelson before 0.8.0 do not record them"),
+        (RenewalsUnavailable::Unsupported, "etcd does not record them"),
         (RenewalsUnavailable::NoResponse, "no response"),
     ];
     let mut notes = Vec::new();

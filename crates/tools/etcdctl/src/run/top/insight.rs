@@ -31,7 +31,7 @@ pub struct MemberInsight {
     pub version: String,
     /// Distinguishes Keelson from etcd, which report the same `version`.
     pub server: Option<Server>,
-    /// `None` for etcd members, and for Keelson members before 0.3.0.
+    /// `None` for etcd members.
     pub keelson_version: Option<String>,
     /// The ID of the leader that this member follows.
     pub leader: String,
