@@ -52,8 +52,9 @@ impl<'a> ForcedStart<'a> {
     pub fn objection(&self) -> Option<Objection<'a>> {
         let member = self.member;
 
-        // A copy of the directory at an unlisted address is a clone that the operator wants. Clients can't
-        // take it for the cluster, unless the cluster has learned that address through `member update`.
+        // A copy of the directory that starts at an unlisted address is an intended clone. No client of the
+        // cluster connects to that address, so the start is safe. The exception is an address that the
+        // cluster has assigned to this member through `member update`.
         let is_clone = self.has_other_peer_urls && !self.is_at_listed_url;
         let counts_on_member = |it: &PeerReport| {
             let lists_member =
@@ -67,8 +68,9 @@ impl<'a> ForcedStart<'a> {
             return None;
         }
 
-        // etcd's members and data have no identity, so it is enough that the lineage may be the same. A
-        // forced member would tell its former peers that they were removed, and they would exit.
+        // If a quorum has removed this member, a forced start is dangerous: the member would tell its former
+        // peers that they were removed, and they would exit. etcd's members and data have no identity, so a
+        // peer counts unless it is known to be of another lineage.
         let may_have_removed_member = |it: &PeerReport| {
             it.cluster_id == member.cluster_id
                 && it.find(member.id).is_none()

@@ -267,8 +267,9 @@ fn newest_snapshot(file: Option<raftpb::Snapshot>, recorded: &[walpb::Snapshot])
 /// `state`. A log that was left behind after being copied to `--wal-dir` does not count.
 fn has_other_log(disk: &Arc<dyn Disk>, dir: &DataDir, used: &ReadLog, state: &StoredState) -> bool {
     let is_restored = |hidden: ReadLog| {
-        // A store gets a lineage only after its first start, unless the restore was copied over old files. In
-        // that case the restored log has the later term, because that is the time of the restore.
+        // A restored store has no lineage until its first start. But if the restore was copied over old
+        // files, the old lineage remains. The terms then show the restore: it sets the term of its log to the
+        // current time, which is above the term of the old log.
         let term = |log: &ReadLog| log.wal.replay.hard_state.term;
         let is_unstarted = state.lineage.is_none() || term(&hidden) > term(used);
         is_unstarted

@@ -1,8 +1,12 @@
 //! The progress requests of one watch stream.
 //!
 //! A progress response says that all watchers of the stream have received everything up to a revision. It
-//! covers only the watchers that existed when the server handled the request, but etcd lets the confirmation
-//! of a later watcher overtake it. A watcher that starts in the past would then skip its first events.
+//! covers only the watchers that existed when the server handled the request. With etcd, this can happen:
+//!
+//! 1. The client requests progress, and the server queues a response with revision 100.
+//! 2. The client creates a watcher that starts at revision 50.
+//! 3. The confirmation of that watcher overtakes the queued response.
+//! 4. The response seems to cover the new watcher, which would skip revisions 50 to 100 after a reconnect.
 //!
 //! A response does not name its request, and a server drops requests while a watcher is catching up. But
 //! responses keep the order of their requests. So this module keeps a lower bound for the number of requests

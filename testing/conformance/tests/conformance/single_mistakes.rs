@@ -6,8 +6,8 @@
 use conformance::mistakes::single::{self, Combination};
 use conformance::trial::Trial;
 
-/// Each of these once gave two clusters, two processes under one ID, or advice that did not work. The last
-/// one follows etcd's guide.
+/// The combinations that run by default. They are the most likely to give two clusters, two processes under
+/// one ID, or advice that does not work. The last one follows etcd's guide.
 const USUAL: [&str; 6] = [
     "restored_for_another::static::one_at_once",
     "restored_for_another::grown::last_two_rolling",

@@ -13,8 +13,8 @@ const EXIT_AFTER: Duration = Duration::from_secs(5);
 /// After an operator has removed the lost ID, the member waits this long for a new one to be added before it
 /// exits, or for `--join-timeout` if that is longer.
 const OPERATOR_ADDS_WITHIN: Duration = Duration::from_secs(15);
-/// The maximum number of proposals to add the new ID. If the ID is still not listed after them, it is assumed
-/// that it was added and an operator has removed it.
+/// The maximum number of proposals to add the new ID. If the member list still lacks the ID afterwards, the
+/// member assumes that a proposal has succeeded, and that an operator has then removed the ID.
 const ADDITIONS_MAX: u32 = 50;
 
 /// The state of the wait, which is updated in each round of reports.

@@ -21,8 +21,9 @@ pub(super) fn members(facts: &ClusterFacts) -> Vec<Finding> {
 }
 
 fn missing(facts: &ClusterFacts, member: &MemberFacts) -> Vec<Subject> {
-    // The console never compares data, and may be used without the login that shows flags. Its page says so.
-    // A member that reports to the console begins its probes soon after the page is opened.
+    // Some gaps are not listed in the console. The console's page already says that it compares no data, and
+    // that flags need a login. Probes are missing only briefly, because a member that reports to the console
+    // begins them soon after the page is opened.
     let is_console = facts.observer.is_some();
     let reports_to_console = is_console && member.status.is_some();
     let has_peers = facts.members.len() > 1;

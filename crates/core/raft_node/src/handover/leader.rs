@@ -125,7 +125,8 @@ impl LeaderMonitor {
         (responds && was_surveyed && !is_overruled).then_some(Handover { steps_down: true, ..handover })
     }
 
-    /// The operator has accepted what was slow about this leader then, but only for as long as that lasts.
+    /// An operator who moves the leadership to a slow member accepts the times that it has at that moment.
+    /// When the times improve, the accepted ones are lowered, so that a later slowdown counts as a new fault.
     fn follow_operators_choice(&mut self, now_ms: u64, times: QuorumTimes, local: &LocalTimes) {
         let Some(choice) = &mut self.choice else { return };
         choice.sync_ms = choice.sync_ms.into_iter().chain(local.syncs.latest(1)).min();
@@ -150,8 +151,8 @@ impl LeaderMonitor {
             self.slow_survey = Some((now_ms + config.survey_ms(), times));
         }
 
-        // A lossy follower often falls silent for some seconds, and may have more luck with another member.
-        // So the first two surveys are left out for it.
+        // A follower on a lossy link often falls silent for some seconds. A survey during such a silence
+        // could show by chance that another member reaches it. So it does not trigger the first two surveys.
         let is_due =
             |lasted_ms: u64, starts: &[u64]| starts.contains(&(lasted_ms % REST_MS / config.period_ms));
         let is_cut = |follower: &Follower| {
@@ -227,8 +228,9 @@ impl LeaderMonitor {
 
     fn judge_links(&mut self, now_ms: u64, times: QuorumTimes, local: &LocalTimes) -> Option<Verdict> {
         let (_, first_times) = self.slow_survey.take_if(|(until_ms, _)| now_ms >= *until_ms)?;
-        // New times get a second survey, because the first may have met a bad moment or no clients. A fault
-        // that has begun or ended during the survey was not examined, so it is not accepted.
+        // If the quorum is slower than at the last survey, the survey is repeated soon, because this one may
+        // have run at an untypical moment or without clients. Only the lower of the times at its start and
+        // its end counts as examined, so a fault that has begun or ended meanwhile can trigger another one.
         let is_new = self.is_slower(first_times, self.surveyed.1);
         let rest_ms = if is_new { CLIENT_PERIODS * self.config.period_ms } else { REST_MS };
         self.surveyed = (now_ms + rest_ms, lowest(first_times, times));

@@ -21,8 +21,9 @@ pub(super) struct Results<'a> {
 }
 
 impl Results<'_> {
-    /// Finds the voter under which the present clients would write fastest, among those whose own clients
-    /// would write clearly faster than now. Also returns whether the present clients would.
+    /// Finds the best successor. A candidate qualifies if its own clients would write clearly faster with it
+    /// as the leader. Among these, the lowest mean write time of all present clients decides. The returned
+    /// flag says whether that mean is clearly lower than under the present leader.
     pub(super) fn faster_voter(&self) -> Option<(Handover, bool)> {
         let is_better = |id: &MemberId| {
             self.config.is_clearly_slower(self.write_ms(*id, self.leader), self.write_ms(*id, *id))

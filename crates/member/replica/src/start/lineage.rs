@@ -92,9 +92,11 @@ pub fn place_of(config: &Config, id: MemberId, members: &[Member]) -> Place {
     Place::of(id, &config.name, members, |member| starts_at_urls_of(config, id, member))
 }
 
-/// Whether the flags of member `id` place it at the peer URLs of `member`. Without
-/// `--initial-advertise-peer-urls`, the URLs on which it listens decide. Their default can confirm the
-/// member's own place, but is no evidence that it takes the place of another.
+/// Whether the flags of member `id` place it at the peer URLs of `member`.
+///
+/// Without `--initial-advertise-peer-urls`, `--listen-peer-urls` decides. If that flag is omitted too, its
+/// default is compared only with the URLs of member `id` itself. A default that matches another member's URLs
+/// does not show that the operator meant that member.
 pub fn starts_at_urls_of(config: &Config, id: MemberId, member: &Member) -> bool {
     if config.given.initial_advertise_peer_urls {
         return has_peer_urls(member, &config.initial_advertise_peer_urls);
