@@ -35,6 +35,9 @@ use crate::{BodyChunks, Caller, Gateway, JSON_REQUEST};
 /// waits for room.
 const MESSAGES_MAX: usize = 1;
 
+/// The buffer that each websocket keeps for reading, even while it is idle. It grows for a larger message.
+const READ_BUFFER_BYTES: usize = 4 << 10;
+
 /// Whether the request is a websocket upgrade.
 pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
     has_token(headers, &CONNECTION, "upgrade") && has_token(headers, &UPGRADE, "websocket")
@@ -91,6 +94,7 @@ pub(crate) fn open(
                 return;
             };
             let config = WebSocketConfig::default()
+                .read_buffer_size(READ_BUFFER_BYTES)
                 .max_message_size(Some(gateway.json_bytes_max))
                 .max_frame_size(Some(gateway.json_bytes_max));
             let connection = TokioIo::new(connection);
