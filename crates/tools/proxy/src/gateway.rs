@@ -11,7 +11,7 @@ use client::written_endpoints;
 use fastrand::Rng;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -34,6 +34,13 @@ const EARLY_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Each client has its own connection to a member.
 const FILES_PER_CLIENT: u64 = 2;
+
+/// The bounds for the buffer of one read. A large buffer saves system calls, but a client that stops reading
+/// keeps it in use.
+const BUFFER_BYTES_MIN: usize = 4 << 10;
+const BUFFER_BYTES_MAX: usize = 512 << 10;
+/// A buffer has this many times the size of the data that the previous read has returned.
+const BUFFER_GROWTH: usize = 4;
 
 /// The default for [`Config::retry_delay`].
 const RETRY_DELAY: Duration = Duration::from_secs(300);
@@ -255,10 +262,18 @@ impl Backend {
     }
 }
 
-/// Copies one direction of a connection, and passes its end on.
+/// Copies one direction of a connection, and passes its end on. An idle connection holds no buffer.
 async fn relay(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
-    tokio::io::copy(&mut from, &mut to).await?;
-    to.shutdown().await
+    let mut buffer_bytes = BUFFER_BYTES_MIN;
+    loop {
+        from.readable().await?;
+        let mut buffer = Vec::with_capacity(buffer_bytes);
+        if from.read_buf(&mut buffer).await? == 0 {
+            return to.shutdown().await;
+        }
+        to.write_all(&buffer).await?;
+        buffer_bytes = (buffer.len() * BUFFER_GROWTH).clamp(BUFFER_BYTES_MIN, BUFFER_BYTES_MAX);
+    }
 }
 
 #[cfg(test)]
@@ -329,6 +344,31 @@ mod tests {
             let is_active = async || gateway.unreachable().next().map_or(Ok(()), |_| Err("inactive".into()));
             testkit::eventually("the member is activated", is_active).await.unwrap();
         }
+    }
+
+    #[tokio::test]
+    async fn gateway_relays_large_transfers_and_a_half_close() {
+        let listen = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (member, front) = (listen().await, listen().await);
+        let target = Target::parse(&member.local_addr().unwrap().to_string()).unwrap();
+        let mut client = TcpStream::connect(front.local_addr().unwrap()).await.unwrap();
+        tasks::spawn(Arc::new(Gateway::new(vec![target])).accept(Acceptor::new(front, 2), RETRY_DELAY));
+
+        let mut sent = vec![0; 20 * BUFFER_BYTES_MAX + 1];
+        Rng::with_seed(7).fill(&mut sent);
+        let echo_after_end = async {
+            let (mut stream, mut received) = (member.accept().await.unwrap().0, Vec::new());
+            stream.read_to_end(&mut received).await.unwrap();
+            stream.write_all(&received).await.unwrap();
+        };
+        let mut echoed = Vec::new();
+        let exchange = async {
+            client.write_all(&sent).await.unwrap();
+            client.shutdown().await.unwrap();
+            client.read_to_end(&mut echoed).await.unwrap();
+        };
+        tokio::join!(echo_after_end, exchange);
+        assert!(echoed == sent);
     }
 
     #[tokio::test]
