@@ -24,7 +24,7 @@ type workload struct {
 	run   func(*run)
 }
 
-var workloads = slices.Concat(keyWorkloads, watchWorkloads, accessWorkloads, upkeepWorkloads, noisyWorkloads())
+var workloads = slices.Concat(keyWorkloads, watchWorkloads, accessWorkloads, upkeepWorkloads, toolWorkloads, interfaceWorkloads, noisyWorkloads())
 
 var (
 	beside  = flag.String("beside", "", "a second `folder` with programs, to compare with")
