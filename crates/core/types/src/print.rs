@@ -84,20 +84,44 @@ pub fn stray_argument(word: &str) -> String {
     }
 }
 
-/// Quotes and escapes `bytes` as Go's `%q` does.
+/// Quotes and escapes `bytes` as Go's `%q` does, but also escapes combining marks, which may be invisible.
 pub fn quoted(bytes: &[u8]) -> String {
-    let mut text = String::from("\"");
+    quoted_keeping(bytes, |character| character.escape_debug().len() == 1)
+}
+
+/// Quotes and escapes `bytes` exactly as Go's `%q` does, for output that scripts read.
+pub fn quoted_as_go(bytes: &[u8]) -> String {
+    quoted_keeping(bytes, |character| {
+        // Rust escapes the same characters as Go, and also a combining mark at the start of a text.
+        let mut text = [b' '; 5];
+        character.encode_utf8(&mut text[1..]);
+        str::from_utf8(&text).is_ok_and(|text| text.escape_debug().nth(1) == Some(character))
+    })
+}
+
+/// `is_printable` decides which characters outside of ASCII are not escaped.
+fn quoted_keeping(bytes: &[u8], is_printable: impl Fn(char) -> bool) -> String {
+    let mut text = String::with_capacity(bytes.len() + 2);
+    text.push('"');
     for chunk in bytes.utf8_chunks() {
-        chunk.valid().chars().for_each(|character| quote(&mut text, character));
-        for byte in chunk.invalid() {
-            text.push_str(&format!("\\x{byte:02x}"));
-        }
+        chunk.valid().chars().for_each(|character| quote(&mut text, character, &is_printable));
+        push_hex(&mut text, chunk.invalid());
     }
     text.push('"');
     text
 }
 
-fn quote(text: &mut String, character: char) {
+/// Appends bytes in hexadecimal, each with the prefix `\x`.
+pub fn push_hex(text: &mut String, bytes: &[u8]) {
+    let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
+    for byte in bytes {
+        text.push_str("\\x");
+        text.push(digit(byte >> 4));
+        text.push(digit(byte & 0xf));
+    }
+}
+
+fn quote(text: &mut String, character: char, is_printable: impl Fn(char) -> bool) {
     match character {
         '"' => text.push_str("\\\""),
         '\\' => text.push_str("\\\\"),
@@ -109,9 +133,8 @@ fn quote(text: &mut String, character: char) {
         '\t' => text.push_str("\\t"),
         '\x0b' => text.push_str("\\v"),
         ' '..='~' => text.push(character),
-        '\0'..='\x7f' => text.push_str(&format!("\\x{:02x}", character as u32)),
-        // Rust escapes the same non-printable characters as Go.
-        _ if character.escape_debug().len() == 1 => text.push(character),
+        '\0'..='\x7f' => push_hex(text, &[character as u8]),
+        _ if is_printable(character) => text.push(character),
         _ if (character as u32) < 0x10000 => text.push_str(&format!("\\u{:04x}", character as u32)),
         _ => text.push_str(&format!("\\U{:08x}", character as u32)),
     }
@@ -140,6 +163,13 @@ mod tests {
         assert_eq!(quoted("ü€\u{1F600}".as_bytes()), "\"ü€\u{1F600}\"");
         assert_eq!(quoted(b"\xff\xc3"), r#""\xff\xc3""#);
         assert_eq!(quoted("\u{200b}\u{e0001}".as_bytes()), r#""\u200b\U000e0001""#);
+    }
+
+    #[test]
+    fn combining_marks_are_escaped_only_for_people() {
+        let text = "\u{301}e\u{fe0f}\u{200b}".as_bytes();
+        assert_eq!(quoted(text), r#""\u0301e\ufe0f\u200b""#);
+        assert_eq!(quoted_as_go(text), "\"\u{301}e\u{fe0f}\\u200b\"");
     }
 
     #[test]

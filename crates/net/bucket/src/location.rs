@@ -28,6 +28,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The environment variable that names a file with additional CA certificates.
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
+/// The size limit of that file. The authorities of a whole operating system take less than a megabyte.
+const CA_BUNDLE_BYTES_MAX: u64 = 16 << 20;
 
 /// The environment variables that name files with credentials or CA certificates. The token files among them
 /// are replaced while the process runs.
@@ -170,7 +172,8 @@ fn client_options(variables: &[Variable]) -> Result<ClientOptions, String> {
     for Variable { name, value } in variables {
         if name == CA_BUNDLE {
             let invalid = |error: String| format!("cannot read the file that {CA_BUNDLE} names: {error}");
-            let pem = std::fs::read(value).map_err(|error| invalid(error.to_string()))?;
+            let pem = disk::read_file_at_most(value.as_ref(), CA_BUNDLE_BYTES_MAX);
+            let pem = pem.map_err(|error| invalid(error.to_string()))?;
             let authorities = Certificate::from_pem_bundle(&pem).map_err(|it| invalid(it.to_string()))?;
             options = authorities.into_iter().fold(options, ClientOptions::with_root_certificate);
         } else if let Some(Ok(key)) = name.split_once('_').map(|(_, key)| key.to_lowercase().parse()) {

@@ -360,10 +360,9 @@ impl Client {
     }
 
     pub(crate) fn grpc(&self) -> Grpc<Channel> {
-        let config = &self.core.config;
         Grpc::new(self.core.channel.clone())
-            .max_encoding_message_size(config.max_send_bytes)
-            .max_decoding_message_size(config.max_receive_bytes)
+            .max_encoding_message_size(self.core.config.max_send_bytes)
+            .max_decoding_message_size(self.max_receive_bytes)
     }
 
     /// Returns the responses on a bidirectional stream, which opens while it is read.

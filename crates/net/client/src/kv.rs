@@ -9,9 +9,6 @@ use crate::pager::Pager;
 use crate::session::ranges;
 use crate::{Client, Error, Watcher, txn};
 
-/// The size that the pages of a list aim at.
-const PAGE_BYTES: usize = 4 << 20;
-
 /// Reads and writes keys with one short call each; see [`Client::kv`]. Cheap to clone.
 ///
 /// Keys and values are anything with bytes, such as `&str`, `String` or `Vec<u8>`. All reads are
@@ -111,11 +108,11 @@ impl Kv {
     /// the last page.
     pub async fn list(&self, prefix: impl AsRef<[u8]>) -> Result<Listing, Error> {
         let (key, range_end) = prefix_range(prefix.as_ref());
-        let page_bytes = PAGE_BYTES.min(self.client.core.config.max_receive_bytes / 2);
-        let mut pager = Pager::new(RangeRequest { key, range_end, ..RangeRequest::default() }, page_bytes);
+        let range = RangeRequest { key, range_end, ..RangeRequest::default() };
+        let mut pager = Pager::new(range, Some(&self.client));
         let mut kvs = Vec::new();
         while let Some(request) = pager.request() {
-            let page = match self.client.range(request).await {
+            let page = match self.client.receiving_at_most(pager.bytes_max()).range(request).await {
                 Err(error) if pager.shrink(&error) => continue,
                 page => page?,
             };

@@ -125,6 +125,8 @@ pub struct Client {
     requires_leader: bool,
     /// The limit for the attempts of a call.
     max_attempts: u32,
+    /// The size limit of a response. It is at most that of the configuration.
+    max_receive_bytes: usize,
     /// See [`Client::trying_each_endpoint_once`].
     tries_each_endpoint_once: bool,
     /// Sent instead of the token of the client's own user; see [`Client::on_behalf_of`].
@@ -186,6 +188,7 @@ impl Client {
             timeout: config.call_timeout,
             requires_leader: false,
             max_attempts: config.max_attempts,
+            max_receive_bytes: config.max_receive_bytes,
             tries_each_endpoint_once: false,
             token: None,
             core: Arc::new(Core {
@@ -213,6 +216,7 @@ impl Client {
             timeout: None,
             requires_leader: false,
             max_attempts: core.config.max_attempts,
+            max_receive_bytes: core.config.max_receive_bytes,
             tries_each_endpoint_once: false,
             token: None,
             core,
@@ -300,6 +304,14 @@ impl Client {
     #[must_use]
     pub fn trying_each_endpoint_once(&self) -> Self {
         Client { tries_each_endpoint_once: true, ..self.clone() }
+    }
+
+    /// Returns a clone that refuses a response of more than `bytes` before it takes memory. Only for
+    /// [`Pager::bytes_max`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn receiving_at_most(&self, bytes: usize) -> Self {
+        Client { max_receive_bytes: self.max_receive_bytes.min(bytes), ..self.clone() }
     }
 
     /// Waits until a member is connected, or fails when the last attempt to connect has failed for every

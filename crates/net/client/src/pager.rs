@@ -1,5 +1,8 @@
 //! Splits a range request into pages of one revision. The caller sends the requests.
 //!
+//! etcd's API limits a response only by its number of keys. So that number is estimated from the values seen
+//! so far, and a page that turns out larger than [`Pager::bytes_max`] is refused and read in smaller ones.
+//!
 //! For each page, a server counts all keys up to the end of the requested range. Asking for the rest of a
 //! large range each time would take quadratic time. So in a large range, a request covers only the keys that
 //! share a prefix with its first key. The length of that prefix adapts to the keys that are found.
@@ -8,9 +11,13 @@ use bytes::Bytes;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use types::KeyRange;
 
-use crate::Error;
 use crate::keys::prefix_end;
+use crate::{Client, Error};
 
+/// The size that pages aim at.
+const PAGE_BYTES: usize = 2 << 20;
+/// The size limit of a page with several keys.
+const PAGE_BYTES_MAX: usize = 20 << 20;
 /// The number of keys in the first page, when their size is not known yet.
 const FIRST_PAGE_KEYS: usize = 32;
 /// These two limits bound the size of a page whose values are larger than those seen so far.
@@ -39,12 +46,13 @@ pub struct Pager {
 }
 
 impl Pager {
-    /// Pages have about `page_bytes`. If `range` has no revision, the first page determines it.
-    pub fn new(range: RangeRequest, page_bytes: usize) -> Pager {
+    /// `client` will send the requests, unless the keys are in a local file. If `range` has no revision, the
+    /// first page determines it.
+    pub fn new(range: RangeRequest, client: Option<&Client>) -> Pager {
         Pager {
             rest: range,
             is_done: false,
-            page_bytes,
+            page_bytes: client.map_or(PAGE_BYTES, |client| PAGE_BYTES.min(client.max_receive_bytes / 2)),
             limit: FIRST_PAGE_KEYS,
             cautious_keys: 0,
             shared_bytes: 0,
@@ -61,6 +69,13 @@ impl Pager {
     pub fn request(&self) -> Option<RangeRequest> {
         let range_end = self.early_end().unwrap_or_else(|| self.rest.range_end.clone());
         (!self.is_done).then(|| RangeRequest { range_end, limit: self.limit as i64, ..self.rest.clone() })
+    }
+
+    /// The size above which the response to the next request must be refused. A single key has no limit,
+    /// because it can't be split.
+    pub fn bytes_max(&self) -> usize {
+        let is_single_key = self.limit == 1 || self.rest.range_end.is_empty();
+        if is_single_key { usize::MAX } else { PAGE_BYTES_MAX }
     }
 
     /// Makes the next request smaller if `error` says that the response was too large. Returns whether it
@@ -137,7 +152,7 @@ mod tests {
     /// the number of requests, and the number of keys that the server has counted.
     fn read(keys: &[Bytes], range: [&'static [u8]; 2]) -> (Vec<Bytes>, usize, usize) {
         let request = RangeRequest { key: range[0].into(), range_end: range[1].into(), ..Default::default() };
-        let mut pager = Pager::new(request, 1 << 20);
+        let mut pager = Pager::new(request, None);
         let (mut found, mut requests, mut counted) = (Vec::new(), 0, 0);
         while let Some(request) = pager.request() {
             let rest = &keys[keys.partition_point(|key| *key < request.key)..];
@@ -167,15 +182,15 @@ mod tests {
     fn large_values_after_small_ones_are_requested_at_most_twice() {
         const MB: usize = 1 << 20;
         let sizes = [vec![10; 5000], vec![MB; 150], vec![10; 20_000]].concat();
-        let mut pager = Pager::new(RangeRequest::default(), 2 * MB);
+        let mut pager = Pager::new(RangeRequest { range_end: "\0".into(), ..Default::default() }, None);
         let (mut position, mut requests, mut built_bytes) = (0, 0, 0);
         while let Some(request) = pager.request() {
             let end = sizes.len().min(position + request.limit as usize);
             let bytes: usize = sizes[position..end].iter().sum();
             requests += 1;
             built_bytes += bytes;
-            if bytes > 20 * MB {
-                assert!(pager.shrink(&Error::TooLarge { size: bytes, max: 20 * MB }));
+            if bytes > pager.bytes_max() {
+                assert!(pager.shrink(&Error::TooLarge { size: bytes, max: PAGE_BYTES_MAX }));
                 continue;
             }
             let kvs = vec![KeyValue::default(); end - position];
@@ -184,6 +199,16 @@ mod tests {
         }
         assert_eq!(position, sizes.len());
         assert!(built_bytes <= 301 * MB && requests < 400, "{built_bytes} {requests}");
+    }
+
+    #[test]
+    fn value_above_the_limit_of_a_page_is_read_alone() {
+        let mut pager = Pager::new(RangeRequest { range_end: "\0".into(), ..Default::default() }, None);
+        let size = 2 * PAGE_BYTES_MAX;
+        while size > pager.bytes_max() {
+            assert!(pager.shrink(&Error::TooLarge { size, max: PAGE_BYTES_MAX }));
+        }
+        assert_eq!(pager.request().unwrap().limit, 1);
     }
 
     #[test]

@@ -17,6 +17,14 @@ use crate::keys::signing_key;
 use crate::pem::{self, PartKind, PemParts, quoted};
 use crate::{Identity, TlsError};
 
+/// The size limit of a file with certificates, a key or a revocation list. Such lists can be large.
+const PEM_FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// Reads a file with certificates, a key or a revocation list.
+pub fn read_pem_file(path: &Path) -> io::Result<Vec<u8>> {
+    disk::read_file_at_most(path, PEM_FILE_BYTES_MAX)
+}
+
 /// A hint that is appended to permission errors. A process that has dropped privileges can't read all files
 /// that its user can read, so the plain error would be confusing.
 static PERMISSION_HINT: OnceLock<&str> = OnceLock::new();
@@ -37,7 +45,7 @@ impl Contents {
             Some(hint) if error.kind() == io::ErrorKind::PermissionDenied => format!("{error}; {hint}"),
             _ => error.to_string(),
         };
-        let content = |file: &PathBuf| std::fs::read(file).map_err(cause);
+        let content = |file: &PathBuf| read_pem_file(file).map_err(cause);
         Contents(files.iter().map(|file| (file.clone(), content(file))).collect())
     }
 

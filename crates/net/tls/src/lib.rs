@@ -58,7 +58,7 @@ pub use client::Client;
 pub use derived::{Derived, InvalidHost, Port, certificate_host};
 pub use describe::{Flaw, cause, describe};
 pub use expiry::{Expiries, Expiry};
-pub use files::set_permission_hint;
+pub use files::{read_pem_file, set_permission_hint};
 pub use issue::{IssueError, IssuedCertificate, NewCertificate};
 pub use mismatch::PeerMismatch;
 pub use protocol::{Protocols, Suite, SuiteError, Version};

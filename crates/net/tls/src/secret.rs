@@ -3,8 +3,7 @@
 //! Any client of a port sees a signature of its authority, and can test guesses of the secret offline. So a
 //! text that was probably not meant as a secret is refused. No error contains any part of the text.
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::{env, fmt};
 
@@ -123,11 +122,10 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 }
 
 fn read_text(file: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    File::open(file)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other("it is too long for a file of secrets"));
-    }
+    let bytes = disk::read_file_at_most(file, FILE_BYTES_MAX).map_err(|error| match error.kind() {
+        io::ErrorKind::FileTooLarge => io::Error::other("it is too long for a file of secrets"),
+        _ => error,
+    })?;
     Ok(types::text::decode_lossy(&bytes))
 }
 

@@ -18,6 +18,7 @@
 //!   that succeeds does not make them durable. The next process may still read those bytes from the page
 //!   cache, and has to call [`write_again`].
 
+mod bounded;
 mod capabilities;
 mod closing;
 mod descriptors;
@@ -30,6 +31,7 @@ mod sync_delay;
 mod temporary;
 mod unsynced;
 
+pub use bounded::{read_at_most, read_file_at_most};
 pub use closing::{check_close, finish_stdout, write_in_place};
 pub use durable::{
     IfTaken, create_dir, dropped_from_cache, publish, recreate_dir, rename, replace_file, write_again,

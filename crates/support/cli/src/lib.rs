@@ -12,7 +12,9 @@
 //! SIGINT and SIGTERM end a program as they end a Go program. [`output`], [`progress`] and [`terminal`]
 //! format the tools' output.
 
+pub mod activity;
 pub mod completion;
+pub mod encoder;
 pub mod events;
 pub mod examples;
 pub mod help;
@@ -21,6 +23,7 @@ pub mod output;
 pub mod pipe;
 pub mod progress;
 pub mod signals;
+pub mod sink;
 pub mod suggestion;
 pub mod surplus;
 pub mod terminal;
@@ -48,7 +51,16 @@ pub fn matches(
     added: &[&str],
     words: impl IntoIterator<Item = OsString>,
 ) -> Result<ArgMatches, clap::Error> {
-    let mut words = commands_first(&tree, added, words);
+    matches_in(&mut tree, added, words)
+}
+
+/// Like [`matches()`], for a tree that parses many lines. Building it takes much longer than parsing a line.
+pub fn matches_in(
+    tree: &mut Command,
+    added: &[&str],
+    words: impl IntoIterator<Item = OsString>,
+) -> Result<ArgMatches, clap::Error> {
+    let mut words = commands_first(tree, added, words);
     match tree.try_get_matches_from_mut(&words) {
         Err(error)
             if error.kind() == ErrorKind::MissingSubcommand && tree.is_arg_required_else_help_set() =>

@@ -51,7 +51,9 @@ impl Format {
 
 /// Bytes in hexadecimal, each with the prefix `\x`.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect()
+    let mut text = String::with_capacity(4 * bytes.len());
+    types::print::push_hex(&mut text, bytes);
+    text
 }
 
 /// A duration in Go's format.

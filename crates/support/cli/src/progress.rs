@@ -19,7 +19,7 @@ pub const BAR_DELAY: Duration = Duration::from_secs(1);
 static LAST_BAR: Mutex<Option<WeakProgressBar>> = Mutex::new(None);
 
 /// Hides the bar, if there is one, while `print` writes whole lines to standard error.
-pub fn above_bar(print: impl FnOnce()) {
+pub fn above_bar<T>(print: impl FnOnce() -> T) -> T {
     let bar = LAST_BAR.lock().as_ref().and_then(WeakProgressBar::upgrade);
     match bar {
         Some(bar) => bar.suspend(print),

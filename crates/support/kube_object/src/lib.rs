@@ -18,7 +18,8 @@ pub use edit::{differ_only_in_status, scheduled_until, with_finalizers_of, with_
 pub use fields::fields;
 pub use object::{Object, Owner, has_stored_encoding, is_encrypted, is_transformed};
 pub use secrets::Secrets;
-pub use yaml::{Yaml, yaml_misreads_block, yaml_misreads_unquoted};
+use yaml::Yaml;
+pub use yaml::{yaml_misreads_block, yaml_misreads_unquoted};
 
 /// Formats the object as kubectl shows it, without `managedFields`. Returns `None` if the value is not a
 /// Kubernetes object.

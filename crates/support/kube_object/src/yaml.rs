@@ -3,15 +3,15 @@
 use serde_json::Value;
 use types::print::quoted;
 
-/// A YAML tree. Its keys and scalars must already be quoted, because callers have different quoting rules.
-pub enum Yaml {
+/// A YAML tree, whose keys and scalars are already quoted.
+pub(crate) enum Yaml {
     Map(Vec<(String, Yaml)>),
     List(Vec<Yaml>),
     Scalar(String),
 }
 
 impl Yaml {
-    pub fn render(&self) -> String {
+    pub(crate) fn render(&self) -> String {
         self.text("") + "\n"
     }
 

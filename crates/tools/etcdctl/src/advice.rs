@@ -10,6 +10,9 @@ use types::advice::{FILES_LOST, LOGS_CONTRADICT, MEMBERS_DIFFER, TOO_MANY_LEARNE
 
 use crate::failure::{ExitReason, Failure};
 
+pub const RAISE_REQUEST_LIMIT: &str =
+    "To allow larger requests, raise --max-request-bytes both for etcdctl and on the server.";
+
 const NO_LEADER: &str = "The cluster is electing a leader, or has no quorum. Run `etcdctl endpoint status \
     --cluster` to see which members can be reached.";
 
@@ -33,9 +36,7 @@ impl From<Error> for Failure {
             lost @ Error::Lost { .. } => Failure::error(lost).advice(
                 "If this command changes data, check whether it has taken effect before you retry it.",
             ),
-            large @ Error::TooLarge { .. } => Failure::error(large).advice(
-                "To allow larger requests, raise --max-request-bytes both for etcdctl and on the server.",
-            ),
+            large @ Error::TooLarge { .. } => Failure::error(large).advice(RAISE_REQUEST_LIMIT),
             invalid if invalid.is_invalid_endpoint() => Failure::error(invalid).advice(
                 "Write each endpoint as host:port, http://host:port, https://host:port, or unix:path.",
             ),

@@ -6,6 +6,7 @@
 //! both are set, the flag wins, whereas etcd's etcdctl fails.
 
 use std::ffi::OsString;
+use std::marker::PhantomData;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
@@ -228,8 +229,23 @@ fn without_empty_defaults(command: Command) -> Command {
 pub fn line<T: CommandFactory + FromArgMatches>(
     words: impl IntoIterator<Item = OsString>,
 ) -> Result<T, String> {
-    let words: Vec<_> = words.into_iter().collect();
-    cli::parse(&ADDED, words.clone()).map_err(|error| explain(&error, &words).0)
+    LineParser::new().parse(words)
+}
+
+/// Like [`line()`], but faster for many lines.
+pub struct LineParser<T>(Command, PhantomData<T>);
+
+impl<T: CommandFactory + FromArgMatches> LineParser<T> {
+    pub fn new() -> Self {
+        LineParser(cli::with_go_flags(T::command()), PhantomData)
+    }
+
+    pub fn parse(&mut self, words: impl IntoIterator<Item = OsString>) -> Result<T, String> {
+        let words: Vec<_> = words.into_iter().collect();
+        cli::matches_in(&mut self.0, &ADDED, words.clone())
+            .and_then(|mut matches| T::from_arg_matches_mut(&mut matches))
+            .map_err(|error| explain(&error, &words).0)
+    }
 }
 
 pub fn variable_of(flag: &str) -> String {

@@ -19,6 +19,7 @@ mod export;
 mod history;
 mod http;
 mod ids;
+mod input;
 mod interrupt;
 mod keys;
 mod lease;

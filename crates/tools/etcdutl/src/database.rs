@@ -8,6 +8,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use cli::activity::Activity;
 use data_dir::removal::NewDir;
 use data_dir::source::{Backup, RestoreSource};
 use disk::{Disk, RealDisk};
@@ -61,7 +62,9 @@ impl Database {
             return Ok(Database { file, _scratch: None });
         }
         let scratch = scratch(data_dir)?;
+        let activity = Activity::new("reading the data directory");
         let backup = source.read(&scratch.path().join("member"), SystemTime::now())?;
+        drop(activity);
         if let Some(warning) = unused_log(path, &backup) {
             eprintln!("Warning: {warning}");
         }

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use cli::activity::Activity;
 use cli::output::Format;
 use data_dir::recover::{Completeness, RelatedCopies, lineages};
 use data_dir::restore;
@@ -46,7 +47,9 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
     let scratch = scratch(&flags.data_dir)?;
     let sources = read_all(&flags.sources, scratch.path());
     let backups: Vec<&Backup> = sources.found.iter().map(|(_, backup)| backup).collect();
+    let activity = Activity::new("comparing");
     let lineages = lineages(&backups)?;
+    drop(activity);
     let report = |created| match format {
         Format::Json => to_json(&sources, &lineages, created),
         _ => to_text(&sources, &lineages, created),
@@ -117,6 +120,7 @@ fn read_all(paths: &[PathBuf], scratch: &Path) -> Sources {
     let mut sources = Sources { found: Vec::new(), failed: Vec::new() };
     for (number, path) in paths.iter().enumerate() {
         eprintln!("Reading {}", path.display());
+        let _activity = Activity::new("reading");
         match RestoreSource::at(path).read(&scratch.join(number.to_string()), SystemTime::now()) {
             Ok(found) => sources.found.push((path.clone(), found)),
             Err(error) => sources.failed.push((path.clone(), error.to_string())),

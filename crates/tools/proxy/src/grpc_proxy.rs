@@ -413,8 +413,10 @@ fn refuse_common_name(tls: Option<&tls::Settings>) -> Result<(), ProxyError> {
     };
     let file = identity.cert;
     // Discard the library's error, because it would quote a part of the file.
-    let certificate = CertificateDer::from_pem_file(&file)
-        .map_err(|_| ProxyError::Tls(format!("no certificate in {}", file.display())))?;
+    let certificate = tls::read_pem_file(&file)
+        .ok()
+        .and_then(|pem| CertificateDer::from_pem_slice(&pem).ok())
+        .ok_or_else(|| ProxyError::Tls(format!("no certificate in {}", file.display())))?;
     let presented = tls::ClientCertificate { certificate: Some(certificate) };
     match presented.common_name() {
         Some(name) => Err(ProxyError::NamedCertificate { name, file }),

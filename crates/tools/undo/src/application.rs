@@ -6,11 +6,12 @@ use client::Client;
 use proto::mvccpb::KeyValue;
 
 use crate::baseline::Baseline;
+use crate::diff::Merge;
 use crate::key_file::KeyFile;
 use crate::plan::{Builder, Header};
 use crate::{
-    Diff, Difference, Error, KeyState, Note, Options, Selection, Statement, Step, UndoPlan,
-    UnmatchedPatterns, cluster, quote_for_terminal,
+    Difference, Error, KeyState, Note, Options, Selection, Statement, Step, UndoPlan, UnmatchedPatterns,
+    cluster, quote_for_terminal,
 };
 
 /// Of the keys that a file both lists and excludes, at most this many are named.
@@ -49,12 +50,13 @@ pub async fn propose_file(
     let mut baseline = Baseline::new(selection.clone(), exclusions.clone(), unlisted, present.revision);
     let is_empty = file.is_empty();
     let wanted = file.into_pairs().map(|(key, value)| KeyValue { key, value, ..KeyValue::default() });
-    let mut diff = Diff::of_list(wanted, &KeyState::in_cluster(client, &selection, present.revision));
+    let now = KeyState::in_cluster(client, &selection, present.revision).reporting_to(&options.progress);
+    let mut keys = Merge::of_list(wanted, &now);
     let mut unmatched = UnmatchedPatterns::of(&exclusions);
     let mut kept = 0_u64;
     let mut ignored = 0_u64;
     let mut excluded_by_file = Vec::new();
-    while let Some(Difference { key, before: in_file, after: in_cluster }) = diff.next_key().await? {
+    while let Some(Difference { key, before: in_file, after: in_cluster }) = keys.next().await? {
         if exclusions.contains(&key) {
             unmatched.remove_matching(&key);
             ignored += u64::from(in_file.is_some());

@@ -23,7 +23,7 @@ use types::ErrorKind;
 use crate::baseline::{Guards, Verdict};
 use crate::error::is_kind;
 use crate::plan_file::{REFUSED, SENT};
-use crate::schedule::Writes;
+use crate::schedule::{Writes, fits_unguarded};
 use crate::{
     Allow, Content, Error, PlanFile, Reason, Schedule, Step, UndoPlan, cluster, guarded_transaction,
 };
@@ -86,6 +86,8 @@ pub struct UndoProgress {
     pub is_split: bool,
     /// Whether comparisons were dropped, so that a concurrent change to an unwritten key can go unnoticed.
     pub has_dropped_guards: bool,
+    /// Whether [`Allow::Unguarded`] would write a value that was left out as too large.
+    pub needs_unguarded: bool,
     /// The revision of the cluster before the first write.
     pub revision_before: Option<i64>,
 }
@@ -297,7 +299,13 @@ impl Execution {
                     .collect()
             }
             Err(error) if is_kind(&error, ErrorKind::LeaseNotFound) => ended_leases(client, batch).await?,
-            Err(error) if is_too_large(&error) && count == 1 => vec![Some(Reason::TooLarge)],
+            Err(error) if is_too_large(&error) && count == 1 => {
+                if !self.progress.needs_unguarded && !self.plan.header.allows(Allow::Unguarded) {
+                    // The test only improves the advice, so its failure does not stop the plan.
+                    self.progress.needs_unguarded = fits_unguarded(client, &batch[0]).await.unwrap_or(false);
+                }
+                vec![Some(Reason::TooLarge)]
+            }
             Err(error) if is_too_large(&error) => {
                 self.split(Limits { bytes: bytes / 2, ..self.limits })?;
                 return Ok(Vec::new());
@@ -393,7 +401,7 @@ impl Step {
         }
     }
 
-    fn put(&self) -> Option<PutRequest> {
+    pub(crate) fn put(&self) -> Option<PutRequest> {
         self.wanted.as_ref().map(|wanted| PutRequest {
             key: self.key.clone(),
             value: wanted.value.clone(),

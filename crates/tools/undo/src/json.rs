@@ -3,15 +3,11 @@
 //! Only the white space between tokens is touched. Decoding and encoding the JSON would also change the
 //! order of fields, the spelling of numbers, and escapes.
 
-use std::time::Duration;
-
 use serde_json::value::RawValue;
 use similar::{Algorithm, DiffOp};
 
 /// JSON is left as it is if indenting would make it larger than this. Deep nesting grows quadratically.
 const INDENTED_BYTES_MAX: usize = 16 << 20;
-/// The search for the shortest diff gives up after this time, and settles for a longer diff.
-pub(crate) const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 const SPACE: [char; 4] = [' ', '\t', '\n', '\r'];
 const PUNCTUATION: [char; 6] = ['{', '}', '[', ']', ',', ':'];
@@ -68,8 +64,7 @@ pub fn with_spacing_of(stored: &str, edited: &str) -> String {
 
     // The space before each new token, where it takes the place of an old one.
     let mut kept = vec![None; new.len()];
-    let deadline = Some(std::time::Instant::now() + SEARCH_TIMEOUT);
-    for change in similar::capture_diff_slices_deadline(Algorithm::Myers, &old_texts, &new_texts, deadline) {
+    for change in similar::capture_diff_slices(Algorithm::Myers, &old_texts, &new_texts) {
         if let DiffOp::Equal { .. } | DiffOp::Replace { .. } = change {
             for (old_at, new_at) in change.old_range().zip(change.new_range()) {
                 let is_alike = separator_before(&old_texts, old_at) == separator_before(&new_texts, new_at);

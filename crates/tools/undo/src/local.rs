@@ -13,7 +13,7 @@ use std::time::SystemTime;
 use data_dir::source::{RestoreSource, SourceError};
 use disk::RealDisk;
 use human_time::timeline::{Mark, Timeline};
-use mvcc::{Batch, KvFields, Mvcc, Wait};
+use mvcc::{Batch, KvFields, Mvcc, RangeError, RangeOptions, Wait};
 use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use proto::keelson::v1::ArchiveReadResponse;
@@ -181,9 +181,17 @@ fn private_directory() -> io::Result<disk::TempDir> {
     disk::TempDir::create_in(parent).map_err(disk::error_at(parent))
 }
 
-/// Responds to a request as a server would.
-pub(crate) fn range(mvcc: &Arc<Mvcc>, request: RangeRequest) -> Result<RangeResponse, Error> {
-    let result = mvcc.range(&state_machine::range_options(&request), Wait::Yes)?;
+/// Responds to a request as a server would, and refuses a response above `bytes_max` as a client would.
+pub(crate) fn range(
+    mvcc: &Arc<Mvcc>,
+    request: RangeRequest,
+    bytes_max: usize,
+) -> Result<RangeResponse, Error> {
+    let options = RangeOptions { max_bytes: bytes_max as u64, ..state_machine::range_options(&request) };
+    let result = mvcc.range(&options, Wait::Yes).map_err(|error| match error {
+        RangeError::TooLarge(size) => client::Error::TooLarge { size: size as usize, max: bytes_max }.into(),
+        other => Error::from(other),
+    })?;
     Ok(RangeResponse {
         header: Some(header(result.revision)),
         kvs: result.kvs.into_iter().map(KeyValue::decode).collect::<Result<_, _>>()?,

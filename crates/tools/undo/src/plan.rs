@@ -14,8 +14,8 @@ use crate::kubernetes::{self, ClaimOwners, Order, Review};
 use crate::plan_file::SavedFile;
 use crate::spool::{Spool, Writer, read_step};
 use crate::{
-    Action, Allow, Content, Error, Note, PlanFile, Reason, Schedule, Scope, Selection, Statement, Step,
-    cluster, harm, patroni,
+    Action, Allow, Content, Error, Note, Oversized, PlanFile, ReadProgress, Reason, Schedule, Scope,
+    Selection, Statement, Step, cluster, harm, patroni,
 };
 
 /// The limit of the cache of which leases have ended. A full cache is cleared, so some leases are looked up
@@ -32,6 +32,8 @@ pub struct Options {
     pub is_range_implied: bool,
     /// Whether one of the command's two key arguments may really be part of a flag.
     pub has_stray_word: bool,
+    /// Counts the cluster's keys while they are compared.
+    pub progress: ReadProgress,
 }
 
 /// Counts of a plan's keys, by action and by the reason for leaving them out.
@@ -131,6 +133,8 @@ pub struct UndoPlan {
     /// Whether all writes fit into one transaction. This assumes the default limits, unless
     /// [`schedule`](Self::schedule) has tested those of the cluster.
     pub is_atomic: bool,
+    /// Set by [`schedule`](Self::schedule) if the cluster would refuse the plan's largest write.
+    pub oversized: Option<Oversized>,
     pub is_from_archive: bool,
     /// Whether this plan reverts an earlier plan or continues an apply, and has conflicts. Such a plan must
     /// not be executed, because its writes may depend on the keys that are left out.
@@ -329,6 +333,7 @@ impl<'a> Builder<'a> {
             summary: self.summary,
             notes: self.review.about_writes(self.client).await,
             warning: None,
+            oversized: None,
             is_from_archive: false,
             is_refused: false,
             header: self.header,

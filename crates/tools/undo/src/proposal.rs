@@ -49,7 +49,7 @@ pub async fn propose(
     let cluster = Source::Cluster(client.clone());
     let now = KeyState::open(&cluster, selection, Moment::Revision(present.revision)).await?;
     let mut builder = Builder::new(client, Header::new(statement, &present, selection, options))?;
-    let mut diff = Diff::new(&target, &now);
+    let mut diff = Diff::new(&target, &now.reporting_to(&options.progress));
     let mut has_differences = false;
     while let Some(difference) = diff.next().await? {
         has_differences = true;

@@ -1,20 +1,20 @@
 //! Reads the selected keys as they were at one time or revision.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use archive::RestoredHistory;
 use bytes::Bytes;
 use client::{Client, Pager};
 use human_time::timeline::Mark;
 use mvcc::Mvcc;
+use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::mvccpb::KeyValue;
+use types::KeyRange;
 
 use crate::archived::{self, Archived};
 use crate::{Error, Moment, Selection, Source, cluster, local};
-
-/// Pages should have about this size.
-const PAGE_BYTES: usize = 2 << 20;
 
 /// Each run of adjacent selected keys costs one request for its values. With more runs in a page than this,
 /// one request reads all values of the page instead.
@@ -40,6 +40,22 @@ pub struct KeyState {
     pub(crate) ids: SourceIds,
     /// The last time mark (a second and its revision) that was read from an archive.
     pub(crate) mark: Option<Mark>,
+    progress: Option<ReadProgress>,
+}
+
+/// How far the pages of a state have been read. Clones share their counts, so another thread can show them.
+#[derive(Clone, Debug, Default)]
+pub struct ReadProgress {
+    done: Arc<AtomicU64>,
+    total: Arc<AtomicU64>,
+}
+
+impl ReadProgress {
+    /// The number of keys that were read, and their total. Returns `None` before the first page.
+    pub fn counts(&self) -> Option<(u64, u64)> {
+        let total = self.total.load(Ordering::Relaxed);
+        (total > 0).then(|| (self.done.load(Ordering::Relaxed), total))
+    }
 }
 
 #[derive(Clone)]
@@ -84,6 +100,7 @@ impl KeyState {
             warning: None,
             ids: archived.source,
             mark,
+            progress: None,
         })
     }
 
@@ -97,6 +114,7 @@ impl KeyState {
             warning: None,
             ids: SourceIds::default(),
             mark: None,
+            progress: None,
         }
     }
 
@@ -109,11 +127,24 @@ impl KeyState {
             warning: copy.warning.clone(),
             ids: copy.ids.clone(),
             mark: None,
+            progress: None,
         }
     }
 
     pub fn selection(&self) -> &Selection {
         &self.selection
+    }
+
+    /// Returns a clone whose [`pages`](Self::pages) count their keys in `progress`.
+    #[must_use]
+    pub fn reporting_to(&self, progress: &ReadProgress) -> KeyState {
+        KeyState { progress: Some(progress.clone()), ..self.clone() }
+    }
+
+    /// Returns the selected keys from `first` to `last`, or `None` if the selection has no such range.
+    pub(crate) fn between(&self, first: &Bytes, last: &[u8]) -> Option<KeyState> {
+        let selection = self.selection.within(&KeyRange::from_wire(first.clone(), after(last)))?;
+        Some(KeyState { selection, progress: None, ..self.clone() })
     }
 
     /// Returns the state of `selection` at the same revision. Returns `None` for an archive, from which only
@@ -138,12 +169,17 @@ impl KeyState {
 
     /// Reads at the revision of this state. The request must be for selected keys.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        self.range_within(request, usize::MAX).await
+    }
+
+    /// Like [`range`](Self::range), but refuses a response above `bytes_max` before it takes memory.
+    async fn range_within(&self, request: RangeRequest, bytes_max: usize) -> Result<RangeResponse, Error> {
         let request = RangeRequest { revision: self.revision, ..request };
         match &self.keys {
-            Keys::Cluster(client) => Ok(client.range(request).await?),
+            Keys::Cluster(client) => Ok(client.receiving_at_most(bytes_max).range(request).await?),
             Keys::Local(mvcc) => {
                 let mvcc = mvcc.clone();
-                tasks::run_blocking(move || local::range(&mvcc, request)).await?
+                tasks::run_blocking(move || local::range(&mvcc, request, bytes_max)).await?
             }
         }
     }
@@ -154,7 +190,11 @@ impl KeyState {
         // be needed.
         let reads_values_later = !keys_only && !self.selection.is_whole_range();
         let range = RangeRequest { keys_only: keys_only || reads_values_later, ..self.selection.request() };
-        Pages { state: self.clone(), reads_values_later, pager: Pager::new(range, PAGE_BYTES) }
+        let client = match &self.keys {
+            Keys::Cluster(client) => Some(client),
+            Keys::Local(_) => None,
+        };
+        Pages { state: self.clone(), reads_values_later, pager: Pager::new(range, client), has_begun: false }
     }
 }
 
@@ -195,6 +235,7 @@ pub struct Pages {
     state: KeyState,
     reads_values_later: bool,
     pager: Pager,
+    has_begun: bool,
 }
 
 impl Pages {
@@ -211,16 +252,26 @@ impl Pages {
 
     /// Reads a page, and moves past it unless that fails.
     async fn read(&mut self, request: RangeRequest) -> Result<RangeResponse, Error> {
-        let mut page = self.state.range(request).await?;
+        let mut page = self.state.range_within(request, self.pager.bytes_max()).await?;
         let values = if self.reads_values_later { self.with_values(&page.kvs).await? } else { Vec::new() };
         let bytes = page.kvs.iter().chain(&values).map(|kv| kv.key.len() + kv.value.len()).sum();
         self.pager.advance(&page, bytes);
+        self.report(&page);
 
         if self.reads_values_later {
             page.kvs = values;
         }
         page.kvs.retain(|kv| self.state.selection.contains(&kv.key));
         Ok(page)
+    }
+
+    fn report(&mut self, page: &RangeResponse) {
+        let Some(ReadProgress { done, total }) = &self.state.progress else { return };
+        // Only the first request covers the whole range.
+        if !std::mem::replace(&mut self.has_begun, true) {
+            total.fetch_add(page.count as u64, Ordering::Relaxed);
+        }
+        done.fetch_add(page.kvs.len() as u64, Ordering::Relaxed);
     }
 
     /// Reads the values of those `keys` that are selected. `keys` must be adjacent. The result may include
@@ -232,19 +283,22 @@ impl Pages {
             runs = vec![keys];
         }
         let mut found = Vec::new();
+        let mut bytes_left = self.pager.bytes_max();
         for run in runs {
             let request = RangeRequest {
                 key: run[0].key.clone(),
-                range_end: after(&run[run.len() - 1]),
+                range_end: after(&run[run.len() - 1].key),
                 ..Default::default()
             };
-            found.extend(self.state.range(request).await?.kvs);
+            let response = self.state.range_within(request, bytes_left).await?;
+            bytes_left = bytes_left.saturating_sub(response.encoded_len());
+            found.extend(response.kvs);
         }
         Ok(found)
     }
 }
 
-/// Returns the smallest key that sorts after `kv.key`.
-fn after(kv: &KeyValue) -> Bytes {
-    [&kv.key[..], &[0]].concat().into()
+/// Returns the smallest key that sorts after `key`.
+fn after(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
 }

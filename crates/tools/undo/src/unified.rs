@@ -4,7 +4,7 @@ use kube_object::Secrets;
 use similar::TextDiff;
 use types::print::{escaped, size};
 
-use crate::json::{self, SEARCH_TIMEOUT};
+use crate::json;
 use crate::kubernetes::is_secret;
 
 /// Returns the hunks of a unified diff, or a one-line explanation if no text diff can be shown. Returns an
@@ -84,8 +84,8 @@ fn diff(key: &[u8], before: &[u8], after: &[u8], secrets: Secrets, view: View) -
         let lacks_newline = !has_remark && !text.is_empty() && !text.ends_with('\n');
         view.escaped(&text) + if lacks_newline { "\n" } else { "" }
     });
-    let diff = TextDiff::configure().timeout(SEARCH_TIMEOUT).diff_lines(&old, &new);
-    diff.unified_diff().to_string()
+    // As in git, the search is bounded by its steps, so the result does not depend on the machine's speed.
+    TextDiff::from_lines(&old, &new).unified_diff().to_string()
 }
 
 /// Indents two JSON values, unless both have lines already. An empty value stands for a missing key.
@@ -110,6 +110,17 @@ mod tests {
         assert_eq!(diff(b"\xff", b"ab"), "Binary values differ: 1 B before, 2 B after\n");
         assert_eq!(diff(b"\xff", b"\xff"), "");
         assert_eq!(diff(b"a", "a\u{200b}".as_bytes()), "@@ -1 +1 @@\n-a\n+a\\u{200b}\n");
+    }
+
+    #[test]
+    fn diff_of_a_long_list_shows_only_its_changed_lines() {
+        const OBJECTS: usize = 24_000;
+        let list = |step: usize| {
+            let object = |id: usize| format!(r#"{{"id":{id},"ready":true,"seen":{}}}"#, 7 * id + step);
+            format!("[{}]", Vec::from_iter((0..OBJECTS).map(object)).join(","))
+        };
+        let diff = unified_diff(b"k", list(0).as_bytes(), list(1).as_bytes(), Secrets::Masked);
+        assert_eq!(diff.lines().filter(|line| line.starts_with('-')).count(), OBJECTS);
     }
 
     #[test]

@@ -200,7 +200,7 @@ impl Key {
     fn read(options: &JwtOptions, method: Method) -> Result<Self, JwtError> {
         let read = |file: &Option<PathBuf>| match file {
             None => Ok(None),
-            Some(file) => match std::fs::read(file) {
+            Some(file) => match tls::read_pem_file(file) {
                 Ok(bytes) => Ok(Some((file.clone(), bytes))),
                 Err(error) => Err(JwtError::Unreadable { file: file.clone(), error }),
             },

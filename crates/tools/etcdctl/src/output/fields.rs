@@ -1,26 +1,27 @@
 //! Format `fields`: one line `"Name" : value` for each field, byte for byte the output of etcd's etcdctl.
 
+use std::slice;
+
 use proto::etcdserverpb::{self as pb, response_op::Response};
 use proto::mvccpb::KeyValue;
 
 use super::model::{Health, Output};
 use cli::output::took;
-use types::print::quoted;
+use cli::sink::Sink;
+use types::print::quoted_as_go;
 
-/// Returns `None` for results that etcd's etcdctl does not print in this format.
-pub fn render(output: &Output, hex: bool) -> Option<Vec<u8>> {
-    let mut out = Out { text: String::new(), hex };
-    out.write(output)?;
-    Some(out.text.into_bytes())
-}
-
-struct Out {
-    text: String,
+pub struct Out<'a> {
+    sink: &'a mut Sink,
     hex: bool,
 }
 
-impl Out {
-    fn write(&mut self, output: &Output) -> Option<()> {
+impl<'a> Out<'a> {
+    pub fn new(sink: &'a mut Sink, hex: bool) -> Self {
+        Out { sink, hex }
+    }
+
+    /// Returns `None` for results that etcd's etcdctl does not print in this format.
+    pub fn write(&mut self, output: &Output) -> Option<()> {
         match output {
             Output::Put(m) => self.put(m),
             Output::Get(m) => self.get(m),
@@ -85,8 +86,8 @@ impl Out {
             }
             Output::RoleList(m) => {
                 self.header(m.header);
-                let roles = m.roles.iter().map(|role| format!(" {}", quoted(role.as_bytes())));
-                self.text += &format!("\"Roles\" :{}\n", roles.collect::<String>());
+                let roles = m.roles.iter().map(|role| format!(" {}", quoted_as_go(role.as_bytes())));
+                writeln!(self.sink, "\"Roles\" :{}", roles.collect::<String>());
             }
             Output::RoleRevoke { response, .. } => self.header(response.header),
             Output::Usage(all) => {
@@ -126,11 +127,12 @@ impl Out {
     }
 
     fn line(&mut self, name: &str, value: impl std::fmt::Display) {
-        self.text += &format!("\"{name}\" : {value}\n");
+        writeln!(self.sink, "\"{name}\" : {value}");
+        self.sink.print_if_full();
     }
 
     fn quoted(&mut self, name: &str, value: impl AsRef<[u8]>) {
-        self.line(name, quoted(value.as_ref()));
+        self.line(name, quoted_as_go(value.as_ref()));
     }
 
     fn id(&mut self, name: &str, id: u64) {
@@ -143,10 +145,10 @@ impl Out {
 
     /// Writes the empty line that ends an item of a list.
     fn end(&mut self) {
-        self.text.push('\n');
+        self.sink.line(b"");
     }
 
-    fn header(&mut self, header: Option<pb::ResponseHeader>) {
+    pub fn header(&mut self, header: Option<pb::ResponseHeader>) {
         let header = header.unwrap_or_default();
         self.id("ClusterID", header.cluster_id);
         self.id("MemberID", header.member_id);
@@ -156,35 +158,42 @@ impl Out {
         self.line("RaftTerm", header.raft_term);
     }
 
-    fn pair(&mut self, prefix: &str, pair: &KeyValue) {
-        self.quoted(&format!("{prefix}Key"), &pair.key);
-        self.line(&format!("{prefix}CreateRevision"), pair.create_revision);
-        self.line(&format!("{prefix}ModRevision"), pair.mod_revision);
-        self.line(&format!("{prefix}Version"), pair.version);
-        self.quoted(&format!("{prefix}Value"), &pair.value);
-        self.lease(&format!("{prefix}Lease"), pair.lease);
+    /// `prefix` precedes the name of each field.
+    pub fn pairs(&mut self, prefix: &str, pairs: &[KeyValue]) {
+        let [key, created, modified, version, value, lease] =
+            ["Key", "CreateRevision", "ModRevision", "Version", "Value", "Lease"]
+                .map(|name| [prefix, name].concat());
+        for pair in pairs {
+            self.quoted(&key, &pair.key);
+            self.line(&created, pair.create_revision);
+            self.line(&modified, pair.mod_revision);
+            self.line(&version, pair.version);
+            self.quoted(&value, &pair.value);
+            self.lease(&lease, pair.lease);
+        }
+    }
+
+    /// Writes the fields of a range's response that follow its keys.
+    pub fn range_end(&mut self, more: bool, count: i64) {
+        self.line("More", more);
+        self.line("Count", count);
     }
 
     fn put(&mut self, m: &pb::PutResponse) {
         self.header(m.header);
-        m.prev_kv.iter().for_each(|pair| self.pair("Prev", pair));
+        self.pairs("Prev", m.prev_kv.as_slice());
     }
 
     fn get(&mut self, m: &pb::RangeResponse) {
         self.header(m.header);
-        for pair in &m.kvs {
-            self.pair("", pair);
-        }
-        self.line("More", m.more);
-        self.line("Count", m.count);
+        self.pairs("", &m.kvs);
+        self.range_end(m.more, m.count);
     }
 
     fn delete(&mut self, m: &pb::DeleteRangeResponse) {
         self.header(m.header);
         self.line("Deleted", m.deleted);
-        for pair in &m.prev_kvs {
-            self.pair("Prev", pair);
-        }
+        self.pairs("Prev", &m.prev_kvs);
     }
 
     fn txn(&mut self, m: &pb::TxnResponse) {
@@ -205,8 +214,8 @@ impl Out {
         self.header(m.header);
         for event in &m.events {
             self.line("Type", event.r#type().as_str_name());
-            event.prev_kv.iter().for_each(|pair| self.pair("Prev", pair));
-            event.kv.iter().for_each(|pair| self.pair("", pair));
+            event.prev_kv.iter().for_each(|pair| self.pairs("Prev", slice::from_ref(pair)));
+            self.pairs("", event.kv.as_slice());
         }
     }
 

@@ -1,8 +1,7 @@
 //! Format `simple`, for people to read and scripts to parse: byte for byte the output of etcd's etcdctl.
 
-use std::io::Write;
-
 use cli::output::{hex, took};
+use cli::sink::Sink;
 use proto::authpb::permission;
 use proto::etcdserverpb::{self as pb, response_op::Response};
 use proto::mvccpb::{KeyValue, event::EventType};
@@ -12,25 +11,23 @@ use super::model::{Health, Output, Style};
 use super::table;
 use crate::key_tree::Usage;
 
-pub fn render(output: &Output, style: Style) -> Vec<u8> {
-    let mut out = Out { bytes: Vec::new(), style };
-    out.write(output);
-    out.bytes
+pub fn write(sink: &mut Sink, output: &Output, style: Style) {
+    Out { sink, style }.write(output);
 }
 
-struct Out {
-    bytes: Vec<u8>,
+struct Out<'a> {
+    sink: &'a mut Sink,
     style: Style,
 }
 
-/// Like `writeln!`, but without a `Result`, because writing to a vector never fails.
 macro_rules! line {
-    ($out:expr, $($words:tt)*) => {
-        writeln!($out.bytes, $($words)*).expect("a vector grows")
-    };
+    ($out:expr, $($words:tt)*) => {{
+        writeln!($out.sink, $($words)*);
+        $out.sink.print_if_full();
+    }};
 }
 
-impl Out {
+impl Out<'_> {
     fn write(&mut self, output: &Output) {
         match output {
             Output::Put(m) => self.put(m),
@@ -86,24 +83,19 @@ impl Out {
                 line!(self, "Roles:{}", roles.collect::<String>());
             }
             Output::UserList(m) => m.users.iter().for_each(|user| line!(self, "{user}")),
-            Output::Tree(tree) => self.text(&tree.to_text(self.style.hex)),
+            Output::Tree(tree) => tree.draw(self.sink, self.style.hex),
             Output::Usage(all) => all.iter().for_each(|usage| self.usage(usage)),
             Output::Diagnosis(diagnosis) => self.text(&diagnosis.to_text()),
         }
     }
 
     fn text(&mut self, text: &str) {
-        self.bytes.extend_from_slice(text.as_bytes());
+        self.sink.push(text.as_bytes());
     }
 
     /// Writes a key or a value on a line of its own.
     fn raw(&mut self, bytes: &[u8]) {
-        if self.style.hex {
-            self.text(&hex(bytes))
-        } else {
-            self.bytes.extend_from_slice(bytes)
-        }
-        self.bytes.push(b'\n');
+        if self.style.hex { self.sink.line(hex(bytes).as_bytes()) } else { self.sink.line(bytes) }
     }
 
     fn pair(&mut self, pair: &KeyValue) {
@@ -219,12 +211,12 @@ impl Out {
     fn permission(&mut self, key: &[u8], range_end: &[u8]) {
         self.text("\t");
         match range_end {
-            [] => self.bytes.extend_from_slice(key),
+            [] => self.sink.push(key),
             _ => self.range(key, range_end),
         }
         if !key.is_empty() && !range_end.is_empty() && client::prefix_end(key) == range_end {
             self.text(" (prefix ");
-            self.bytes.extend_from_slice(key);
+            self.sink.push(key);
             self.text(")");
         }
         self.text("\n");
@@ -237,7 +229,7 @@ impl Out {
             end => (end, ")"),
         };
         for piece in [b"[", key, b", ", end, close.as_bytes()] {
-            self.bytes.extend_from_slice(piece);
+            self.sink.push(piece);
         }
     }
 
@@ -245,7 +237,7 @@ impl Out {
         match range_end {
             [] => {
                 self.text("Permission of key ");
-                self.bytes.extend_from_slice(key);
+                self.sink.push(key);
             }
             _ => {
                 self.text("Permission of range ");

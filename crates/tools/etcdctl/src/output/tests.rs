@@ -345,3 +345,84 @@ fn protobuf_of_a_lease_is_its_header() {
     let granted = Output::Grant(pb::LeaseGrantResponse { header, id: 7, ttl: 90, ..Default::default() });
     assert_eq!(style(Format::Protobuf).render(&granted).unwrap(), [0x18, 2]);
 }
+
+/// Responses with each field both set and empty.
+fn responses_with_keys() -> Vec<Output> {
+    let kvs = vec![KeyValue { lease: -7, ..pair("<k>", "on", [2, 3, 4]) }, KeyValue::default()];
+    let range = pb::RangeResponse { header: header(3), kvs: kvs.clone(), more: true, count: 9 };
+    let delete = pb::DeleteRangeResponse { header: Some(Default::default()), deleted: 2, prev_kvs: kvs };
+    let Output::Txn(inner) = txn() else { unreachable!() };
+    let responses = [None, Some(Response::ResponseTxn(inner))].map(|response| pb::ResponseOp { response });
+    vec![
+        put(),
+        Output::Put(Default::default()),
+        Output::Get(range),
+        Output::Get(Default::default()),
+        Output::Delete(delete),
+        Output::Delete(Default::default()),
+        Output::Txn(pb::TxnResponse { responses: responses.into(), ..Default::default() }),
+    ]
+}
+
+#[test]
+fn directly_written_responses_equal_those_that_their_descriptors_give() {
+    for output in responses_with_keys() {
+        for style in [style(Format::Json), style(Format::Yaml), Style { hex: true, ..style(Format::Yaml) }] {
+            let expected = String::from_utf8(style.render_tree(&style.tree(&output)).unwrap()).unwrap();
+            assert_eq!(shown(&output, style), expected);
+        }
+        assert_eq!(style(Format::Protobuf).render(&output).unwrap(), output.response().unwrap().1);
+    }
+}
+
+#[test]
+fn key_list_in_pages_equals_one_response() {
+    let pairs = ["a", "b", "c"].map(|key| pair(key, "v", [2, 3, 4]));
+    for format in [Format::Fields, Format::Json, Format::Yaml, Format::Protobuf] {
+        for pages in [[&[][..], &pairs[..1], &[], &pairs[1..]], [&pairs[..0]; 4]] {
+            let mut list = KeyList::to(Sink::in_memory(), style(format)).unwrap();
+            pages.iter().zip(3..).for_each(|(page, revision)| list.add(header(revision), page).unwrap());
+
+            let kvs = pages.concat();
+            let count = kvs.len() as i64;
+            let whole = Output::Get(pb::RangeResponse { header: header(3), kvs, more: false, count });
+            assert_eq!(list.end(false, count).into_bytes(), style(format).render(&whole).unwrap());
+        }
+    }
+}
+
+fn key_tree(keys: &[&str]) -> Output {
+    let mut tree = crate::key_tree::KeyTree::new(b"", b"/", 0);
+    keys.iter().for_each(|key| tree.add(key.as_bytes()));
+    Output::Tree(tree)
+}
+
+#[test]
+fn key_tree_is_nested_in_yaml() {
+    let expected = r#"---
+name: ""
+keys: 3
+children:
+- name: a/
+  keys: 2
+  children:
+  - name: b
+    keys: 1
+  - name: c/
+    keys: 1
+    children:
+    - name: d
+      keys: 1
+- name: e
+  keys: 1
+"#;
+    assert_eq!(shown(&key_tree(&["a/b", "a/c/d", "e"]), style(Format::Yaml)), expected);
+    assert_eq!(shown(&key_tree(&[]), style(Format::Json)), "{\"name\":\"\",\"keys\":0}\n");
+}
+
+#[test]
+fn key_with_many_levels_does_not_overflow_the_stack() {
+    const LEVELS: usize = 200_000;
+    let json = shown(&key_tree(&[&"/".repeat(LEVELS)]), style(Format::Json));
+    assert!(json.ends_with(&("]}".repeat(LEVELS) + "\n")));
+}

@@ -12,9 +12,9 @@ use doctor::{Finding, Language, Severity, Text};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, Value as Field};
 use proto::etcdserverpb as pb;
+use proto::mvccpb::{Event, KeyValue};
 
 use super::model::{Health, Output};
-use crate::key_tree::Node;
 use cli::output::took;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -25,11 +25,14 @@ pub enum Value {
     Uint(u64),
     Text(String),
     Bytes(Bytes),
+    /// A map with the fields of a key.
+    Pair(Box<KeyValue>),
     List(Vec<Value>),
     Map(Vec<(String, Value)>),
 }
 
-/// Builds the tree for a result. As in etcd, `hex` only affects the IDs in results of `member` commands.
+/// Builds the tree for any result except those of `tree` and `du`. As in etcd, `hex` only affects the IDs in
+/// results of `member` commands.
 pub fn of(output: &Output, hex: bool) -> Value {
     match output {
         Output::Watch(m) => watch(m),
@@ -49,19 +52,6 @@ pub fn of(output: &Output, hex: bool) -> Value {
         })),
         Output::Hashes(all) => list(all.iter().map(|(endpoint, m)| {
             map([text("Endpoint", endpoint), ("HashKV", message("HashKVResponse", m))])
-        })),
-        Output::Tree(tree) => node(&tree.prefix, &tree.root),
-        Output::Usage(all) => list(all.iter().map(|usage| {
-            let mut entries = vec![
-                ("prefix", Value::Bytes(usage.prefix.clone().into())),
-                uint("keys", usage.keys),
-                uint("bytes", usage.bytes),
-            ];
-            if let Some(quota) = usage.quota {
-                entries.push(uint("quota_used_bytes", quota.bytes));
-                entries.push(uint("quota_bytes", quota.quota_bytes));
-            }
-            map(entries)
         })),
         Output::Diagnosis(found) => {
             let members = list(found.members.iter().cloned().map(Value::Text));
@@ -93,14 +83,14 @@ pub fn text(name: &'static str, value: impl Into<String>) -> Entry {
     (name, Value::Text(value.into()))
 }
 
-/// A node of the key tree with its children.
-fn node(name: &[u8], below: &Node) -> Value {
-    let mut entries = vec![("name", Value::Bytes(name.to_vec().into())), uint("keys", below.keys)];
-    if !below.children.is_empty() {
-        let children = below.children.iter().map(|(name, child)| node(name, child));
-        entries.push(("children", list(children)));
-    }
-    map(entries)
+pub fn header(header: pb::ResponseHeader) -> Value {
+    let entries = [
+        uint("cluster_id", header.cluster_id),
+        uint("member_id", header.member_id),
+        int("revision", header.revision),
+        uint("raft_term", header.raft_term),
+    ];
+    map(entries.into_iter().filter(|(_, value)| !matches!(value, Value::Int(0) | Value::Uint(0))))
 }
 
 pub fn map<'a>(entries: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
@@ -115,7 +105,7 @@ fn list(values: impl Iterator<Item = Value>) -> Value {
 /// Returns the header's fields followed by `entries`, because Go flattens an embedded struct into the outer
 /// one.
 fn inlined<const N: usize>(header: Option<pb::ResponseHeader>, entries: [Entry; N]) -> Value {
-    let mut all = match header.map(|header| message("ResponseHeader", &header)) {
+    let mut all = match header.map(self::header) {
         Some(Value::Map(fields)) => fields,
         _ => Vec::new(),
     };
@@ -124,12 +114,8 @@ fn inlined<const N: usize>(header: Option<pb::ResponseHeader>, entries: [Entry; 
 }
 
 fn watch(m: &pb::WatchResponse) -> Value {
-    let header = m.header.map_or(Value::Null, |header| message("ResponseHeader", &header));
-    let events = if m.events.is_empty() {
-        Value::Null
-    } else {
-        list(m.events.iter().map(|event| decoded("mvccpb.Event", event.encode_to_vec())))
-    };
+    let header = m.header.map_or(Value::Null, header);
+    let events = if m.events.is_empty() { Value::Null } else { list(m.events.iter().map(event)) };
     map([
         ("Header", header),
         ("Events", events),
@@ -138,6 +124,12 @@ fn watch(m: &pb::WatchResponse) -> Value {
         ("Created", Value::Bool(m.created)),
         text("CancelReason", &m.cancel_reason),
     ])
+}
+
+fn event(event: &Event) -> Value {
+    let kind = (event.r#type != 0).then(|| int("type", event.r#type.into()));
+    let pair = |name, pair: &Option<KeyValue>| Some((name, Value::Pair(Box::new(pair.clone()?))));
+    map([kind, pair("kv", &event.kv), pair("prev_kv", &event.prev_kv)].into_iter().flatten())
 }
 
 fn time_to_live(m: &pb::LeaseTimeToLiveResponse) -> Value {

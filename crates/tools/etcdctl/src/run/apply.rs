@@ -3,10 +3,10 @@
 mod prefixes;
 mod risks;
 
-use std::fs::File;
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 use std::path::Path;
 
+use cli::activity::Activity;
 use client::Client;
 use undo::key_file::{BYTES_MAX, KeyFile, Problem};
 use undo::{Options, Schedule, UndoPlan, Unlisted};
@@ -14,7 +14,7 @@ use undo::{Options, Schedule, UndoPlan, Unlisted};
 use super::context::{Context, bytes, one_argument};
 use super::interrupt::interruptible;
 use super::plans::{self, Job};
-use super::{export, prompt};
+use super::{export, progress, prompt};
 use crate::arguments::Apply;
 use crate::failure::{ExitReason, Failure};
 use crate::output::{count, size};
@@ -59,7 +59,9 @@ pub async fn run(context: &Context, apply: &Apply) -> Result<(), Failure> {
 
     job.warnings.extend(risks::idle_exclusions(&plan));
     let risks = risks::of(&plan)?;
-    if apply.strict {
+    if let Some(oversized) = &plan.oversized {
+        job.refusal = Some(risks::oversized_refusal(oversized));
+    } else if apply.strict {
         job.refusal = risks::refusal(&risks, " because of --strict");
     } else {
         // A saved plan was already shown with its warnings, and taking it back restores earlier values.
@@ -112,8 +114,9 @@ async fn propose(job: &mut Job<'_>, apply: &Apply) -> Result<(Client, UndoPlan),
         undo::quote_for_terminal(&path.to_string_lossy())
     };
     let text = read(path).map_err(|error| refused(&name, unreadable(&error)))?;
+    let activity = Activity::new("reading");
     let mut file = KeyFile::parse(&text).map_err(|problem| refused(&name, problem))?;
-    drop(text);
+    drop((text, activity));
 
     let new_prefix = apply.to_prefix.as_ref().map(bytes);
     let target = new_prefix.as_deref().unwrap_or(file.prefix());
@@ -129,13 +132,14 @@ async fn propose(job: &mut Job<'_>, apply: &Apply) -> Result<(Client, UndoPlan),
         file = file.renamed(prefix).map_err(|problem| refused(&name, problem))?;
     }
 
-    let client = job.context.connect_for_pages().await?;
+    let client = job.context.connect_for_any_size().await?;
     let unlisted = if apply.prune { Unlisted::Delete } else { Unlisted::Keep };
     let options = Options {
         allowed: apply.plan.allow.clone(),
         kubernetes_prefix: Some(apply.kubernetes_prefix.clone()),
         ..Options::default()
     };
+    let _activity = progress::of_keys("planning", &options.progress);
     let plan = interruptible(undo::propose_file(&client, file, &name, unlisted, &excluded, &options)).await?;
     Ok((client, plan))
 }
@@ -154,19 +158,11 @@ fn check_prompts(job: &Job) -> Result<(), Failure> {
 }
 
 fn read(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    if path == Path::new(STANDARD_INPUT) {
-        io::stdin().take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    let bytes = if path == Path::new(STANDARD_INPUT) {
+        disk::read_at_most(io::stdin(), BYTES_MAX)?
     } else {
-        let file = File::open(path)?;
-        if file.metadata()?.len() > BYTES_MAX {
-            return Err(io::ErrorKind::FileTooLarge.into());
-        }
-        file.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    }
-    if bytes.len() as u64 > BYTES_MAX {
-        return Err(io::ErrorKind::FileTooLarge.into());
-    }
+        disk::read_file_at_most(path, BYTES_MAX)?
+    };
     types::text::decode(&bytes)
 }
 

@@ -5,46 +5,46 @@ mod quotas;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-use bytes::Bytes;
 use console_page::Search;
-use proto::etcdserverpb::RangeResponse;
 use proto::mvccpb::KeyValue;
 use types::KeyRange;
 use undo::{Form, KeyState, Moment, Selection, Source};
 
 use super::context::{self, Context, bytes, one_argument};
-use super::moments::{self, Responses};
-use super::{permissions, split_time};
+use super::progress::ShownPages;
+use super::{moments, permissions, split_time};
 use crate::arguments::{Du, Ls, Past, Tree};
 use crate::failure::Failure;
-use crate::key_tree::{KeyTree, listed_name};
-use crate::output::{Output, size};
+use crate::key_tree::{KeyTree, Usages, listed_name};
+use crate::output::{KeyList, Output, size};
 use quotas::Quotas;
 
 pub async fn ls(context: &Context, ls: &Ls) -> Result<(), Failure> {
     let selection = listed(ls)?;
     let search = ls.contains.as_ref().map(|text| Search::case_sensitive(&bytes(text)));
-    let responses = if search.is_some() { Responses::Pages } else { Responses::AnySize };
-    let mut whole = RangeResponse::default();
-    for state in readable_states(context, &selection, &ls.past, ls.rev, responses).await? {
-        let mut pages = state.pages(!ls.long && search.is_none());
+    let mut list = KeyList::new(context.style)?;
+    let mut has_keys = false;
+    for state in readable_states(context, &selection, &ls.past, ls.rev).await? {
+        let mut pages = ShownPages::new(&state, !ls.long && search.is_none());
         while let Some(mut page) = pages.next().await? {
             page.kvs.retain(|pair| search.as_ref().is_none_or(|it| it.is_in_value(&pair.value)));
-            whole.header = page.header;
-            whole.count += page.kvs.len() as i64;
-            if context.is_simple() {
+            has_keys |= !page.kvs.is_empty();
+            if !ls.long {
+                page.kvs.iter_mut().for_each(|pair| pair.value.clear());
+            }
+            if let Some(list) = &mut list {
+                list.add(page.header, &page.kvs)?;
+            } else {
                 let lines = page.kvs.iter().map(|pair| line(pair, ls.long, context.style.hex));
                 context::print(lines.collect::<String>())?;
-            } else {
-                whole.kvs.extend(page.kvs.into_iter().map(|pair| detached(pair, ls.long)));
             }
         }
     }
 
-    if whole.count == 0 {
+    if !has_keys {
         explain_no_keys(ls, &selection);
     }
-    if context.is_simple() { Ok(()) } else { context.show(&Output::Get(whole)) }
+    list.map_or(Ok(()), KeyList::finish)
 }
 
 /// Selects keys as `history` does, except that the argument is a prefix by default, may be missing, and may
@@ -79,9 +79,8 @@ async fn readable_states(
     selection: &Selection,
     past: &Past,
     revision: i64,
-    responses: Responses,
 ) -> Result<Vec<KeyState>, Failure> {
-    let (source, mut moment) = moments::source_and_moment(context, past, revision, responses).await?;
+    let (source, mut moment) = moments::source_and_moment(context, past, revision).await?;
     let mut parts = vec![selection.clone()];
     if let Source::Cluster(client) = &source {
         let user = permissions::user_name(context);
@@ -98,12 +97,6 @@ async fn readable_states(
         states.push(state);
     }
     Ok(states)
-}
-
-/// Copies the printed fields of `pair`, because the original keeps its whole page in memory.
-fn detached(pair: KeyValue, with_value: bool) -> KeyValue {
-    let value = if with_value { Bytes::copy_from_slice(&pair.value) } else { Bytes::new() };
-    KeyValue { key: Bytes::copy_from_slice(&pair.key), value, ..pair }
 }
 
 /// Points out a likely misunderstanding of patterns.
@@ -151,13 +144,13 @@ fn prefix(words: &[OsString]) -> Result<Vec<u8>, Failure> {
 
 pub async fn tree(context: &Context, tree: &Tree) -> Result<(), Failure> {
     let prefix = prefix(&tree.words)?;
-    let mut root = KeyTree::new(&prefix, tree.depth.max(0) as usize);
+    let mut root = KeyTree::new(&prefix, tree.separator.as_bytes(), tree.depth.max(0) as usize);
     let selection = Selection::prefix(&prefix);
-    for state in readable_states(context, &selection, &tree.past, tree.rev, Responses::AnySize).await? {
-        let mut pages = state.pages(true);
+    for state in readable_states(context, &selection, &tree.past, tree.rev).await? {
+        let mut pages = ShownPages::new(&state, true);
         while let Some(page) = pages.next().await? {
             for pair in page.kvs {
-                root.add(&pair.key, tree.separator.as_bytes(), pair.key.len() as u64);
+                root.add(&pair.key);
             }
         }
     }
@@ -167,20 +160,20 @@ pub async fn tree(context: &Context, tree: &Tree) -> Result<(), Failure> {
 pub async fn du(context: &Context, du: &Du) -> Result<(), Failure> {
     let prefix = prefix(&du.words)?;
     let client = context.connect().await?;
-    let mut root = KeyTree::new(&prefix, du.depth.max(1) as usize);
+    let mut usages = Usages::new(&prefix, du.separator.as_bytes(), du.depth.max(1) as usize);
     let mut quotas = Quotas::request(context, &client, &prefix).await;
 
     let state = KeyState::open(&Source::Cluster(client), &Selection::prefix(&prefix), Moment::Latest).await?;
-    let mut pages = state.pages(false);
+    let mut pages = ShownPages::new(&state, false);
     while let Some(page) = pages.next().await? {
         for pair in page.kvs {
             let bytes = (pair.key.len() + pair.value.len()) as u64;
-            root.add_from_first_name(&pair.key, du.separator.as_bytes(), bytes);
+            usages.add(&pair.key, bytes);
             quotas.add(&pair);
         }
     }
 
-    let mut usages = root.usages();
+    let mut usages = usages.finish();
     for usage in &mut usages {
         usage.quota = quotas.take(&usage.prefix);
     }

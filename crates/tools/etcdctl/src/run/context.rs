@@ -2,7 +2,7 @@
 //! checks of positional arguments.
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -10,13 +10,10 @@ use client::{Client, Config, User};
 
 use crate::arguments::Global;
 use crate::failure::{ExitReason, Failure};
-use crate::output::{Format, Output, Style};
+use crate::output::{Format, Output, Style, write_failure};
 use crate::parse::{GivenFlags, HELP};
 use crate::run::connection::{self, Wait};
 use crate::run::{password, prompt, shell, srv};
-
-/// Twice the largest value that etcd recommends to allow with `--max-request-bytes`.
-const PAGE_BYTES_MAX: usize = 20 << 20;
 
 pub struct Context {
     pub global: Global,
@@ -80,7 +77,7 @@ impl Context {
     }
 
     pub fn show(&self, output: &Output) -> Result<(), Failure> {
-        print(self.style.render(output)?)
+        self.style.print(output)
     }
 
     /// Whether the output format is `simple`, in which commands may print additional messages for people.
@@ -104,25 +101,16 @@ impl Context {
     /// Like [`connect`](Self::connect), but only the server limits the size of requests, unless
     /// `--max-request-bytes` is given.
     pub async fn connect_for_any_size(&self) -> Result<Client, Failure> {
-        Ok(self.open(self.config_for_any_size().await?, Duration::ZERO).await?.requiring_leader())
-    }
-
-    /// Like [`connect_for_any_size`](Self::connect_for_any_size), for a command that reads only in pages. A
-    /// page that turns out too large is refused before it takes memory, and is then read in smaller ones.
-    pub async fn connect_for_pages(&self) -> Result<Client, Failure> {
-        let mut config = self.config_for_any_size().await?;
-        if self.global.max_recv_bytes <= 0 {
-            config.max_receive_bytes = PAGE_BYTES_MAX;
-        }
-        Ok(self.open(config, Duration::ZERO).await?.requiring_leader())
-    }
-
-    async fn config_for_any_size(&self) -> Result<Config, Failure> {
         let mut config = self.config(self.endpoints().await?, true, &self.credentials())?;
         if self.global.max_request_bytes <= 0 {
             config.max_send_bytes = i32::MAX as usize;
         }
-        Ok(config)
+        Ok(self.open(config, Duration::ZERO).await?.requiring_leader())
+    }
+
+    /// The size limit of a request: `--max-request-bytes`, or the client's default.
+    pub fn max_request_bytes(&self) -> usize {
+        size_limit(self.global.max_request_bytes, Config::default().max_send_bytes)
     }
 
     /// Like [`connect`](Self::connect), but for calls that need no leader or can wait for one.
@@ -329,10 +317,6 @@ impl Context {
         credentials: &Credentials<'_>,
     ) -> Result<Config, Failure> {
         let global = &self.global;
-        let bytes = |flag: i64, default: usize| match usize::try_from(flag) {
-            Ok(0) | Err(_) => default,
-            Ok(bytes) => bytes,
-        };
         let defaults = Config::new(endpoints);
         Ok(Config {
             tls: credentials.tls()?,
@@ -349,8 +333,8 @@ impl Context {
             max_attempts: if has_timeout { u32::MAX } else { defaults.max_attempts },
             keep_alive_interval: Some(global.keepalive_time).filter(|time| !time.is_zero()),
             keep_alive_timeout: global.keepalive_timeout,
-            max_send_bytes: bytes(global.max_request_bytes, defaults.max_send_bytes),
-            max_receive_bytes: bytes(global.max_recv_bytes, defaults.max_receive_bytes),
+            max_send_bytes: self.max_request_bytes(),
+            max_receive_bytes: size_limit(global.max_recv_bytes, defaults.max_receive_bytes),
             ..defaults
         })
     }
@@ -403,6 +387,13 @@ impl Credentials<'_> {
     }
 }
 
+fn size_limit(flag: i64, default: usize) -> usize {
+    match usize::try_from(flag) {
+        Ok(0) | Err(_) => default,
+        Ok(bytes) => bytes,
+    }
+}
+
 fn no_password(error: io::Error) -> Failure {
     Failure::error(error).advice("Set it with --password, as --user=name:password, or by ETCDCTL_PASSWORD.")
 }
@@ -410,11 +401,7 @@ fn no_password(error: io::Error) -> Failure {
 /// Writes to standard output and flushes it. If the reader has closed the pipe, the command ends with status
 /// 0.
 pub fn print(text: impl AsRef<[u8]>) -> Result<(), Failure> {
-    let mut out = cli::pipe::Blocking(io::stdout().lock());
-    match out.write_all(text.as_ref()).and_then(|()| out.flush()) {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Failure::silent(0)),
-        written => Ok(written?),
-    }
+    cli::sink::print(text.as_ref()).map_err(write_failure)
 }
 
 /// Prints a JSON log line in the format of etcd's etcdctl, because scripts search for such lines. Prints

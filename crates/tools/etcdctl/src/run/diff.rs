@@ -1,11 +1,12 @@
 //! The command `diff`: lists the keys that were added, changed and deleted between two times or revisions.
 
 use proto::mvccpb::KeyValue;
-use undo::{Difference, Secrets, Source, kubernetes, raw_unified_diff, unified_diff};
+use undo::{Difference, ReadProgress, Secrets, Source, kubernetes, raw_unified_diff, unified_diff};
 
 use super::context::Context;
 use super::document::{Buffered, Document};
 use super::moments::{self, Notation, label};
+use super::progress;
 use crate::arguments::Diff;
 use crate::failure::Failure;
 use crate::output::{Value, count, hex, int, map, text};
@@ -34,7 +35,9 @@ pub async fn run(context: &Context, arguments: &Diff) -> Result<(), Failure> {
     let moment = moment.unwrap_or_default();
     let after = moments::open(&source, &selection, moment).await?;
 
-    let mut diff = undo::Diff::new(&before, &after);
+    let compared = ReadProgress::default();
+    let activity = progress::of_keys("comparing", &compared);
+    let mut diff = undo::Diff::new(&before, &after.reporting_to(&compared));
     let (mut out, mut counts) = (Buffered::default(), [0; KINDS.len()]);
     while let Some(difference) = diff.next().await? {
         counts[kind(&difference)] += 1;
@@ -43,6 +46,8 @@ pub async fn run(context: &Context, arguments: &Diff) -> Result<(), Failure> {
             None => out.write(lines(&difference, arguments, Notation::of(context, arguments.raw)))?,
         }
     }
+    drop(activity);
+
     if let Some(document) = document {
         let mut fields = vec![int("from_revision", before.revision), int("to_revision", after.revision)];
         fields.extend(KINDS.into_iter().zip(counts.map(Value::Uint)));

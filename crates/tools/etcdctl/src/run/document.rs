@@ -1,36 +1,29 @@
 //! Streams an object that contains one long list as JSON or YAML, printing the list's items as they are
 //! added.
 
-use super::context::print;
+use cli::encoder::Encoder;
+use cli::sink::Sink;
+
 use crate::failure::Failure;
-use crate::output::{Format, Style, Value, map};
-
-/// Output is collected up to this size before it is written.
-const BUFFER_BYTES: usize = 64 << 10;
-
-const YAML_START: &str = "---\n";
+use crate::output::{Format, Style, Value, write_failure};
 
 /// A buffer for standard output, which combines many short writes.
 #[derive(Default)]
-pub struct Buffered(Vec<u8>);
+pub struct Buffered(Sink);
 
 impl Buffered {
     pub fn write(&mut self, text: impl AsRef<[u8]>) -> Result<(), Failure> {
-        self.0.extend(text.as_ref());
-        if self.0.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
+        self.0.push(text.as_ref());
+        self.0.print_if_full();
+        self.0.check().map_err(write_failure)
     }
 
     pub fn flush(&mut self) -> Result<(), Failure> {
-        print(std::mem::take(&mut self.0))
+        self.0.flush().map_err(write_failure)
     }
 }
 
-pub struct Document {
-    style: Style,
-    list_name: &'static str,
-    has_items: bool,
-    out: Buffered,
-}
+pub struct Document(Encoder);
 
 impl Document {
     /// Starts a document. Returns `None` for the format `simple`, and fails for other formats that are
@@ -48,38 +41,22 @@ impl Document {
         if style.format == Format::Simple {
             return Ok(None);
         }
-        let has_fields = !fields.is_empty();
-        let (start, mut out) = (style.render_tree(&Value::Map(fields))?, Buffered::default());
-        if style.format == Format::Json {
-            out.write(start.trim_ascii_end().strip_suffix(b"}").unwrap_or_default())?;
-            out.write(format!("{}\"{list_name}\":[", if has_fields { "," } else { "" }))?;
-        } else {
-            out.write(if has_fields { &start } else { YAML_START.as_bytes() })?;
-        }
-        Ok(Some(Document { style, list_name, has_items: false, out }))
+        let mut encoder = style.encoder(Sink::default())?;
+        encoder.begin_map();
+        fields.into_iter().for_each(|(name, value)| value.encode(encoder.name(&name)));
+        encoder.name(list_name).begin_list();
+        Ok(Some(Document(encoder)))
     }
 
     pub fn push(&mut self, item: Value) -> Result<(), Failure> {
-        let is_first = !std::mem::replace(&mut self.has_items, true);
-        if self.style.format == Format::Json {
-            self.out.write(if is_first { "" } else { "," })?;
-            return self.out.write(self.style.render_tree(&item)?.trim_ascii_end());
-        }
-        if is_first {
-            self.out.write(format!("{}:\n", self.list_name))?;
-        }
-        self.out.write(&self.style.render_tree(&Value::List(vec![item]))?[YAML_START.len()..])
+        item.encode(&mut self.0);
+        self.0.out.check().map_err(write_failure)
     }
 
-    /// Ends the list, and writes the fields that follow it. `fields` must not be empty.
+    /// Ends the list, and writes the fields that follow it.
     pub fn finish(mut self, fields: Vec<(&str, Value)>) -> Result<(), Failure> {
-        let (end_of_list, start) = match self.style.format {
-            Format::Json => ("],".to_owned(), "{"),
-            _ if self.has_items => (String::new(), YAML_START),
-            _ => (format!("{}: []\n", self.list_name), YAML_START),
-        };
-        self.out.write(end_of_list)?;
-        self.out.write(&self.style.render_tree(&map(fields))?[start.len()..])?;
-        self.out.flush()
+        self.0.end();
+        fields.into_iter().for_each(|(name, value)| value.encode(self.0.name(name)));
+        self.0.finish().flush().map_err(write_failure)
     }
 }

@@ -7,8 +7,8 @@ use undo::{Exclusions, Selection, UnmatchedPatterns};
 
 use super::context::{Context, bytes, one_argument};
 use super::document::Buffered;
-use super::moments::{self, Responses};
-use super::split_time;
+use super::progress::ShownPages;
+use super::{moments, split_time};
 use crate::arguments::Export;
 use crate::failure::{ExitReason, Failure};
 use crate::output::{Format, count, quoted, size};
@@ -33,9 +33,8 @@ pub async fn run(context: &Context, export: &Export) -> Result<(), Failure> {
     // Unlike `ls`, this needs the permission for the whole prefix. Otherwise the file would pass for all of
     // it, and `apply --prune` would delete the rest.
     let selection = Selection::prefix(&prefix);
-    let (source, moment) =
-        moments::source_and_moment(context, &export.past, export.rev, Responses::Pages).await?;
-    let mut pages = moments::announced(&source, &selection, moment).await?.pages(false);
+    let (source, moment) = moments::source_and_moment(context, &export.past, export.rev).await?;
+    let mut pages = ShownPages::new(&moments::announced(&source, &selection, moment).await?, false);
 
     let mut out = Buffered::default();
     let start = write::start(&prefix, &patterns);

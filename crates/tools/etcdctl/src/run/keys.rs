@@ -1,8 +1,8 @@
 //! The commands `get`, `put`, `del` and `compaction`.
 
-use std::io::Read;
 use std::time::Duration;
 
+use cli::activity::Activity;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, PutResponse,
@@ -13,11 +13,12 @@ use types::ErrorKind;
 use undo::{KeyState, Moment, Selection, Source};
 
 use super::context::{self, Context, bytes, text, unknown_value, wrong_argument_count};
-use super::{ids, moments, progress, prompt, split_time};
+use super::progress::ShownPages;
+use super::{ids, input, moments, progress, prompt, split_time};
 use crate::arguments::{Compaction, Delete, Get, Put};
 use crate::failure::{ExitReason, Failure};
 use crate::key_tree::listed_name;
-use crate::output::{Format, Output, Style, count, quoted};
+use crate::output::{Format, KeyList, Output, Style, count, quoted};
 use crate::ranges;
 
 /// The delay before `del` deletes a range that was given without `--range`. It gives the user time to
@@ -30,6 +31,7 @@ pub async fn get(context: &Context, get: &Get) -> Result<(), Failure> {
     let response = if get.past.is_given() {
         let selection = Selection::range(request.key.clone(), request.range_end.clone());
         let state = moments::state(context, &selection, &get.past, get.rev).await?;
+        let _activity = Activity::new("reading");
         state.range(request).await?
     } else {
         read(context, request, get.stream).await?
@@ -41,7 +43,7 @@ pub async fn get(context: &Context, get: &Get) -> Result<(), Failure> {
         return Err(Failure::arguments("print-value-only is only for `--write-out=simple`"));
     }
     let style = Style { values_only: get.print_value_only, ..context.style };
-    context::print(style.render(&Output::Get(response))?)
+    style.print(&Output::Get(response))
 }
 
 async fn read(context: &Context, request: RangeRequest, is_streamed: bool) -> Result<RangeResponse, Failure> {
@@ -134,10 +136,7 @@ pub fn is_serializable(consistency: &str) -> Result<bool, Failure> {
 }
 
 pub async fn put(context: &Context, put: &Put) -> Result<(), Failure> {
-    let request = put_request(put, || {
-        let mut value = Vec::new();
-        std::io::stdin().read_to_end(&mut value).ok().filter(|length| *length > 0).map(|_| value)
-    })?;
+    let request = put_request(put, || input::value(context))?;
     let client = context.connect().await?;
     let response = match put.ttl {
         Some(ttl_secs) => put_with_new_lease(&client, request, ttl_secs).await?,
@@ -171,7 +170,10 @@ async fn put_with_new_lease(
 }
 
 /// Builds the request for `put`. If the value is not among the arguments, `read_value` supplies it.
-pub fn put_request(put: &Put, read_value: impl FnOnce() -> Option<Vec<u8>>) -> Result<PutRequest, Failure> {
+pub fn put_request(
+    put: &Put,
+    read_value: impl FnOnce() -> Result<Option<Vec<u8>>, Failure>,
+) -> Result<PutRequest, Failure> {
     const NEEDS: &str = "put command needs 1 argument and input from stdin or 2 arguments";
     let key = match &put.words[..] {
         [key] | [key, _] => key,
@@ -186,7 +188,7 @@ pub fn put_request(put: &Put, read_value: impl FnOnce() -> Option<Vec<u8>>) -> R
     let value = match put.words.get(1) {
         _ if put.ignore_value => Vec::new(),
         Some(value) => bytes(value),
-        None => read_value().ok_or_else(|| Failure::arguments(NEEDS))?,
+        None => read_value()?.ok_or_else(|| Failure::arguments(NEEDS))?,
     };
     Ok(PutRequest {
         key: bytes(key).into(),
@@ -223,23 +225,21 @@ pub async fn delete(context: &Context, delete: &Delete) -> Result<(), Failure> {
 async fn list_instead_of_deleting(context: &Context, request: DeleteRangeRequest) -> Result<(), Failure> {
     let source = Source::Cluster(context.connect().await?);
     let selection = Selection::range(request.key, request.range_end);
-    let mut pages = KeyState::open(&source, &selection, Moment::Latest).await?.pages(true);
-    let mut whole = RangeResponse::default();
+    let mut pages = ShownPages::new(&KeyState::open(&source, &selection, Moment::Latest).await?, true);
+    let mut list = KeyList::new(context.style)?;
+    let mut keys = 0;
     while let Some(page) = pages.next().await? {
-        whole.header = page.header;
-        whole.count += page.kvs.len() as i64;
-        if context.is_simple() {
+        keys += page.kvs.len() as u64;
+        if let Some(list) = &mut list {
+            list.add(page.header, &page.kvs)?;
+        } else {
             let lines = page.kvs.iter().map(|pair| listed_name(&pair.key, context.style.hex) + "\n");
             context::print(lines.collect::<String>())?;
-        } else {
-            whole.kvs.extend(page.kvs);
         }
     }
 
-    let keys = count(whole.count as u64, "key");
-    if !context.is_simple() {
-        context.show(&Output::Get(whole))?;
-    }
+    list.map_or(Ok(()), KeyList::finish)?;
+    let keys = count(keys, "key");
     eprintln!("Dry run: this would delete {keys}. Nothing was deleted.");
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use cli::activity::Activity;
 use human_time::timeline::MARKS_MAX;
 use types::print::{quoted, without_user};
 use undo::kubernetes::{Deletions, Namespace};
@@ -127,16 +128,8 @@ pub async fn state(
     past: &Past,
     revision: i64,
 ) -> Result<KeyState, Failure> {
-    let (source, moment) = source_and_moment(context, past, revision, Responses::AnySize).await?;
+    let (source, moment) = source_and_moment(context, past, revision).await?;
     announced(&source, selection, moment).await
-}
-
-/// How large the responses of a cluster may be.
-#[derive(Clone, Copy)]
-pub enum Responses {
-    AnySize,
-    /// See [`Context::connect_for_pages`].
-    Pages,
 }
 
 /// Returns the source and the moment that `--at`, `--rev` and `--from` select.
@@ -144,16 +137,10 @@ pub async fn source_and_moment(
     context: &Context,
     past: &Past,
     revision: i64,
-    responses: Responses,
 ) -> Result<(Source, Moment), Failure> {
     check_archive_flags(past, None)?;
     let moment = moment("", past.at.as_deref(), revision)?.unwrap_or_default();
-    use_temp_dir(past);
-    let source = match (past.from.as_deref(), responses) {
-        (None, Responses::Pages) => Source::Cluster(context.connect_for_pages().await?),
-        (place, _) => source(context, place, past).await?,
-    };
-    Ok((source, moment))
+    Ok((source(context, past.from.as_deref(), past).await?, moment))
 }
 
 /// Like [`open`], but also says which revision a time stands for.
@@ -196,7 +183,9 @@ pub async fn earlier_state(
 }
 
 pub async fn open(source: &Source, selection: &Selection, moment: Moment) -> Result<KeyState, Failure> {
+    let activity = Activity::new("opening");
     let state = interruptible(KeyState::open(source, selection, moment)).await?;
+    drop(activity);
     warn(state.warning.as_deref());
     Ok(state)
 }

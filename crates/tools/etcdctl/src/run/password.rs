@@ -21,6 +21,9 @@ use crate::parse::GivenFlags;
 /// of a longer line stays unread.
 pub const LINE_MAX: usize = 4096;
 
+/// The size limit of `--password-file`.
+const FILE_BYTES_MAX: u64 = 64 << 10;
+
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Explains an invisible difference that may be the reason if the login is refused.
@@ -69,7 +72,7 @@ fn from_file(global: &Global) -> Result<String, Failure> {
     }
     // Omit the path from the error: the user may have passed the password itself to this flag by mistake.
     let failure = |reason: String| Failure::arguments(format!("cannot use --password-file: {reason}"));
-    let text = std::fs::read(&global.password_file)
+    let text = disk::read_file_at_most(global.password_file.as_ref(), FILE_BYTES_MAX)
         .and_then(|bytes| decode(&bytes))
         .map_err(|error| failure(error.to_string()))?;
     match text.trim_end_matches(['\r', '\n']) {

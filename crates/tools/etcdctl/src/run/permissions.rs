@@ -20,7 +20,8 @@ pub fn user_name(context: &Context) -> Option<String> {
         Some(User::Password { name, .. }) => Some(name),
         Some(User::Token(_)) => None,
         None => {
-            let der = CertificateDer::from_pem_file(&context.global.cert).ok()?;
+            let pem = tls::read_pem_file(context.global.cert.as_ref()).ok()?;
+            let der = CertificateDer::from_pem_slice(&pem).ok()?;
             tls::Certificate::read(&der).ok()?.common_name
         }
     }

@@ -16,6 +16,8 @@ use crate::output::count;
 use report::Report;
 
 pub const LACKS_GUARDS: &str = "a concurrent change to a key that this plan does not write can go unnoticed";
+pub const VALUE_TOO_LARGE: &str =
+    "A value exceeds the server's --max-request-bytes, or etcdctl's own if you have set it.";
 const APPLY_AGAIN: &str = "For a new plan, apply the file again.";
 
 /// A command's options for showing and executing its plan.
@@ -147,28 +149,32 @@ impl Job<'_> {
                     format!("The {} stopped after it had written {}.", plan.command(), count(written, "key"))
                 }
             };
-            let advice = Vec::from_iter([state].into_iter().chain(self.advice(plan, &reasons, continued)));
+            let advice =
+                Vec::from_iter([state].into_iter().chain(self.advice(plan, &reasons, progress, continued)));
             return Err(not_written(plan.summary.writes() - progress.written).advice(advice.join("\n  ")));
         }
         match reasons.len() as u64 + plan.summary.conflicts() {
             0 => reported,
-            missing => {
-                Err(Failure { advice: self.advice(plan, &reasons, continued), ..not_written(missing) })
-            }
+            missing => Err(Failure {
+                advice: self.advice(plan, &reasons, progress, continued),
+                ..not_written(missing)
+            }),
         }
     }
 
     /// Says how to write the keys that were left out for `reasons`. `continued` continues the plan.
-    fn advice(&self, plan: &UndoPlan, reasons: &[Reason], continued: String) -> Option<String> {
+    fn advice(
+        &self,
+        plan: &UndoPlan,
+        reasons: &[Reason],
+        progress: UndoProgress,
+        continued: String,
+    ) -> Option<String> {
         let mut advice = Vec::new();
         if reasons.contains(&Reason::TooLarge) {
-            advice.push(
-                "A value exceeds the server's --max-request-bytes, or etcdctl's own if you have set it. \
-                 Raise that limit, and then continue:"
-                    .into(),
-            );
+            advice.push(format!("{VALUE_TOO_LARGE} Raise that limit, and then continue:"));
             advice.push(continued);
-            advice.push(format!("--allow={} {}.", Allow::Unguarded.name(), Allow::Unguarded.text()));
+            advice.extend(progress.needs_unguarded.then(unguarded_advice));
         }
         if reasons.iter().any(|it| *it != Reason::TooLarge) {
             if let Some((commands, selection)) = self.undo {
@@ -194,6 +200,10 @@ impl Job<'_> {
         let text = format!("the {} has stopped because standard output is closed", self.command);
         Failure::new(ExitReason::Interrupted, text)
     }
+}
+
+pub fn unguarded_advice() -> String {
+    format!("--allow={} {}.", Allow::Unguarded.name(), Allow::Unguarded.text())
 }
 
 /// Explains `failure`, which says that the plan file was not stored when its execution had ended.

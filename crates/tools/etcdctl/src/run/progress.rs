@@ -1,17 +1,47 @@
-//! Waits for a job on a server, and shows its progress.
+//! Shows the progress of a job on a server, or of a long read.
 
 use std::future::{Future, pending};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use cli::activity::Activity;
 use cli::progress::{BAR_DELAY, LINE_INTERVAL, Progress, Unit};
 use client::{Client, Error};
+use proto::etcdserverpb::RangeResponse;
 use proto::keelson::v1::ProgressResponse;
 use proto::keelson::v1::progress_request::Job;
 use tokio::time::sleep;
+use undo::{KeyState, Pages, ReadProgress};
 
 /// Delay before progress is requested again from a server that is not running the job.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Shows at a terminal how many keys `progress` has counted, until the result is dropped.
+pub fn of_keys(name: &str, progress: &ReadProgress) -> Activity {
+    let progress = progress.clone();
+    Activity::counting_keys(name, move || progress.counts())
+}
+
+/// The pages of a state, with a progress bar at a terminal.
+pub struct ShownPages {
+    pages: Pages,
+    activity: Option<Activity>,
+}
+
+impl ShownPages {
+    pub fn new(state: &KeyState, keys_only: bool) -> Self {
+        let progress = ReadProgress::default();
+        let pages = state.reporting_to(&progress).pages(keys_only);
+        ShownPages { pages, activity: Some(of_keys("reading", &progress)) }
+    }
+
+    /// The next page, which may be empty. After the last one, removes the bar and returns `None`.
+    pub async fn next(&mut self) -> Result<Option<RangeResponse>, undo::Error> {
+        let page = self.pages.next().await?;
+        self.activity.take_if(|_| page.is_none());
+        Ok(page)
+    }
+}
 
 /// Waits for a job on a server. Shows the job's progress if the server reports progress, as Keelson does,
 /// else the elapsed time. Fails if `max_silence` is set and passes without a progress report.

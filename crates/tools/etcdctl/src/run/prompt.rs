@@ -89,10 +89,10 @@ pub fn terminal() -> io::Result<File> {
     File::open("/dev/tty")
 }
 
-fn ask(question: &str, mut input: impl BufRead) -> io::Result<bool> {
+fn ask(question: &str, input: impl BufRead) -> io::Result<bool> {
     eprint!("{question} [y/N] ");
     io::stderr().flush()?;
     let mut line = String::new();
-    input.read_line(&mut line)?;
+    input.take(LINE_MAX as u64).read_line(&mut line)?;
     Ok(matches!(line.trim().to_lowercase().as_str(), "y" | "yes"))
 }

@@ -4,13 +4,13 @@ pub mod command_line;
 mod stray_word;
 
 use client::Client;
-use undo::{Error, Form, Options, Scope, Selection, Source, UndoPlan};
+use undo::{Error, Form, Options, ReadProgress, Scope, Selection, Source, UndoPlan};
 
 use super::context::Context;
 use super::interrupt::interruptible;
-use super::moments;
 use super::plans::{self, Job};
 use super::split_time::SplitTime;
+use super::{moments, progress};
 use crate::arguments::{Keys, Undo};
 use crate::failure::Failure;
 use command_line::Commands;
@@ -99,6 +99,7 @@ async fn propose(
         kubernetes_prefix: Some(undo.keys.kubernetes_prefix.clone()),
         is_range_implied: undo.keys.words.len() == 2 && !undo.range,
         has_stray_word: stray_word::is_among(&undo.keys.words, undo.past.at.is_some()),
+        progress: ReadProgress::default(),
     };
     let with_readings = |error: Error| {
         let (Error::Rivals { readings, .. } | Error::UnclearRange { readings, .. }) = &error else {
@@ -107,6 +108,7 @@ async fn propose(
         let readings = Vec::from_iter(readings.iter().map(|reading| commands.offer(reading)));
         Failure::from(error).advice(readings.join("\n  "))
     };
+    let _activity = progress::of_keys("planning", &options.progress);
     let proposed = undo::propose(&client, &source, selection, moment, &options);
     let plan = interruptible(async { proposed.await.map_err(with_readings) }).await?;
     Ok((client, plan))

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use client::{Client, Watcher};
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use proto::mvccpb::Event;
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Lines, Stdin, Take};
 use tokio::process::Command;
 use tokio::sync::mpsc;
+use types::print::quoted_as_go;
 
 use super::context::{self, Context, bytes, wrong_argument_count};
-use super::line_parser;
+use super::{input, line_parser};
 use crate::arguments::{Watch, WatchLine};
 use crate::failure::{ExitReason, Failure};
 use crate::output::{Output, quoted};
@@ -160,8 +161,8 @@ async fn execute(exec: &[OsString], revision: i64, event: &Event) -> Result<(), 
         .args(&exec[1..])
         .env("ETCD_WATCH_REVISION", revision.to_string())
         .env("ETCD_WATCH_EVENT_TYPE", quoted(event.r#type().as_str_name().as_bytes()))
-        .env("ETCD_WATCH_KEY", quoted(&pair.key))
-        .env("ETCD_WATCH_VALUE", quoted(&pair.value))
+        .env("ETCD_WATCH_KEY", quoted_as_go(&pair.key))
+        .env("ETCD_WATCH_VALUE", quoted_as_go(&pair.value))
         .stdin(Stdio::null())
         .status()
         .await;
@@ -184,15 +185,17 @@ const WAITING_MAX: usize = 64;
 /// Reads watches from standard input until it ends, and prints the responses of all of them as they arrive.
 async fn interactive(context: Context, default_words: Vec<OsString>) -> Result<(), Failure> {
     let client = context.connect_for_long_job().await?.requiring_leader();
-    let mut lines = BufReader::new(tokio::io::stdin()).lines();
+    let request_bytes_max = context.max_request_bytes();
+    let mut lines = BufReader::new(tokio::io::stdin()).take(input::line_bytes_max(request_bytes_max)).lines();
     let (events, mut shown) = mpsc::channel(WAITING_MAX);
     // A progress request covers all watches of the client, so it is enough to send the request through the
     // latest watch.
     let mut progress: Option<mpsc::Sender<()>> = None;
     loop {
         tokio::select! {
-            line = lines.next_line() => match line {
-                Ok(Some(line)) => match parse_typed_line(&line, &default_words) {
+            line = next_line(&mut lines, request_bytes_max) => {
+                let line = line?;
+                match parse_typed_line(&line, &default_words) {
                     Ok(TypedLine::Watch(request, exec)) => {
                         let (progress_sender, progress_requests) = mpsc::channel(1);
                         progress = Some(progress_sender);
@@ -205,21 +208,30 @@ async fn interactive(context: Context, default_words: Vec<OsString>) -> Result<(
                         let _ = progress_sender.try_send(());
                     },
                     Err(why) => eprintln!("Invalid command {line} ({why})"),
-                },
-                Ok(None) => {
-                    return Err(Failure::new(ExitReason::Input, "error reading watch request line: EOF"));
                 }
-                Err(error) => {
-                    let text = format!("error reading watch request line: {error}");
-                    return Err(Failure::new(ExitReason::Input, text));
-                }
-            },
+            }
             Some((exec, next)) = shown.recv() => match next {
                 Ok(response) => show(&context, response, &exec).await?,
                 Err(end) => drop(report_end(&context, end)),
             },
         }
     }
+}
+
+/// Reads a line, and renews the limit of `lines` for the next one. It is safe to cancel.
+async fn next_line(
+    lines: &mut Lines<Take<BufReader<Stdin>>>,
+    request_bytes_max: usize,
+) -> Result<String, Failure> {
+    let line = lines.next_line().await;
+    if lines.get_mut().limit() == 0 {
+        return Err(input::too_large(request_bytes_max));
+    }
+    lines.get_mut().set_limit(input::line_bytes_max(request_bytes_max));
+
+    let failure =
+        |why: String| Failure::new(ExitReason::Input, format!("error reading watch request line: {why}"));
+    line.map_err(|error| failure(error.to_string()))?.ok_or_else(|| failure("EOF".into()))
 }
 
 /// A line of an interactive session.

@@ -238,7 +238,31 @@ fn larger_plan_deletes_last_and_stops_at_the_first_key_that_it_cannot_write() {
     let lines = format!("  a/2: x\n  a/3: x\n  a/4: {}\n  a/5: x\n", "x".repeat(20_000));
     let stopped = cluster.apply(&lines, &["--prune"]);
     assert!(stopped.status.code() == Some(5) && stderr(&stopped).contains("not atomic"), "{stopped:?}");
+    assert!(!stderr(&stopped).contains("unguarded"), "{stopped:?}");
     assert_eq!(cluster.stdout(&["ls"]), "a/1\na/2\na/3\n");
+}
+
+#[test]
+fn plan_with_a_value_above_the_request_limit_is_refused() {
+    let mut cluster = Cluster::start(&[]);
+    let large = format!("  a/large: {}\n", "x".repeat(2_000_000));
+    let revision = cluster.revision();
+    for lines in [large.clone(), format!("  a/1: x\n{large}")] {
+        for flags in [&["--dry-run", "--strict"][..], &[], &["--allow=unguarded"]] {
+            let refused = cluster.apply(&lines, flags);
+            let error = stderr(&refused);
+            assert!(
+                refused.status.code() == Some(5) && error.contains("\"a/large\" is too large"),
+                "{error}"
+            );
+            assert!(error.contains("--max-request-bytes") && !error.contains("unguarded"), "{error}");
+        }
+    }
+    assert_eq!(cluster.revision(), revision);
+
+    stdout(cluster.apply(&format!("  a/1: x\n{large}"), &["--exclude=a/large"]));
+    cluster = Cluster::start(&["--max-request-bytes=3000000"]);
+    stdout(cluster.apply(&large, &["--strict"]));
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod everyday;
 mod failed_close;
 mod key_files;
 mod kubernetes;
+mod large_data;
 mod member_set;
 mod moments;
 mod passwords;

@@ -1,12 +1,12 @@
 //! Finds the properties of a plan that `--strict` refuses. Without that flag, they are warnings, except
 //! that invalid JSON also needs a confirmation.
 
-use undo::{Note, Step, UndoPlan, json};
+use undo::{Note, Oversized, Step, UndoPlan, json};
 
 use super::prefixes::IF_INTENDED;
 use crate::failure::{ExitReason, Failure};
 use crate::output::{count, quoted};
-use crate::run::plans::LACKS_GUARDS;
+use crate::run::plans::{LACKS_GUARDS, VALUE_TOO_LARGE, unguarded_advice};
 
 /// At most this many keys with invalid JSON are named.
 const NAMED_KEYS_MAX: usize = 20;
@@ -90,6 +90,15 @@ pub fn refusal(risks: &[Risk], cause: &str) -> Option<Failure> {
     advice.dedup();
     let text = format!("nothing was written{cause}: {reasons}");
     Some(Failure::new(ExitReason::Interrupted, text).advice(advice.join("\n  ")))
+}
+
+/// The error that refuses a plan with a write that the cluster would not accept.
+pub fn oversized_refusal(Oversized { key, fits_unguarded }: &Oversized) -> Failure {
+    let text = format!("nothing was written: the value of {} is too large for a request", quoted(key));
+    let mut advice =
+        vec![format!("{VALUE_TOO_LARGE} Raise that limit, or leave the key out with --exclude.")];
+    advice.extend(fits_unguarded.then(unguarded_advice));
+    Failure::new(ExitReason::Interrupted, text).advice(advice.join("\n  "))
 }
 
 fn invalid_json(plan: &UndoPlan) -> Result<Vec<Risk>, Failure> {
