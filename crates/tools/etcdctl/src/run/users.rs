@@ -67,6 +67,10 @@ pub async fn user(context: &Context, user: User) -> Result<(), Failure> {
                 None => (word.clone(), password(&word, interactive)?),
             };
             if !no_password {
+                // No login accepts an empty password, so `auth enable` would lock the operator out.
+                if name == "root" && password.is_empty() {
+                    return Err(empty_password());
+                }
                 warn_about_password(&password);
             }
             let request = AuthUserAddRequest {

@@ -138,6 +138,12 @@ fn user_add_refuses_a_flag_as_the_password() {
 }
 
 #[test]
+fn user_add_refuses_an_empty_password_for_root() {
+    let error = ServerWithRoot::start().root("user add root:").unwrap_err();
+    assert!(error.contains("empty password"), "{error}");
+}
+
+#[test]
 fn user_add_warns_about_likely_mistakes() {
     let member = ServerWithRoot::start();
     let endpoint = format!("--endpoints={}", member.server.endpoint());
