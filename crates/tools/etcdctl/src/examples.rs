@@ -23,7 +23,7 @@ pub const EXAMPLES: &[Example] = &[
     ("Show what has changed since 14:05", "etcdctl diff /app/ --prefix --at=14:05"),
     ("Compare a backup with the cluster", "etcdctl diff /app/ --prefix --from=backup.db"),
     ("Preview a return to the state at 14:05", "etcdctl undo /app/ --prefix --at=14:05 --dry-run"),
-    ("Restore the keys deleted after revision 120", "etcdctl undo /app/ --prefix --rev=120 --deleted-only"),
+    ("Restore only the deleted keys of revision 120", "etcdctl undo /app/ --prefix --rev=120 --deleted-only"),
     ("Show the cluster, and the roles of alice", "etcdctl status --user=alice"),
     ("Let etcd2 rejoin after it has lost its disk", "etcdctl member replace etcd2"),
     ("Wait until it is safe to restart etcd1", "etcdctl member ok-to-stop etcd1 --wait=2m"),

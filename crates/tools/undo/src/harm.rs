@@ -62,6 +62,8 @@ named_enum! {
     TooLarge: "too_large", "it is too large for a request";
     /// A put with a lease needs the permission to write all keys of that lease.
     SharedLease: "shared_lease", "its lease also holds a key that the user may not write";
+    /// Only deleted keys are restored, and this one had another value when it was deleted.
+    Outdated: "outdated", "it had a later value when it was deleted";
 }
 
 named_enum! {
@@ -93,6 +95,7 @@ named_enum! {
     Unguarded: "unguarded",
         "writes a value that fits into a request only without its guard; a write at the same instant is \
          overwritten";
+    Outdated: "outdated", "gives deleted keys the values of the target, although they had later ones";
     OtherCluster: "other-cluster", "uses a source or a plan of another cluster";
 }
 
@@ -112,6 +115,7 @@ impl Reason {
             Reason::UnknownObject => Allow::UnknownObjects,
             Reason::ChangedSinceUndo | Reason::InDoubt => Allow::Changed,
             Reason::TooLarge => Allow::Unguarded,
+            Reason::Outdated => Allow::Outdated,
             _ => return None,
         })
     }

@@ -147,9 +147,10 @@ impl PlanFile {
             if (rest.guard, &rest.found) == (step.guard, &step.found)
                 || has_only_new_status(&rest.key, &step.found, &rest.found)
             {
-                // Carry over only these two reasons. The builder finds the others again if they still hold.
-                rest.reason =
-                    step.reason.filter(|it| matches!(it, Reason::ChangedSinceUndo | Reason::InDoubt));
+                // Carry over only these reasons. The builder finds the others again if they still hold.
+                rest.reason = step
+                    .reason
+                    .filter(|it| matches!(it, Reason::ChangedSinceUndo | Reason::InDoubt | Reason::Outdated));
             } else if step.reason.is_some_and(|reason| !header.overrides(reason)) {
                 // The key has changed, but that is no conflict while another reason leaves the step out
                 // anyway.
@@ -440,8 +441,13 @@ impl Saved {
             ControlFlow::Continue(())
         };
         let source = Source::Cluster(client.clone());
-        let coverage = history::read(&source, &selection, period, Compacted::Nothing, &mut sink).await?;
-        let is_complete = coverage.skipped.is_none();
+        let is_complete = match history::read(&source, &selection, period, Compacted::Nothing, &mut sink)
+            .await
+        {
+            // Between the keys of a plan in several parts, there are keys that the user may not read.
+            Err(Error::Client(error)) if error.kind() == Some(types::ErrorKind::PermissionDenied) => false,
+            coverage => coverage?.skipped.is_none(),
+        };
         Ok(cache.insert(Deletions { last, is_complete }))
     }
 

@@ -3,12 +3,13 @@
 use client::Client;
 use types::Revision;
 
+use crate::deleted::LaterValues;
 use crate::kubernetes::{self, Deletions};
 use crate::plan::{Builder, Header};
 use crate::provenance::Provenance;
 use crate::{
-    Allow, Alternative, Diff, Error, KeyState, Moment, Note, Options, Scope, Selection, Source, StateOrigin,
-    Statement, Step, UndoPlan, cluster, range_slip, statement,
+    Allow, Alternative, Diff, Error, KeyState, Moment, Note, Options, Reason, Scope, Selection, Source,
+    StateOrigin, Statement, Step, UndoPlan, cluster, range_slip, statement,
 };
 
 /// Plans an undo by comparing the selected keys of `source` at `given` with the cluster's current keys.
@@ -49,17 +50,9 @@ pub async fn propose(
     let cluster = Source::Cluster(client.clone());
     let now = KeyState::open(&cluster, selection, Moment::Revision(present.revision)).await?;
     let mut builder = Builder::new(client, Header::new(statement, &present, selection, options))?;
-    let mut diff = Diff::new(&target, &now.reporting_to(&options.progress));
-    let mut has_differences = false;
-    while let Some(difference) = diff.next().await? {
-        has_differences = true;
-        if options.scope == Scope::All || difference.after.is_none() {
-            let wanted = difference.before.map(Into::into);
-            builder.add(Step::new(difference.key, wanted, difference.after)).await?;
-        }
-    }
+    let compared = compare(&mut builder, source, &target, &now, options).await?;
     let (mut plan, review) = builder.finish().await?;
-    plan.summary.recreated = diff.recreated();
+    plan.summary.recreated = compared.recreated;
     plan.is_from_archive = target.origin == StateOrigin::Archive;
     plan.warning = target.warning.clone();
 
@@ -74,11 +67,75 @@ pub async fn propose(
     if options.is_range_implied {
         notes.extend(range_slip::check(&plan, source, &target, &now, options.has_stray_word).await?);
     }
-    if !has_differences {
+    notes.extend(compared.note);
+    if !compared.has_differences {
         notes.extend(why_nothing_differs(source, &target, moment).await?);
     }
     plan.notes.splice(..0, notes);
     Ok(plan)
+}
+
+/// Plans one undo for several parts of `selection`, for a user who may not read the keys between them.
+/// `parts` must be in key order.
+pub async fn propose_in_parts(
+    client: &Client,
+    selection: &Selection,
+    parts: &[Selection],
+    moment: Moment,
+    options: &Options,
+) -> Result<UndoPlan, Error> {
+    let source = Source::Cluster(client.clone());
+    let first = KeyState::open(&source, parts.first().unwrap_or(selection), moment).await?;
+    let present = cluster::probe(client, first.selection(), 0).await?;
+    let statement = Statement {
+        selection: format!("{selection}, as far as the user has access"),
+        ..Statement::of(&first, &source, moment, "").await
+    };
+
+    let mut builder = Builder::new(client, Header::new(statement, &present, selection, options))?;
+    let mut notes = Vec::new();
+    for part in parts {
+        let target = KeyState::open(&source, part, Moment::Revision(first.revision)).await?;
+        let now = KeyState::in_cluster(client, part, present.revision);
+        notes.extend(compare(&mut builder, &source, &target, &now, options).await?.note);
+    }
+    let (mut plan, _) = builder.finish().await?;
+    plan.is_from_archive = first.origin == StateOrigin::Archive;
+    plan.notes.splice(..0, notes);
+    Ok(plan)
+}
+
+struct Comparison {
+    has_differences: bool,
+    /// See [`Diff::recreated`].
+    recreated: u64,
+    note: Option<Note>,
+}
+
+/// Adds the steps that lead from `now` back to `target`.
+async fn compare(
+    builder: &mut Builder<'_>,
+    source: &Source,
+    target: &KeyState,
+    now: &KeyState,
+    options: &Options,
+) -> Result<Comparison, Error> {
+    let mut later_values = LaterValues::of(source, target, now, options).await?;
+    let mut diff = Diff::new(target, &now.reporting_to(&options.progress));
+    let mut has_differences = false;
+    while let Some(difference) = diff.next().await? {
+        has_differences = true;
+        if options.scope == Scope::All || difference.after.is_none() {
+            let reason = later_values.take_is_outdated(&difference).then_some(Reason::Outdated);
+            let wanted = difference.before.map(Into::into);
+            builder.add(Step { reason, ..Step::new(difference.key, wanted, difference.after) }).await?;
+        }
+    }
+    Ok(Comparison {
+        has_differences,
+        recreated: diff.recreated(),
+        note: later_values.note(target.selection()),
+    })
 }
 
 async fn why_nothing_differs(

@@ -123,6 +123,30 @@ Back to revision 5: 1 to create, 1 to update, 1 to delete.
 }
 
 #[test]
+fn undo_of_deleted_keys_writes_no_outdated_value() {
+    let cluster = Cluster::start(&[]);
+    for (key, value) in [("a/changed", "old"), ("a/same", "1"), ("a/changed", "new"), ("a/added", "2")] {
+        cluster.put(key, value);
+    }
+    cluster.stdout(&["del", "a/", "--prefix"]);
+    let get = ["get", "a/", "--prefix"];
+    let undo =
+        |more: &[&str]| cluster.stdout(&[&["undo", "a/", "--prefix", "--deleted-only"], more].concat());
+
+    let allowed = undo(&["--rev=3", "--allow=outdated", "--dry-run"]);
+    assert!(allowed.contains("create  a/changed"), "{allowed}");
+    let output = undo(&["--rev=3", "--yes"]);
+    for part in ["it had a later value", "the last values of 2 of the deleted keys", "--rev=5 --deleted-only"]
+    {
+        assert!(output.contains(part), "{output}");
+    }
+    assert_eq!(cluster.stdout(&get), "a/same\n1\n");
+
+    undo(&["--rev=5", "--yes"]);
+    assert_eq!(cluster.stdout(&get), "a/added\n2\na/changed\nnew\na/same\n1\n");
+}
+
+#[test]
 fn undo_can_bring_back_only_deleted_keys() {
     let cluster = Cluster::start(&[]);
     cluster.write_example();

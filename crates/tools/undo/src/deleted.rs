@@ -1,0 +1,175 @@
+//! Brings back deleted keys.
+//!
+//! The state at one revision is not enough for that. Between that revision and its deletion, a key may have
+//! been changed, or only created. So the changes in between are read too.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use client::Client;
+use proto::mvccpb::KeyValue;
+
+use crate::plan::{Builder, Header};
+use crate::{
+    Alternative, Change, Content, Diff, Difference, Error, KeyState, Moment, Note, Options, Period, Scope,
+    Selection, Source, StateOrigin, Statement, Step, UndoPlan, cluster, each_change, kubernetes,
+};
+
+/// Plans to bring back exactly the keys of `deletions`, each with the value that it had just before the
+/// revision given there. A key that has been written since is left alone. Writes nothing.
+///
+/// The keys are read from `parts`, which must be in key order, and together contain all of them.
+pub async fn propose_deleted(
+    client: &Client,
+    parts: &[Selection],
+    deletions: &BTreeMap<Bytes, i64>,
+    options: &Options,
+) -> Result<UndoPlan, Error> {
+    let (Some(first_part), Some(first)) = (parts.first(), deletions.values().min()) else {
+        return Err(Error::Read("no deleted key is selected".into()));
+    };
+    let source = Source::Cluster(client.clone());
+    let present = cluster::probe(client, first_part, 0).await?;
+    let statement = Statement {
+        selection: "deleted keys, each with its last value".into(),
+        revision: deletions.values().max().unwrap_or(first) - 1,
+        source: "this cluster".into(),
+        ..Statement::default()
+    };
+    let mut builder = Builder::new(client, Header::new(statement, &present, first_part, options))?;
+
+    let (mut found, mut is_from_archive) = (0, false);
+    for part in parts {
+        let before = KeyState::open(&source, part, Moment::Revision(first - 1)).await?;
+        let now = KeyState::in_cluster(client, part, present.revision);
+        is_from_archive |= before.origin == StateOrigin::Archive;
+        let is_wanted = |key: &Bytes| deletions.contains_key(key);
+        let fates = read_fates(&source, &before, &now, is_wanted, Content::from).await?;
+
+        let mut states = Diff::new(&before, &now);
+        let mut next = states.next().await?;
+        for (key, fate) in fates {
+            while next.as_ref().is_some_and(|it| it.key < key) {
+                next = states.next().await?;
+            }
+            // A key that is being deleted by Kubernetes still exists.
+            let (earlier, current) =
+                next.take_if(|it| it.key == key).map(|it| (it.before, it.after)).unwrap_or_default();
+            if next.is_none() {
+                next = states.next().await?;
+            }
+            let wanted = fate.last_put.or(earlier.map(Content::from));
+            if wanted.is_some() && fate.deleted_at.as_ref() == deletions.get(&key) {
+                found += 1;
+                builder.add(Step::new(key, wanted, current)).await?;
+            }
+        }
+    }
+
+    let (mut plan, _) = builder.finish().await?;
+    plan.is_from_archive = is_from_archive;
+    if found < deletions.len() {
+        let text = "Since their deletion, {} of the keys were written again. They are left alone.";
+        plan.notes.push(Note::new("written_again", text, &[&(deletions.len() - found).to_string()]));
+    }
+    Ok(plan)
+}
+
+/// The deleted keys whose last value was written after the target of an undo. An undo of only deleted keys
+/// would give them outdated values, or not bring them back at all.
+#[derive(Default)]
+pub(crate) struct LaterValues {
+    hasher: RandomState,
+    /// The revision of each key's deletion, and the hash of its last value.
+    keys: BTreeMap<Bytes, (i64, u64)>,
+}
+
+impl LaterValues {
+    /// Finds none for other undos. A namespace has its own rules, because controllers change its objects
+    /// while it is being deleted.
+    pub(crate) async fn of(
+        source: &Source,
+        target: &KeyState,
+        now: &KeyState,
+        options: &Options,
+    ) -> Result<Self, Error> {
+        let is_of_cluster = matches!(source, Source::Cluster(_));
+        if options.scope != Scope::DeletedOnly || !is_of_cluster || target.selection().namespace().is_some() {
+            return Ok(LaterValues::default());
+        }
+
+        let hasher = RandomState::new();
+        let prefix = options.kubernetes_prefix.as_deref().unwrap_or(kubernetes::DEFAULT_PREFIX);
+        let is_wanted = |key: &Bytes| !kubernetes::is_short_lived(prefix, key);
+        // Keys with a lease are expected to come and go.
+        let hash = |kv: KeyValue| (kv.lease == 0).then(|| hasher.hash_one(&kv.value));
+        let fates = read_fates(source, target, now, is_wanted, hash).await?;
+        let keys = fates.into_iter().filter_map(|(key, it)| Some((key, (it.deleted_at?, it.last_put??))));
+        Ok(LaterValues { keys: keys.collect(), hasher })
+    }
+
+    /// Whether the key had another value when it was deleted than at the target. If not, it is forgotten.
+    pub(crate) fn take_is_outdated(&mut self, difference: &Difference) -> bool {
+        let hash = |kv: &KeyValue| self.hasher.hash_one(&kv.value);
+        let last = self.keys.get(&difference.key).map(|(_, hash)| *hash);
+        let is_outdated = last.is_some() && last != difference.before.as_ref().map(hash);
+        if !is_outdated {
+            self.keys.remove(&difference.key);
+        }
+        is_outdated
+    }
+
+    /// Offers the undo that brings back most of the remaining keys with their last values.
+    pub(crate) fn note(&self, selection: &Selection) -> Option<Note> {
+        let mut counts = BTreeMap::<i64, usize>::new();
+        for (revision, _) in self.keys.values() {
+            *counts.entry(*revision).or_default() += 1;
+        }
+        let (revision, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+
+        let text = "The target lacks the last values of {} of the deleted keys, which were written after it.";
+        let last_values = Alternative {
+            scope: Scope::DeletedOnly,
+            ..Alternative::new("last_values", "To just before their deletion", selection, revision - 1)
+        };
+        Some(Note::new("later_values", text, &[&self.keys.len().to_string()]).or(Some(last_values)))
+    }
+}
+
+/// What has happened to a key in a period.
+struct Fate<T> {
+    last_put: Option<T>,
+    /// The revision of the deletion after the last put. Kubernetes' mark for a deletion counts as one.
+    deleted_at: Option<i64>,
+}
+
+/// Returns the fate of each wanted key that has changed between two states. `keep` reduces a put to what the
+/// caller needs of it.
+async fn read_fates<T>(
+    source: &Source,
+    from: &KeyState,
+    to: &KeyState,
+    is_wanted: impl Fn(&Bytes) -> bool,
+    keep: impl Fn(KeyValue) -> T,
+) -> Result<BTreeMap<Bytes, Fate<T>>, Error> {
+    let mut fates = BTreeMap::new();
+    let mut sink = |Change { kv, is_deletion, .. }: Change| {
+        if is_wanted(&kv.key) {
+            let fate = fates.entry(kv.key.clone()).or_insert(Fate { last_put: None, deleted_at: None });
+            if is_deletion || kubernetes::is_being_deleted(&kv.key, &kv.value) {
+                fate.deleted_at.get_or_insert(kv.mod_revision);
+            } else {
+                *fate = Fate { last_put: Some(keep(kv)), deleted_at: None };
+            }
+        }
+        ControlFlow::Continue(())
+    };
+    let period =
+        Period { since: Some(Moment::Revision(from.revision)), until: Moment::Revision(to.revision) };
+    match each_change(source, from.selection(), period, &mut sink).await?.compacted {
+        Some(_) => Err(Error::Compacted),
+        None => Ok(fates),
+    }
+}
