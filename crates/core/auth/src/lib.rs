@@ -272,6 +272,22 @@ impl Auth {
             .is_some_and(|account| account.user.roles.iter().any(|held| held == role))
     }
 
+    /// The name of each user, with the names of its roles.
+    pub fn users(&self) -> impl Iterator<Item = (&[u8], &[Bytes])> {
+        self.users.iter().map(|(name, account)| (&name[..], &account.user.roles[..]))
+    }
+
+    /// The name of each role, with its permissions.
+    pub fn roles(&self) -> impl Iterator<Item = (&[u8], &[Permission])> {
+        self.roles.iter().map(|(name, role)| (&name[..], &role.key_permission[..]))
+    }
+
+    /// The permissions of all roles of a user, for display only.
+    pub fn granted_to(&self, user: &[u8]) -> impl Iterator<Item = &Permission> {
+        let names = self.account(user).into_iter().flat_map(|account| &account.user.roles);
+        names.filter_map(|name| self.roles.get(name)).flat_map(|role| &role.key_permission)
+    }
+
     /// The permissions that were granted to a role, or `None` if the role does not exist.
     pub fn role_permissions(&self, role: &str) -> Option<&[Permission]> {
         Some(&self.roles.get(role.as_bytes())?.key_permission)

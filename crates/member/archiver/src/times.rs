@@ -82,6 +82,12 @@ impl Times {
         kept.marks_before(&timeline).chain(timeline.marks()).collect()
     }
 
+    /// Returns the seconds within which `revision` was made, if they are known.
+    pub fn time_of(&self, revision: i64) -> Option<RangeInclusive<i64>> {
+        let recent = self.timeline.lock().time_of(revision);
+        recent.or_else(|| Timeline::from_iter(self.all_marks()).time_of(revision))
+    }
+
     /// Replaces the kept marks by those around the live revisions up to `compacted`.
     fn keep_live(&self, compacted: i64, has_live: impl Fn(RangeInclusive<i64>) -> bool) {
         let mut marks = self.all_marks();

@@ -11,6 +11,7 @@
 //! that site's name resolves to this server (DNS rebinding), its page gets no sensitive data and can't log
 //! in: see [`crate::known_hosts`].
 
+mod author;
 mod keys;
 mod leases;
 mod sessions;
@@ -19,6 +20,7 @@ mod write;
 
 use std::sync::Arc;
 
+use archiver::times::Times;
 use bytes::Bytes;
 use call_middleware::access::Access;
 use call_middleware::audit::{AUTHENTICATE, Audit, AuditRecord, Via};
@@ -50,6 +52,7 @@ pub struct Console {
     pub access: Arc<Access>,
     pub audit: Audit,
     pub insight: Arc<Insight>,
+    pub times: Arc<Times>,
     pub calls: Arc<dyn ConsoleCalls>,
     pub sessions: Sessions,
     /// Whether users may change keys (`--console-writes`).
@@ -105,10 +108,10 @@ pub(crate) async fn respond(
         }
         (_, method) if !matches!(*method, Method::GET | Method::HEAD) => method_not_allowed(),
         (ConsoleRoute::State, _) => state::respond(console, request, grant.hidden).await,
-        (ConsoleRoute::Leases, _) => leases::respond(&console.replica, request, &grant.identity).await,
-        (ConsoleRoute::Keys(route), _) => {
-            keys::respond(&console.access, route, request, grant.identity).await
+        (ConsoleRoute::Leases, _) => {
+            leases::respond(&console.access, request, grant.identity).await.unwrap_or_else(refused_with)
         }
+        (ConsoleRoute::Keys(route), _) => keys::respond(console, route, request, grant.identity).await,
         (ConsoleRoute::Page, _) => match request.uri.path().strip_prefix(PATH).and_then(console_page::file) {
             Some((kind, content)) => typed(StatusCode::OK, kind, content),
             None => not_found(),

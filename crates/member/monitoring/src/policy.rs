@@ -134,6 +134,8 @@ impl Policy {
                 ConsoleRoute::Page => Decision::Serve,
                 ConsoleRoute::State => figures,
                 ConsoleRoute::Login => all_or_nothing(client),
+                // The handler shows such a user only the leases of the keys that the user may read.
+                ConsoleRoute::Leases if caller.login == Login::User => all_or_nothing(client),
                 ConsoleRoute::Leases => all_or_nothing(details),
                 ConsoleRoute::Keys(_) => all_or_nothing(client.and(match caller.login {
                     Login::NoUsers => Err(Denial::NeedsUsers),

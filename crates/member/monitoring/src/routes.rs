@@ -65,6 +65,8 @@ pub enum KeysRoute {
     Value,
     History,
     Changes,
+    Author,
+    Users,
 }
 
 /// Maps paths to routes. The first match wins, and a path that ends with `*` matches as a prefix.
@@ -93,6 +95,8 @@ pub const ROUTES: &[(&str, Route)] = &[
     ("/console/key", keys(KeysRoute::Value)),
     ("/console/history", keys(KeysRoute::History)),
     ("/console/changes", keys(KeysRoute::Changes)),
+    ("/console/author", keys(KeysRoute::Author)),
+    ("/console/users", keys(KeysRoute::Users)),
     ("/console/*", Route::Console(ConsoleRoute::Page)),
     (REPORT_PATH, Route::Report),
     (LEASE_REPORTS_PATH, Route::LeaseReports),

@@ -71,6 +71,7 @@ impl MemberParts {
             access: access.clone(),
             audit: audit.clone(),
             insight: insight.clone(),
+            times: times.clone(),
             calls: services.clone(),
             sessions: Sessions::new(replica.config.auth_token_ttl.as_millis() as u64),
             can_write: replica.config.console_writes,

@@ -8,8 +8,10 @@ use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use proto::mvccpb::KeyValue;
 use serde::Serialize;
+use types::KeyRange;
 
 use crate::base64;
+use crate::listing::fingerprint;
 
 /// The maximum number of revisions listed in a key's history.
 pub const VERSIONS_MAX: usize = 50;
@@ -43,6 +45,38 @@ impl From<KeyValue> for Value {
 }
 
 #[derive(Serialize)]
+pub struct KeyHistory {
+    /// The newest first.
+    pub versions: Vec<Version>,
+    /// Whether the user's roles permit changing the key.
+    pub can_write: bool,
+}
+
+/// When and by whom a revision was made.
+#[derive(Serialize)]
+pub struct Origin {
+    /// The first and the last possible second since 1970, if they are known.
+    pub time: Option<[i64; 2]>,
+    /// `None` if clients have no names, or the user may not see them.
+    pub author: Option<ChangeAuthor>,
+    /// Whether the author is missing because the user lacks the role root.
+    pub needs_root: bool,
+}
+
+/// The page shows an author without a user and without a lease as unknown.
+#[derive(Serialize)]
+pub struct ChangeAuthor {
+    user: Option<String>,
+    lease_ended: bool,
+}
+
+impl ChangeAuthor {
+    pub fn new(user: Option<&[u8]>, lease_ended: bool) -> Self {
+        ChangeAuthor { user: user.map(base64), lease_ended }
+    }
+}
+
+#[derive(Serialize)]
 pub struct Version {
     pub revision: i64,
     pub version: i64,
@@ -56,6 +90,8 @@ pub struct Changes {
     pub revision: i64,
     /// Whether changes up to `revision` may be missing from the list.
     pub is_partial: bool,
+    /// The same as in a [`Page`](crate::Page) of this prefix, unless the user's permissions have changed.
+    readable: String,
 }
 
 #[derive(Serialize)]
@@ -66,8 +102,9 @@ struct Change {
 }
 
 impl Changes {
-    pub fn up_to(revision: i64) -> Self {
-        Changes { changes: VecDeque::new(), revision, is_partial: false }
+    /// `readable` has the user's [`ranges_under`](crate::ranges_under) the prefix.
+    pub fn up_to(revision: i64, readable: &[KeyRange]) -> Self {
+        Changes { changes: VecDeque::new(), revision, is_partial: false, readable: fingerprint(readable) }
     }
 
     pub fn add(&mut self, key: &[u8], revision: i64, is_deletion: bool) {

@@ -10,9 +10,11 @@
 //! | `state?since=` | the overview, with the points of the charts after that time |
 //! | `keys?prefix=&search=&in=&after=` | a [`Page`] of directories and keys. With `in=values`, the search reads values instead of names |
 //! | `key?key=&revision=` | a [`Value`], now or at a revision. PUT and DELETE change it: see [`guarded_write`] |
-//! | `history?key=` | the [`Version`]s of a key since it was created or the last compaction |
+//! | `history?key=&revision=` | a key's [`KeyHistory`] up to that revision, since it was created or the last compaction |
+//! | `author?key=&revision=` | the [`Origin`] of the key's value of that revision |
 //! | `changes?prefix=&since=` | the [`Changes`] after a revision |
-//! | `leases?after=` | a [`LeasePage`] |
+//! | `leases?after=&search=` | a [`LeasePage`] |
+//! | `users?key=` | the [`Accounts`], for root |
 //!
 //! `etcdctl console` serves additional paths, for the history of changes and for undo.
 //!
@@ -24,10 +26,14 @@ mod leases;
 mod listing;
 mod query;
 mod search;
+mod users;
 
 pub use files::{JAVASCRIPT, add_security_headers, file};
-pub use keys::{Changes, VERSIONS_MAX, Value, Version, Written, guarded_write};
-pub use leases::{LEASES_MAX, LeasePage, LeaseRow};
+pub use keys::{
+    ChangeAuthor, Changes, KeyHistory, Origin, VERSIONS_MAX, Value, Version, Written, guarded_write,
+};
+pub use leases::{LEASES_MAX, LeasePage, LeaseQuery, LeaseRow};
 pub use listing::{Listing, Page, ranges_under};
 pub use query::{Query, base64};
 pub use search::Search;
+pub use users::{Accounts, granted};

@@ -1,6 +1,7 @@
 //! Lists the keys and directories directly under a prefix, or searches the names or the values of all keys
 //! under it. This module does no I/O: the caller reads the keys and passes them in.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -34,6 +35,10 @@ pub struct Page {
     /// The number of keys that a search has examined for this page.
     searched: usize,
     revision: i64,
+    /// Changes when the user gains or loses the permission to read keys under the prefix.
+    readable: String,
+    /// Whether the user's roles permit writing some key under the prefix.
+    can_write: bool,
 }
 
 /// Builds one page of a key listing. Until [`wanted`](Self::wanted) returns `None`, the caller reads the
@@ -44,6 +49,7 @@ pub struct Listing {
     search: Search,
     is_in_values: bool,
     ranges: Vec<KeyRange>,
+    readable: String,
     /// The cursor: all keys before it have been handled.
     from: Vec<u8>,
     searched_keys: usize,
@@ -56,10 +62,12 @@ impl Listing {
     /// Starts a page for `query`. `readable` holds the key ranges that the user may read, in any order.
     pub fn new(query: &Query, readable: &[KeyRange]) -> Result<Self, ErrorKind> {
         let prefix = query.bytes("prefix")?;
+        let ranges = ranges_under(&prefix, readable);
         Ok(Listing {
             search: Search::ignoring_case(&query.bytes("search")?),
             is_in_values: query.text("in") == "values",
-            ranges: ranges_under(&prefix, readable),
+            readable: fingerprint(&ranges),
+            ranges,
             from: query.bytes("after")?,
             prefix,
             searched_keys: 0,
@@ -112,7 +120,9 @@ impl Listing {
             match self.is_full {
                 true => return,
                 false if self.is_search() => {
-                    self.add_if_found(key, if self.is_in_values { value } else { key })
+                    // The name of the directory itself would match every key.
+                    let name = &key[self.prefix.len()..];
+                    self.add_if_found(key, if self.is_in_values { value } else { name });
                 }
                 false => self.add_entry(key),
             }
@@ -144,8 +154,11 @@ impl Listing {
         };
     }
 
-    pub fn into_page(self, count: i64, revision: i64) -> Page {
+    /// `writable` holds the key ranges that the user may write.
+    pub fn into_page(self, count: i64, revision: i64, writable: &[KeyRange]) -> Page {
         Page {
+            can_write: !ranges_under(&self.prefix, writable).is_empty(),
+            readable: self.readable,
             next: self.is_full.then(|| base64(&self.from)),
             entries: self.entries,
             count,
@@ -157,10 +170,7 @@ impl Listing {
 
 /// Intersects `ranges` with the keys that begin with `prefix`. The result is sorted and has no overlaps.
 pub fn ranges_under(prefix: &[u8], ranges: &[KeyRange]) -> Vec<KeyRange> {
-    let prefix_end = prefix
-        .iter()
-        .rposition(|byte| *byte != 0xff)
-        .map(|last| [&prefix[..last], &[prefix[last] + 1]].concat());
+    let prefix_end = prefix_end(prefix);
     let part = |range: &KeyRange| {
         // Keys are never empty, so the smallest possible start is a zero byte.
         let start = range.start().max(prefix).max(&[0][..]).to_vec();
@@ -178,6 +188,18 @@ pub fn ranges_under(prefix: &[u8], ranges: &[KeyRange]) -> Vec<KeyRange> {
         overlaps
     });
     parts.into_iter().map(|(start, end)| span(start, end)).collect()
+}
+
+pub(crate) fn fingerprint(ranges: &[KeyRange]) -> String {
+    let mut hasher = DefaultHasher::new();
+    ranges.hash(&mut hasher);
+    format!("{:x}", hasher.finish())
+}
+
+/// Returns the first key after all that begin with `prefix`, or `None` if there is none.
+pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
+    Some([&prefix[..last], &[prefix[last] + 1]].concat())
 }
 
 /// Returns the exclusive end of a range, or `None` if the range is unbounded.
@@ -229,7 +251,7 @@ mod tests {
                 let keys = keys.iter().map(|key| key.as_bytes());
                 listing.add(keys.filter(|key| wanted.contains(key)).take(batch).map(|key| (key, &[][..])));
             }
-            let page = listing.into_page(0, 0);
+            let page = listing.into_page(0, 0, &[]);
             let name = |entry: &Entry| String::from_utf8(STANDARD.decode(&entry.name).unwrap()).unwrap();
             pages.push(page.entries.iter().map(name).collect());
             next = page.next;
@@ -265,10 +287,11 @@ mod tests {
         assert_eq!(search(&KEYS, "app/", "shop"), [["app/x/Shop"]]);
         let names: Vec<_> = (0..=SEARCHED_KEYS_MAX).map(|number| format!("k/{number:06}")).collect();
         let keys: Vec<_> = names.iter().map(String::as_str).collect();
-        assert_eq!(search(&keys, "k/", "/100000"), [vec![], vec!["k/100000"]]);
+        assert_eq!(search(&keys, "k/", "100000"), [vec![], vec!["k/100000"]]);
         let lengths = |pages: Vec<Vec<String>>| Vec::from_iter(pages.iter().map(Vec::len));
         assert_eq!(lengths(search(&keys[..401], "k/", "")), [200, 200, 1]);
-        assert_eq!(lengths(search(&keys[..400], "k/", "k")), [200, 200]);
+        assert_eq!(lengths(search(&keys[..400], "k/", "0")), [200, 200]);
+        assert_eq!(lengths(search(&keys[..400], "k/", "k")), [0]);
     }
 
     #[test]
@@ -291,7 +314,7 @@ mod tests {
 
         listing.add(pairs);
         assert_eq!(listing.wanted(), None);
-        let page = listing.into_page(4, 1);
+        let page = listing.into_page(4, 1, &[]);
         assert_eq!(page.entries, [Entry { name: base64(b"a"), is_directory: false }]);
         assert_eq!((page.searched, page.next), (3, Some(base64(b"q\0"))));
     }

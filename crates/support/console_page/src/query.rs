@@ -24,6 +24,13 @@ impl Query {
         STANDARD.decode(self.text(name)).map_err(|_| ErrorKind::KeyNotFound)
     }
 
+    /// Returns the Base64-decoded items of the parameter `name`, which has commas between them.
+    pub fn list(&self, name: &str) -> Result<Vec<Vec<u8>>, ErrorKind> {
+        let text = self.text(name);
+        let items = text.split(',').filter(|item| !item.is_empty());
+        items.map(|item| STANDARD.decode(item).map_err(|_| ErrorKind::KeyNotFound)).collect()
+    }
+
     /// Returns a numeric parameter, or 0 if it is missing or not a number.
     pub fn number(&self, name: &str) -> i64 {
         self.text(name).parse().unwrap_or(0)

@@ -21,18 +21,31 @@ export function link(view, parameters = {}) {
   return `#${view}${pairs.length ? "?" : ""}${pairs.join("&")}`;
 }
 
-export const currentView = () => location.hash.slice(1).split("?")[0];
+export const currentView = (hash = location.hash) => hash.slice(1).split("?")[0];
 
 /** Empty if the parameter is missing. */
-export function parameter(name) {
-  const pairs = location.hash.slice(location.hash.indexOf("?") + 1).split("&");
+export function parameter(name, hash = location.hash) {
+  const pairs = hash.slice(hash.indexOf("?") + 1).split("&");
   return unescapeBytes(pairs.find((pair) => pair.startsWith(`${name}=`))?.slice(name.length + 1) ?? "");
 }
 
 export const textParameter = (name) => new TextDecoder().decode(parameter(name));
 
-/** Makes the URL say what the page shows already. A new step can be undone with the browser's back button. */
-export function record(hash, isNewStep = true) {
-  if (hash === location.hash || hash.slice(1).split("?")[0] !== currentView()) return;
-  history[isNewStep ? "pushState" : "replaceState"](null, "", hash);
+let page = null;
+
+/** Calls `show()` for each new address, unless `mayLeave(hash)` says that the user stays at the old one. */
+export function followAddresses(mayLeave, show) {
+  page = { mayLeave, show };
+  window.addEventListener("hashchange", async ({ oldURL }) => {
+    if (await mayLeave(location.hash)) show();
+    else history.pushState(null, "", oldURL);
+  });
+}
+
+/** Shows another address. The back button undoes a new step. Returns false if the user stays instead. */
+export async function go(hash, isNewStep = true) {
+  if (!await page.mayLeave(hash)) return false;
+  history[isNewStep && hash !== location.hash ? "pushState" : "replaceState"](null, "", hash);
+  await page.show();
+  return true;
 }

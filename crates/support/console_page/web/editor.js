@@ -1,10 +1,11 @@
-// The editor for a value, and the warning and diff in the dialog that confirms a write.
+// The field for a value, and the warning and diff in the dialog that confirms a write.
 
 import { valueDifference } from "./differences.js";
 import { element } from "./elements.js";
+import { bytes, encode } from "./format.js";
 import { indented, isJson, jsonError, looksLikeJson, withStoredSpacing } from "./json-text.js";
 import { texts } from "./texts.js";
-import { lineEnd } from "./values.js";
+import { exactText, lineEnd } from "./values.js";
 
 export class Editor {
   /** `stored` is the value's text, or `null` for a new key. With `mayIndent`, JSON in one line is shown indented. */
@@ -17,21 +18,19 @@ export class Editor {
     this.field = element("textarea", { value: this.isIndented ? indented(stored) : this.stored, rows: 14, spellcheck: false });
     this.initial = this.field.value;
     this.warning = element("p", { className: "warning", hidden: true });
-    this.field.addEventListener("input", () => {
-      this.warning.textContent = this.problem();
-      this.warning.hidden = !this.warning.textContent;
-    });
+    this.field.addEventListener("input", () => this.showProblem());
   }
 
   isChanged() {
     return this.field.value !== this.initial;
   }
 
-  /** The text to be written. */
+  /** The text to be written. Only valid JSON gets the stored spacing back, because in other text a space may matter. */
   value() {
-    if (this.isIndented) return withStoredSpacing(this.stored, this.field.value);
+    const typed = exactText(encode(this.field.value));
+    if (this.isIndented && isJson(typed)) return withStoredSpacing(this.stored, typed);
     // The field turns every line end into LF.
-    return this.field.value.replaceAll("\n", lineEnd(this.stored));
+    return typed.replaceAll("\n", lineEnd(this.stored));
   }
 
   /** A warning if the text should be JSON but is not, or else an empty text. */
@@ -41,12 +40,18 @@ export class Editor {
     return error ? texts.invalidJson(error) : "";
   }
 
-  /** The elements that show what a write would do. */
-  review() {
+  showProblem() {
+    this.warning.textContent = this.problem();
+    this.warning.hidden = !this.warning.textContent;
+  }
+
+  /** The elements that show what writing `value` would do. `before` is the text that it replaces, or `null`. */
+  review(before, value) {
     const problem = this.problem();
-    const warnings = problem ? [element("p", { className: "warning" }, problem)] : [];
-    if (this.isNew) return warnings;
-    const [before, after] = this.isIndented && problem ? [this.initial, this.field.value] : [this.stored, this.value()];
-    return [...warnings, valueDifference(before, after)];
+    const exact = element(
+      "details", { className: "exact", open: before === null },
+      element("summary", {}, texts.exactValue(bytes(encode(value).length))), element("pre", { tabIndex: 0 }, value),
+    );
+    return [problem && element("p", { className: "warning" }, problem), before === null ? "" : valueDifference(before, value), exact];
   }
 }

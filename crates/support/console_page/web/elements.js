@@ -24,12 +24,37 @@ export function nameField(properties = {}) {
   return element("input", { autocapitalize: "off", autocomplete: "off", spellcheck: false, ...properties });
 }
 
-/** Replaces the children of an element. The focus passes to the new element with the same `data-focus`. */
+/** A search begins after this pause in typing. */
+const TYPING_PAUSE_MS = 250;
+
+/** A field that calls `onTyped` when the user pauses. Its function `stop` drops a call that is still due. */
+export function searchField(onTyped) {
+  let timer = null;
+  const field = Object.assign(nameField({ type: "search", className: "search" }), { stop: () => clearTimeout(timer) });
+  field.addEventListener("input", () => {
+    field.stop();
+    timer = setTimeout(() => field.offsetParent && onTyped(), TYPING_PAUSE_MS);
+  });
+  return field;
+}
+
+/** `columns` are `[text, class]`. On a phone, the cells of a row are below each other. */
+export function table(columns, rows) {
+  const headings = columns.map(([text, className = ""]) => element("th", { className, scope: "col" }, text));
+  return element("table", { className: "stacked" }, element("thead", {}, element("tr", {}, ...headings)), element("tbody", {}, ...rows));
+}
+
+/** Replaces the children of an element. The focus and scrolling pass to the new element with the same `data-focus`. */
 export function replaceKeepingFocus(parent, ...children) {
-  const name = parent.contains(document.activeElement) ? document.activeElement.dataset.focus : undefined;
+  if (children.length === parent.childNodes.length && children.every((child, at) => child === parent.childNodes[at])) return;
+  const named = () => [...parent.querySelectorAll("[data-focus]")];
+  const focused = parent.contains(document.activeElement) ? document.activeElement.dataset.focus : undefined;
+  const scrolled = new Map(named().filter((found) => found.scrollTop).map((found) => [found.dataset.focus, found.scrollTop]));
   parent.replaceChildren(...children);
-  if (name === undefined) return;
-  [...parent.querySelectorAll("[data-focus]")].find((found) => found.dataset.focus === name)?.focus({ preventScroll: true });
+  for (const found of named()) {
+    if (scrolled.has(found.dataset.focus)) found.scrollTop = scrolled.get(found.dataset.focus);
+    if (found.dataset.focus === focused) found.focus({ preventScroll: true });
+  }
 }
 
 /** Names an element for `replaceKeepingFocus`. */

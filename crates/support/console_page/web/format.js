@@ -62,3 +62,13 @@ const escapeBytes = (name) => Array.from(name, (byte) => (
 export function nameText(name) {
   return exactText(name)?.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, (found) => escapeBytes(encode(found))) ?? escapeBytes(name);
 }
+
+const SLASH = 47;
+
+/** The directory in which a key or a directory is listed. A slash at the beginning is no directory of its own. */
+export function parentOf(name) {
+  const slash = name.slice(0, -1).lastIndexOf(SLASH);
+  return name.slice(0, slash > 0 ? slash + 1 : 0);
+}
+
+export const directoryOf = (key) => parentOf(Uint8Array.from([...key, 0]));

@@ -2,70 +2,65 @@
 
 import { button, element, focusable, moveInList, muted, replaceKeepingFocus } from "./elements.js";
 import { encode, nameText, toBase64, toBytes } from "./format.js";
+import { Loader } from "./loader.js";
 import { texts } from "./texts.js";
 
 /** Entries that are requested at first, and with each click on "More". */
 const PAGE_ENTRIES = 200;
 
 export class KeyList {
-  /** `on` has the functions `open(name, isDirectory)`, `up()`, `more()` and `switchSearch()`. */
+  /** `on` has the functions `open(name, isDirectory)`, `up()`, `searchIn(place)`, `searchAll()` and `shown()`. */
   constructor(request, on) {
-    Object.assign(this, { request, on, prefix: new Uint8Array(), search: "", entries: [], next: null, count: null, loads: 0 });
+    Object.assign(this, { on, loader: new Loader(request, (page) => this.render(page)), canWrite: false });
     this.summary = element("p", { className: "muted count" });
     this.list = element("ul", { className: "entries" });
     this.list.addEventListener("keydown", (event) => this.move(event));
     // The list is one stop for the tab key, and the arrow keys move within it.
     this.list.addEventListener("focusin", (event) => this.makeTabStop(event.target));
-    this.more = button("", on.more);
-    this.more.hidden = true;
-    this.otherSearch = button("", on.switchSearch, "offer");
-    this.otherSearch.hidden = true;
-    this.root = element("div", {}, this.summary, this.list, this.more, this.otherSearch);
+    this.offers = element("div", { className: "offers" });
   }
 
-  /** Shows other keys. Returns their revision, or nothing if a later call has taken over. */
   open(prefix, search, isInValues) {
-    this.wanted = { prefix, search, isInValues };
-    return this.load([], "", PAGE_ENTRIES);
-  }
-
-  reload() {
-    return this.load([], "", Math.max(PAGE_ENTRIES, this.entries.length));
-  }
-
-  async extend() {
-    const known = this.entries.length;
-    if (await this.load(this.entries, this.next, known + PAGE_ENTRIES)) this.buttons()[known]?.focus();
-  }
-
-  async load(known, after, least) {
-    const turn = (this.loads += 1);
-    const { prefix, search, isInValues } = this.wanted;
     const query = { prefix: toBase64(prefix), search: toBase64(encode(search)), in: isInValues ? "values" : "names" };
-    let searched = 0;
-    let entries = known;
-    let page = { next: after };
-    this.isLoading = true;
-    try {
-      // A search may find nothing on a page, and more on the next.
-      while (page.next !== null && entries.length < least) {
-        page = await this.request("keys", { ...query, after: page.next });
-        if (turn !== this.loads) return null;
-        entries = [...entries, ...page.entries];
-        searched += page.searched;
-        if (isInValues) this.summary.textContent = texts.searchingValues(searched);
-      }
-    } finally {
-      if (turn === this.loads) this.isLoading = false;
+    Object.assign(this, { prefix, search, isInValues, query });
+    return this.loader.open(JSON.stringify(query), (request, last) => {
+      this.isOutdated = false;
+      return this.read(request, query, { entries: [], next: "" }, Math.max(PAGE_ENTRIES, last?.entries.length ?? 0));
+    });
+  }
+
+  /** Reads the pages after `known`, until there are `least` entries. */
+  async read(request, query, known, least) {
+    let [all, searched] = [known, 0];
+    // A search may find nothing on a page, and more on the next.
+    while (all.next !== null && all.entries.length < least) {
+      if (searched && !this.loader.data) this.loader.root.replaceChildren(element("p", { className: "muted" }, texts.searching(searched)));
+      const page = await request("keys", { ...query, after: all.next });
+      all = { ...page, prefix: query.prefix, entries: [...all.entries, ...page.entries], revision: all.revision ?? page.revision };
+      searched += page.searched;
     }
-    Object.assign(this, { prefix, search, isInValues, entries, next: page.next, count: page.count });
-    this.show();
-    return page.revision;
+    return all;
+  }
+
+  async extend(known) {
+    await this.loader.load((request) => this.read(request, this.query, known, known.entries.length + PAGE_ENTRIES));
+    this.buttons()[known.entries.length]?.focus();
+  }
+
+  /** Reads the list again if `news` has made it outdated. A search in values is too slow to repeat for each change. */
+  notice(news) {
+    const isAffected = news.is_partial || news.changes.some((change) => this.isAffectedBy(change));
+    this.isOutdated ||= isAffected && !this.isInValues || news.readable !== (this.loader.data ?? news).readable;
+    this.refresh();
+  }
+
+  refresh() {
+    if (this.isOutdated || this.loader.failure) this.loader.refresh();
   }
 
   /** Whether a change may add or remove an entry, or alter the count. A search is too slow to repeat for the count. */
   isAffectedBy({ key, is_deletion: isDeletion }) {
-    const isListed = this.entries.some(({ name, is_directory: isDirectory }) => name === key && !isDirectory);
+    const isListed = this.loader.data?.entries.some(({ name, is_directory: isDirectory }) => name === key && !isDirectory);
     if (isListed) return isDeletion;
     return !this.search || nameText(toBytes(key)).toLowerCase().includes(this.search.toLowerCase());
   }
@@ -79,9 +74,8 @@ export class KeyList {
     }
   }
 
-  show() {
-    if (this.count === null) return;
-    const items = this.entries.map(({ name: base64, is_directory: isDirectory }) => {
+  render(page) {
+    const items = page.entries.map(({ name: base64, is_directory: isDirectory }) => {
       const name = toBytes(base64);
       const rest = nameText(name.slice(this.prefix.length));
       const entry = button(rest, () => this.on.open(name, isDirectory), isDirectory ? "directory" : "");
@@ -100,11 +94,16 @@ export class KeyList {
     this.mark(this.marked && toBytes(this.marked));
     this.makeTabStop(this.list.querySelector(":focus") ?? this.list.querySelector("[aria-current]") ?? this.buttons()[0]);
     this.summary.textContent = this.search
-      ? `${texts.matches(items.length, Boolean(this.next), this.count)} · ${texts.searched[place]}` : texts.keyCount(this.count);
-    this.more.textContent = texts.more;
-    this.more.hidden = !this.next;
-    this.otherSearch.textContent = this.isInValues ? texts.searchNames : texts.searchValues;
-    this.otherSearch.hidden = !this.search;
+      ? `${texts.matches(items.length, Boolean(page.next), page.count)} · ${texts.searched[place](nameText(this.prefix))}` : texts.keyCount(page.count);
+    const offers = [
+      page.next && focusable("more", button(texts.more, () => this.extend(page))),
+      this.search && focusable("place", button(this.isInValues ? texts.searchNames : texts.searchValues, () => this.on.searchIn(this.isInValues ? "" : "values"))),
+      this.search && this.prefix.length && button(texts.searchAll, this.on.searchAll),
+    ];
+    replaceKeepingFocus(this.offers, ...offers.filter(Boolean));
+    this.canWrite = page.can_write;
+    this.on.shown();
+    return [this.summary, this.list, this.offers];
   }
 
   buttons() {
@@ -118,8 +117,9 @@ export class KeyList {
   /** Gives the focus to a directory, or else to the tab stop. Returns false if there is no entry. */
   focus(directory) {
     const isWanted = (entry) => directory && entry.dataset.focus === `directory ${toBase64(directory)}`;
+    if (!this.list.isConnected) return false;
     const target = this.buttons().find(isWanted) ?? this.buttons().find((entry) => entry.tabIndex === 0);
-    target?.focus();
+    target?.focus({ preventScroll: !directory });
     return Boolean(target);
   }
 

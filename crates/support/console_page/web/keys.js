@@ -1,43 +1,34 @@
 // The view of keys and values. The server returns only what the user's roles permit.
+//
+// The address says what is shown: `prefix`, `search`, `in`, and either `key` with `revision`, or `new`. Every action goes
+// to another address, and `followAddress` does the rest.
 
-import { link, parameter, record, textParameter } from "./address.js";
-import { failureNote, valueDifference } from "./differences.js";
-import { Editor } from "./editor.js";
-import { button, code, element, focusable, muted, nameField, replaceKeepingFocus } from "./elements.js";
-import { bytes, clock, encode, nameText, toBase64, toBytes } from "./format.js";
+import { currentView, go, link, parameter, textParameter } from "./address.js";
+import { announce, confirmChange } from "./dialogs.js";
+import { button, code, element, focusable, muted, searchField } from "./elements.js";
+import { clock, directoryOf, encode, nameText, parentOf, toBase64, toBytes } from "./format.js";
+import { Draft, Write } from "./key-editor.js";
 import { KeyList } from "./key-list.js";
-import { leaseLink } from "./leases.js";
+import { KeyView, readKey } from "./key-view.js";
+import { Loader } from "./loader.js";
 import { etcdctl } from "./session.js";
 import { texts } from "./texts.js";
-import { describe, exactText, lineEnd } from "./values.js";
 
 const CHANGES_SHOWN = 50;
-/** A search begins after this pause in typing. */
-const TYPING_PAUSE_MS = 250;
-const KEY_NOT_FOUND = "etcdserver: key not found";
 const SLASH = 47;
 
-/** The directory in which a key or a directory is listed. A slash at the beginning is no directory of its own. */
-function parent(name) {
-  const slash = name.slice(0, -1).lastIndexOf(SLASH);
-  return name.slice(0, slash > 0 ? slash + 1 : 0);
-}
-
-const directoryOf = (key) => parent(Uint8Array.from([...key, 0]));
+/** Names what an address shows beside the list. A draft and a write belong to that. */
+const detailName = (hash) => ["key", "revision", "new"].map((name) => toBase64(parameter(name, hash))).join(" ");
 
 /** What one user sees of the keys. A login begins with a new one, so nothing remains of the user before. */
 export class KeyBrowser {
-  /** `request` fetches JSON from a path of the console as the user. `confirm` takes a question, its action and further elements. */
-  constructor(root, request, confirm) {
-    Object.assign(this, { root, request, confirm, canWrite: false, prefix: new Uint8Array(), key: null, since: 0, format: null, changes: [] });
+  /** `request` fetches JSON from a path of the console as the user. */
+  constructor(root, request) {
+    Object.assign(this, { root, request, allowsWrites: false, place: { prefix: new Uint8Array() }, draft: null, write: null });
     this.path = element("nav", { className: "path" });
-    this.newKey = button("", () => this.create());
+    this.newKey = button("", () => this.go({ key: null, revision: "", new: "1" }));
     this.newKey.hidden = true;
-    this.search = nameField({ type: "search", className: "search" });
-    this.search.addEventListener("input", () => {
-      clearTimeout(this.typing);
-      this.typing = setTimeout(() => this.find(), TYPING_PAUSE_MS);
-    });
+    this.search = searchField(() => this.find());
     this.search.addEventListener("keydown", (event) => {
       if (event.isComposing) return;
       if (event.key === "Enter") this.jump();
@@ -46,399 +37,270 @@ export class KeyBrowser {
       event.preventDefault();
     });
     this.list = new KeyList(request, {
-      open: (name, isDirectory) => (isDirectory ? this.enter(name) : this.select(name)),
-      up: () => this.enter(this.list.search ? this.prefix : parent(this.prefix)),
-      more: () => this.attempt(() => this.list.extend()),
-      switchSearch: () => this.find(!this.list.isInValues),
+      open: (name, isDirectory) => (isDirectory ? this.enter(name) : this.go({ key: name, revision: "", new: "" })),
+      up: () => this.enter(this.place.search ? this.place.prefix : parentOf(this.place.prefix)),
+      searchIn: (place) => this.go({ in: place }, false),
+      searchAll: () => this.go({ prefix: null }),
+      shown: () => this.showNewKey(),
     });
-    this.detail = element("div", { className: "detail" });
-    this.live = element("ul", { className: "changes" });
-    this.liveTitle = element("h3");
+    this.view = new KeyView(request, {
+      version: (revision) => this.go({ revision }),
+      edit: (start) => this.edit(start),
+      remove: (key, seen) => this.remove(key, seen),
+      allowsWrites: () => this.allowsWrites,
+    });
+    // A disabled fieldset locks all that is in it.
+    this.content = element("fieldset");
+    this.outcome = element("div", { className: "outcome", role: "status" });
+    this.detail = element("div", { className: "detail" }, this.content, this.outcome);
+    this.changes = new Loader(request, (feed) => this.renderChanges(feed));
+    this.changesTitle = element("h3");
     this.earlier = element("a", { hidden: !etcdctl });
-    this.partial = element("p", { className: "muted", hidden: true });
-    this.error = element("p", { className: "warning", hidden: true });
-    this.error.setAttribute("role", "alert");
     this.attach();
   }
 
   /** Puts this view's elements into the page. */
   attach() {
     this.root.replaceChildren(
-      element("div", { className: "above" }, this.path, this.newKey), this.error,
-      element("div", { className: "browser" }, element("div", {}, this.search, this.list.root), this.detail),
-      this.liveTitle, this.partial, this.live, this.earlier,
+      element("div", { className: "above" }, this.path, this.newKey),
+      element("div", { className: "browser" }, element("div", {}, this.search, this.list.loader.root), this.detail),
+      this.changesTitle, this.changes.root, this.earlier,
     );
     this.showTexts();
   }
 
-  allowWrites(canWrite) {
-    this.canWrite = canWrite;
-    this.newKey.hidden = !canWrite;
+  /** Whether the console permits writes at all. The user's roles must permit them too. */
+  allowWrites(allowsWrites) {
+    if (allowsWrites === this.allowsWrites) return;
+    this.allowsWrites = allowsWrites;
+    this.showNewKey();
+    this.view.showTexts();
+  }
+
+  showNewKey() {
+    this.newKey.hidden = !this.allowsWrites || !this.list.canWrite;
   }
 
   showTexts() {
     this.path.setAttribute("aria-label", texts.path);
-    this.search.setAttribute("aria-label", texts.search);
-    this.search.placeholder = texts.search;
     this.newKey.textContent = texts.newKey;
-    this.liveTitle.textContent = texts.changes;
+    this.changesTitle.textContent = texts.changes;
     this.earlier.textContent = texts.older;
-    this.partial.textContent = texts.partialChanges;
     this.showPath();
-    this.list.show();
-    this.showChanges();
-    // A value that the user is editing is not replaced.
-    if (!this.draft) this.showDetail();
+    this.list.loader.show();
+    this.changes.show();
+    this.view.showTexts();
+    this.draft?.show();
+    this.showDetail();
   }
 
-  /** Shows what the URL names. A key without a prefix is shown in its directory. */
+  // The address
+
+  /** Goes to the address that differs from the present one in `changes`. Returns false if the user stays instead. */
+  go(changes, isNewStep = true) {
+    return go(link("keys", { ...this.place, ...changes }), isNewStep);
+  }
+
+  /** Shows what the address names. A key without a prefix is shown in its directory. */
   async followAddress() {
-    const key = parameter("key");
-    this.setPrefix(location.hash.includes("prefix=") || textParameter("search") ? parameter("prefix") : directoryOf(key));
-    this.search.value = textParameter("search");
-    this.isInValues = textParameter("in") === "values" && Boolean(this.search.value);
-    await this.load();
-    if (key.length) {
-      await this.select(key, Number(textParameter("revision")) || 0, false);
-    } else if (this.value) {
-      this.value = null;
-      this.showDetail();
-    }
+    const [key, search] = [parameter("key"), textParameter("search")];
+    const prefix = location.hash.includes("prefix=") || search ? parameter("prefix") : directoryOf(key);
+    const isInValues = Boolean(search) && textParameter("in") === "values";
+    const isOther = detailName(location.hash) !== this.detailName;
+    // What the user is still typing stays.
+    if (search !== this.place.search) this.search.value = search;
+    this.place = { prefix, search, in: isInValues ? "values" : "", key, revision: textParameter("revision"), new: textParameter("new") };
+    this.detailName = detailName(location.hash);
+
+    if (isOther) Object.assign(this, { draft: null, write: null });
+    if (this.place.new && !this.draft) this.edit({ prefix });
+    this.showPath();
+    this.showDetail();
+    this.list.mark(key);
+    this.followChanges(prefix);
+    if (!key.length) this.view.clear();
+    const shown = key.length && this.view.open(key, Number(this.place.revision) || 0).then(() => {
+      // On a phone, the value is below the list.
+      if (isOther && this.place.key === key) this.detail.scrollIntoView({ block: "nearest" });
+    });
+    await Promise.all([this.list.open(prefix, search, isInValues), shown]);
   }
 
-  recordAddress(isNewStep = true) {
-    const key = this.value ? this.key : null;
-    const revision = key && this.value.mod_revision !== this.history[0]?.revision ? String(this.value.mod_revision) : "";
-    record(link("keys", { prefix: this.prefix, search: this.search.value, in: this.isInValues ? "values" : "", key, revision }), isNewStep);
+  /** Whether the page may go to another address. Asks the user if a draft or a pending write would be left behind. */
+  async mayLeave(hash) {
+    if (currentView(hash) === "keys" && detailName(hash) === this.detailName) return true;
+    if (this.write?.isPending()) return confirmChange(texts.askLeave, texts.leave);
+    return !this.hasDraft() || confirmChange(texts.askDiscard, texts.discard);
   }
 
-  /** Shows the selected key, if there is one. */
-  showDetail() {
-    this.list.mark(this.value && this.key);
-    const hadFocus = this.detail.contains(document.activeElement);
-    if (this.value) {
-      this.showValue();
-    } else {
-      this.draft = null;
-      this.detail.replaceChildren(element("p", { className: "muted" }, texts.selectKey), element("p", { className: "muted wide" }, texts.keyboard));
-    }
-    if (hadFocus && !this.detail.contains(document.activeElement)) this.focusList();
+  /** Forgets what is shown, because another view takes over. */
+  clear() {
+    Object.assign(this, { draft: null, write: null, detailName: null });
+    this.list.loader.clear();
+    this.view.clear();
+    this.changes.clear();
+  }
+
+  /** Goes to a directory, and to a key in it if there is one. */
+  async enter(prefix, key = null) {
+    const [left, focused] = [this.place.prefix, document.activeElement];
+    this.search.stop();
+    if (!await go(link("keys", { prefix, key }))) return;
+    // The user may have gone on meanwhile.
+    if (![focused, document.body].includes(document.activeElement) || toBase64(prefix) !== toBase64(this.place.prefix)) return;
+    this.search.value = this.place.search;
+    this.focusList(left);
   }
 
   focusList(directory) {
-    if (!this.list.focus(directory)) this.search.focus();
+    if (!this.list.focus(directory)) this.search.focus({ preventScroll: true });
   }
 
-  /** Shows the error if something fails, until something of the same kind succeeds. */
-  async attempt(work, isAutomatic = false) {
-    try {
-      await work();
-      if (this.hasFailedAutomatically === isAutomatic) this.error.hidden = true;
-    } catch (failure) {
-      this.hasFailedAutomatically = isAutomatic;
-      this.error.textContent = failure.message;
-      this.error.hidden = false;
-    }
-  }
-
-  isShown(prefix) {
-    return toBase64(prefix) === toBase64(this.prefix);
-  }
-
-  /** Changes the directory, and removes the key and the changes of the one before. */
-  setPrefix(prefix) {
-    if (this.isShown(prefix)) return;
-    Object.assign(this, { prefix, value: null, selection: Symbol(), changes: [] });
-    this.partial.hidden = true;
-    this.showPath();
-    this.showDetail();
-    this.showChanges();
-  }
-
-  /** Returns false if the user stays with a draft instead. */
-  async enter(prefix) {
-    if (!this.isShown(prefix) && !await this.closeEditor()) return false;
-    const left = this.prefix;
-    this.setPrefix(prefix);
-    this.search.value = "";
-    this.isInValues = false;
-    this.recordAddress();
-    const focused = document.activeElement;
-    await this.load();
-    // The user may have gone on meanwhile.
-    if (document.activeElement === focused || !focused.isConnected && !this.detail.contains(document.activeElement)) this.focusList(left);
-    return true;
-  }
-
-  async load() {
-    clearTimeout(this.typing);
-    await this.attempt(async () => {
-      const revision = await this.list.open(this.prefix, this.search.value, this.isInValues);
-      this.since ||= revision ?? 0;
-    });
-  }
-
-  /** Searches names by default. A search in values reads all of them, so the user must ask for it again. */
-  async find(isInValues = false) {
-    this.isInValues = isInValues && Boolean(this.search.value);
-    this.recordAddress(!this.list.search);
-    await this.load();
+  find() {
+    return this.go({ search: this.search.value, in: this.search.value && this.place.in }, !this.place.search);
   }
 
   /** Opens the key or the directory whose name was typed, in full or from here. Otherwise goes to the search's results. */
   async jump() {
-    clearTimeout(this.typing);
+    this.search.stop();
+    const [hash, text] = [location.hash, this.search.value];
     // The text of a search in values is no name.
-    const isInValues = this.isInValues && this.search.value === this.list.wanted.search;
-    const typed = encode(isInValues ? "" : this.search.value);
-    for (const name of typed.length ? [Uint8Array.from([...this.prefix, ...typed]), typed] : []) {
-      // A name that the user may not read is no error here.
-      const exists = name.at(-1) === SLASH
-        ? await this.request("keys", { prefix: toBase64(name) }).then((page) => page.count > 0, () => false)
-        : await this.request("key", { key: toBase64(name) }).then(() => true, () => false);
+    const typed = encode(this.place.in ? "" : text);
+    for (const name of typed.length ? [Uint8Array.from([...this.place.prefix, ...typed]), typed] : []) {
+      const isDirectory = name.at(-1) === SLASH;
+      const found = isDirectory ? this.request("keys", { prefix: toBase64(name) }).then((page) => page.count) : readKey(this.request, name);
+      // A name that the user may not read is no error here. The search reports other failures.
+      const exists = await found.catch(() => false);
+      if (hash !== location.hash || text !== this.search.value) return;
       if (!exists) continue;
-      const hasEntered = await this.enter(directoryOf(name));
-      if (hasEntered && name.at(-1) !== SLASH) await this.select(name, 0, false);
+      this.search.value = "";
+      await this.enter(directoryOf(name), isDirectory ? null : name);
       return;
     }
-    await this.find(isInValues);
+    await this.find();
     this.focusList();
   }
 
   showPath() {
-    this.earlier.href = link("history", { text: this.prefix });
+    const { prefix } = this.place;
+    this.earlier.href = link("history", { text: prefix });
+    this.search.placeholder = this.search.ariaLabel = texts.search(nameText(prefix));
     const steps = [];
-    for (let prefix = this.prefix; prefix.length; prefix = parent(prefix)) {
-      steps.unshift([nameText(prefix.slice(parent(prefix).length)), prefix]);
-    }
+    for (let step = prefix; step.length; step = parentOf(step)) steps.unshift([nameText(step.slice(parentOf(step).length)), step]);
     steps.unshift([texts.top, new Uint8Array()]);
-    this.path.replaceChildren(...steps.map(([name, prefix]) => button(name, () => this.enter(prefix))));
+    this.path.replaceChildren(...steps.map(([name, step]) => button(name, () => this.enter(step))));
   }
 
-  async select(key, revision = 0, isNewStep = true) {
-    if (!await this.closeEditor()) return;
-    const turn = (this.selection = Symbol());
-    await this.attempt(async () => {
-      const read = await this.read(key, revision);
-      if (turn !== this.selection) return;
-      Object.assign(this, read, { format: null });
-      this.showDetail();
-      this.recordAddress(isNewStep);
-    });
-  }
+  // The key beside the list
 
-  /** A key, its value and its history. They replace the shown ones together, or the buttons would change another key. */
-  async read(key, revision) {
-    const value = await this.request("key", { key: toBase64(key), revision });
-    return { key, value, history: await this.request("history", { key: toBase64(key) }) };
-  }
-
-  showValue() {
-    const { value } = this;
-    this.draft = null;
-    const described = describe(toBytes(value.value), value.yaml);
-    const format = this.format ?? described.best;
-    const previous = this.history.find(({ revision }) => revision < value.mod_revision);
-    const isComparable = previous && (described.isText || value.yaml);
-    const formats = [...Object.keys(described.formats), ...(isComparable ? ["changes"] : [])].map((name) => {
-      const choice = button(texts.formats[name], () => {
-        this.format = name;
-        this.showValue();
-      });
-      choice.setAttribute("aria-pressed", String(name === format));
-      return focusable(name, choice);
-    });
-    const versions = this.history.map(({ revision, version }) => {
-      const option = element("option", { value: revision }, texts.versionOf(version, revision));
-      option.selected = revision === value.mod_revision;
-      return option;
-    });
-    const history = focusable("history", element("select", {}, ...versions));
-    history.setAttribute("aria-label", texts.history);
-    history.addEventListener("change", () => this.select(this.key, Number(history.value)));
-    const facts = [described.kind && nameText(encode(described.kind)), bytes(toBytes(value.value).length)];
-    const lease = value.lease === "0" ? [] : [" · ", focusable("lease", element("a", { href: leaseLink(value.lease) }, `${texts.lease} ${value.lease}`))];
-    const name = element("a", { href: link("keys", { key: this.key }) }, code(nameText(this.key)));
-    const past = focusable("past", element("a", { href: link("history", { kind: "key", text: this.key, since: "1" }) }, texts.keyHistory));
-    const parts = [
-      element("h3", {}, focusable("name", name)),
-      element("p", { className: "muted" }, facts.filter(Boolean).join(" · "), ...lease, ...(etcdctl ? [" · ", past] : [])),
-      element("div", { className: "formats" }, ...formats, history),
-      format === "changes" ? this.changesSince(previous.revision) : focusable("value", element("pre", { tabIndex: 0 }, described.formats[format]())),
-    ];
-    // An older version can't be changed.
-    if (this.canWrite && value.mod_revision === this.history[0]?.revision) {
-      const edit = button(texts.edit, () => this.edit(described.formats.text(), format !== "text"));
-      // Other bytes than text would be lost in the editor, and so would the difference between line ends.
-      const hasMixedLines = described.isText && !lineEnd(described.formats.text());
-      edit.hidden = !described.isText || hasMixedLines;
-      if (hasMixedLines) parts.push(element("p", { className: "muted" }, texts.mixedLineEnds));
-      const remove = button(texts.remove, () => this.write("DELETE", null, [texts.askDelete(nameText(this.key), Boolean(etcdctl)), texts.remove]));
-      parts.push(element("div", { className: "buttons" }, focusable("edit", edit), focusable("remove", remove)));
-    }
-    replaceKeepingFocus(this.detail, ...parts);
-  }
-
-  /** An element that receives the lines in which the shown value differs from that of an earlier revision. */
-  changesSince(revision) {
-    const { value } = this;
-    const text = (version) => version.yaml ?? describe(toBytes(version.value)).formats.text();
-    const target = element("div", {}, muted(texts.loading));
-    this.request("key", { key: value.key, revision }).then((earlier) => valueDifference(text(earlier), text(value)), failureNote)
-      .then((result) => target.replaceChildren(result));
-    return target;
+  showDetail() {
+    const hints = () => element("div", {}, element("p", { className: "muted" }, texts.selectKey), element("p", { className: "muted wide" }, texts.keyboard));
+    const shown = this.draft?.root ?? (this.place.key?.length ? this.view.loader.root : hints());
+    if (shown.parentNode !== this.content) this.content.replaceChildren(shown);
+    this.content.disabled = Boolean(this.write?.isPending());
+    this.outcome.replaceChildren(...this.write?.describe() ?? []);
   }
 
   /** Whether the user has typed something that is not written yet. */
   hasDraft() {
-    return Boolean(this.draft?.isChanged());
+    return Boolean(this.draft?.editor.isChanged());
   }
 
-  /** Closes the editor, unless the user keeps an unsaved draft. Returns whether it is closed. */
-  async closeEditor() {
-    if (this.hasDraft() && !await this.confirm(texts.askDiscard, texts.discard)) return false;
-    if (this.draft) this.dropDraft();
-    return true;
-  }
-
-  /** Shows the key instead of the editor, and reads it again, because its changes were not followed meanwhile. */
-  dropDraft() {
-    this.error.hidden = true;
+  edit(start) {
+    this.write = null;
+    this.draft = new Draft(start, {
+      write: (write) => this.send(write),
+      unchanged: () => this.closeEditor(),
+      cancel: async () => {
+        if (!this.hasDraft() || await confirmChange(texts.askDiscard, texts.discard)) this.closeEditor();
+      },
+    });
     this.showDetail();
-    this.attempt(() => this.reload(), true);
+    this.draft.focus();
   }
 
-  /** `draft` has the function `isChanged`. */
-  openEditor(draft, ...parts) {
-    this.draft = draft;
-    // A key that is still being read must not replace the editor.
-    this.selection = Symbol();
-    this.detail.replaceChildren(...parts);
-  }
-
-  edit(text, mayIndent) {
-    const editor = new Editor(text, mayIndent);
-    editor.field.setAttribute("aria-label", nameText(this.key));
-    const save = button(texts.save, () => {
-      const value = editor.value();
-      if (value === text) {
-        this.dropDraft();
-        return;
-      }
-      const action = editor.problem() ? texts.writeAnyway : texts.change;
-      this.write("PUT", value, [texts.askWrite(nameText(this.key)), action, editor.review()]);
-    }, "primary");
-    this.openEditor(
-      editor, element("h3", {}, code(nameText(this.key))), editor.field,
-      editor.isIndented ? element("small", {}, texts.onlyIndented) : "", editor.warning,
-      element("div", { className: "buttons" }, button(texts.cancel, () => this.closeEditor()), save),
-    );
-    editor.field.setSelectionRange(0, 0);
-    editor.field.focus();
-  }
-
-  /** Shows a form for a new key, which begins with the prefix that is shown. */
-  async create() {
-    if (!await this.closeEditor()) return;
-    const prefix = nameText(this.prefix);
-    // Line ends and other bytes than text can't be typed.
-    const isText = exactText(this.prefix) === prefix;
-    const name = nameField({ value: isText ? prefix : "", required: true });
-    const editor = new Editor(null, false);
-    const form = element(
-      "form", {}, element("h3", {}, texts.newKey),
-      element("label", {}, texts.key, name), element("label", {}, texts.value, editor.field), editor.warning,
-      element(
-        "div", { className: "buttons" }, button(texts.cancel, () => this.closeEditor()),
-        element("button", { type: "submit", className: "primary" }, texts.create),
-      ),
-    );
-    form.addEventListener("submit", (event) => {
-      event.preventDefault();
-      this.put(name.value, editor);
-    });
-    this.openEditor(editor, form);
-    name.focus();
-    name.setSelectionRange(name.value.length, name.value.length);
-  }
-
-  /** Creates a key after the user has confirmed it, unless it exists. */
-  async put(name, editor) {
-    if (!await this.confirm(texts.askCreate(name), editor.problem() ? texts.writeAnyway : texts.create, editor.review())) return;
-    await this.attempt(async () => {
-      const key = encode(name);
-      const { is_written: isWritten } = await this.request("key", { key: toBase64(key), revision: 0 }, { method: "PUT", body: editor.value() });
-      if (!isWritten) throw new Error(texts.exists);
-      this.draft = null;
-      await this.enter(directoryOf(key));
-      await this.select(key);
-    });
-  }
-
-  /** Changes the selected key, unless somebody else has changed it meanwhile. `question` has the arguments of `confirm`. */
-  async write(method, body, question) {
-    // The value may be reloaded while the question is open.
-    const query = { key: toBase64(this.key), revision: this.value.mod_revision };
-    if (!await this.confirm(...question)) return;
-    await this.attempt(async () => {
-      const { is_written: isWritten } = await this.request("key", query, { method, body });
-      if (!isWritten) throw new Error(this.draft ? texts.draftIsOutdated : texts.changedMeanwhile);
-      if (method === "PUT") {
-        this.draft = null;
-        await this.select(this.key, 0, false);
-        return;
-      }
-      this.value = null;
-      this.showDetail();
-      this.recordAddress(false);
-      await this.list.reload();
-    });
-  }
-
-  /** Shows what has changed since the last call, and reloads the list and the selected key if they have. */
-  async refresh() {
-    await this.attempt(async () => {
-      if (this.list.isLoading) return;
-      // The first list has failed, as without a quorum.
-      if (!this.since) await this.followAddress();
-      const { since, prefix } = this;
-      const news = await this.request("changes", { prefix: toBase64(prefix), since });
-      // Another call has been faster, or the user has left the directory.
-      if (this.since !== since || !this.isShown(prefix)) return;
-      this.since = news.revision;
-      if (!news.changes.length && !news.is_partial) return;
-      this.partial.hidden &&= !news.is_partial;
-      const time = Date.now() / 1000;
-      this.changes = [...news.changes.reverse().map((change) => ({ ...change, time })), ...this.changes];
-      this.changes.length = Math.min(this.changes.length, CHANGES_SHOWN);
-      this.showChanges();
-      if (news.is_partial || news.changes.some((change) => change.key === this.value?.key)) await this.reload();
-      const isOutdated = news.is_partial || news.changes.some((change) => this.list.isAffectedBy(change));
-      if (isOutdated && !this.list.isLoading && !this.isInValues) await this.list.reload();
-    }, true);
-  }
-
-  /** Shows the current value of the selected key, unless the user is editing or has chosen an older version. */
-  async reload() {
-    const { key, value } = this;
-    if (!value || this.draft || value.mod_revision !== this.history[0]?.revision) return;
-    const current = await this.read(key, 0).catch((failure) => {
-      if (failure.message !== KEY_NOT_FOUND) throw failure;
-      return { value: null };
-    });
-    if (this.value !== value || this.draft || current.value?.mod_revision === value.mod_revision) return;
-    Object.assign(this, current, { format: null });
+  closeEditor() {
+    Object.assign(this, { draft: null, write: null });
+    if (this.place.new) this.go({ new: "" }, false);
     this.showDetail();
+    this.view.loader.load();
+    this.focusList();
   }
 
-  showChanges() {
-    const items = this.changes.map((change) => {
+  async remove(key, seen) {
+    const write = new Write(key, seen, null);
+    if (await confirmChange(texts.askDelete(nameText(key), Boolean(etcdctl)), texts.remove)) this.send(write);
+  }
+
+  send(write) {
+    // The outcome of this attempt also settles that of the last one.
+    if (this.write) this.write.isRepeated = true;
+    this.write = write;
+    write.send(this.request, () => this.showWrite(write));
+  }
+
+  /** Shows how a write stands. It touches only the editor from which it came. */
+  async showWrite(write) {
+    if (write !== this.write) {
+      if (!write.isPending() && this.path.isConnected) announce(code(nameText(write.key)), ...write.describe());
+      return;
+    }
+    // After a lost response, the user may have gone on typing.
+    const isDone = write.state === "written" && (!this.draft || this.draft.editor.value() === write.value);
+    if (isDone) await this.finish(write);
+    else if (["written", "conflict"].includes(write.state)) this.draft?.rebase(write.current);
+    if (write.state === "conflict") this.view.loader.load();
+    this.showDetail();
+    this.outcome.scrollIntoView({ block: "nearest" });
+    if (write.isPending() || document.activeElement !== document.body) return;
+    if (this.draft) this.draft.editor.field.focus({ preventScroll: true });
+    else this.focusList();
+  }
+
+  /** Replaces the editor with the key as it is now. */
+  async finish(write) {
+    this.draft = null;
+    this.view.clear();
+    this.list.loader.load();
+    const place = this.place.new ? { prefix: directoryOf(write.key), search: "", in: "", key: write.key, new: "" } : {};
+    await this.go({ ...place, revision: "" }, false);
+    if (toBase64(this.place.key) !== toBase64(write.key) || this.draft) return;
+    this.write = write;
+    await this.followAddress();
+  }
+
+  // Changes
+
+  refresh() {
+    this.view.refresh();
+    this.list.refresh();
+    this.changes.refresh();
+  }
+
+  /** Collects the changes in a directory since its list was read, and tells the list of them. */
+  followChanges(prefix) {
+    const feed = { since: 0, changes: [], isPartial: false };
+    this.changes.open(toBase64(prefix), async (request) => {
+      const listed = this.list.loader.data;
+      if (listed && listed.prefix === toBase64(prefix)) {
+        const news = await request("changes", { prefix: listed.prefix, since: (feed.since ||= listed.revision) });
+        const time = Date.now() / 1000;
+        feed.changes = [...news.changes.map((change) => ({ ...change, time })).reverse(), ...feed.changes].slice(0, CHANGES_SHOWN);
+        Object.assign(feed, { since: news.revision, isPartial: feed.isPartial || news.is_partial });
+        this.list.notice(news);
+      }
+      return { changes: feed.changes, isPartial: feed.isPartial };
+    });
+  }
+
+  renderChanges({ changes, isPartial }) {
+    const items = changes.map((change) => {
       const key = toBytes(change.key);
       const name = change.is_deletion ? code(nameText(key))
-        : focusable(`${change.revision} ${change.key}`, element("a", { href: link("keys", { prefix: this.prefix, key }) }, code(nameText(key))));
+        : focusable(`${change.revision} ${change.key}`, element("a", { href: link("keys", { prefix: this.place.prefix, key }) }, code(nameText(key))));
       return element("li", {}, muted(`${clock(change.time)} `), change.is_deletion ? texts.deleted : texts.written, " ", name);
     });
-    const none = element("li", { className: "muted" }, texts.noChanges);
-    replaceKeepingFocus(this.live, ...(items.length ? items : [none]));
+    const list = element("ul", { className: "changes" }, ...(items.length ? items : [element("li", { className: "muted" }, texts.noChanges)]));
+    return [isPartial && element("p", { className: "muted" }, texts.partialChanges), focusable("changes", list)];
   }
 }

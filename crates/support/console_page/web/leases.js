@@ -1,12 +1,10 @@
 // The view of leases: the time that each has left, its keys, and who has last renewed it.
 
-import { link, textParameter } from "./address.js";
-import { failureNote } from "./differences.js";
-import { byId, code, element, focusable, muted, replaceKeepingFocus } from "./elements.js";
-import { encode, nameText, period, toBytes } from "./format.js";
+import { go, link, parameter, textParameter } from "./address.js";
+import { byId, code, element, focusable, muted, searchField, table } from "./elements.js";
+import { encode, nameText, period, toBase64, toBytes } from "./format.js";
+import { Loader } from "./loader.js";
 import { texts } from "./texts.js";
-
-const COLUMNS = [["leaseId"], ["keys"], ["timeLeft", "number"], ["lastRenewal"]];
 
 /** Links to the page that begins with the lease of this hexadecimal ID. */
 export const leaseLink = (id) => link("leases", { after: String(BigInt.asIntN(64, BigInt(`0x${id}`)) - 1n) });
@@ -25,39 +23,55 @@ function row({ id, ttl_secs: ttl, remaining_secs: left, keys, key_count: count, 
   const names = keys.map((key) => element("div", {}, keyLink(key)));
   if (count > keys.length) names.push(muted(keys.length ? texts.andMore(count - keys.length) : texts.keyCount(count)));
   const renewer = renewal?.renewer ? renewerText(renewal.renewer) : muted(texts.unknownRenewer);
+  const empty = () => element("td", { className: "wide muted" }, "–");
   return element(
-    "tr", {}, element("td", { className: "id" }, code(id)),
-    element("td", { className: "name" }, ...(count ? names : [muted("–")])),
+    "tr", {}, element("td", { className: "id" }, code(id)), count ? element("td", { className: "name" }, ...names) : empty(),
     element("td", { className: "number" }, left === null ? "–" : leaseTime(left), element("small", {}, texts.ofTtl(leaseTime(ttl)))),
-    element("td", { className: "name" }, ...(renewal ? [renewer, element("small", {}, texts.ago(leaseTime(renewal.secs_ago)))] : [muted("–")])),
+    renewal ? element("td", { className: "name" }, renewer, element("small", {}, texts.renewedAgo(leaseTime(renewal.secs_ago)))) : empty(),
   );
 }
 
-function page({ leases, count, next, silent_members: silent }) {
-  const headings = COLUMNS.map(([text, className = ""]) => element("th", { className, scope: "col" }, texts[text]));
-  const table = element("table", {}, element("thead", {}, element("tr", {}, ...headings)), element("tbody", {}, ...leases.map(row)));
+function render({ leases, count, next, silent_members: silent, search, after }) {
   const links = [
-    textParameter("after") && focusable("first", element("a", { href: link("leases") }, texts.firstPage)),
-    next && focusable("next", element("a", { href: link("leases", { after: next }) }, texts.nextPage)),
+    after && focusable("first", element("a", { href: link("leases", { search }) }, texts.firstPage)),
+    next && focusable("next", element("a", { href: link("leases", { search, after: next }) }, texts.nextPage)),
   ];
+  const summary = search || count === null ? texts.leasesFound(leases.length, Boolean(next || after)) : texts.leaseCount(count);
+  const columns = [[texts.leaseId], [texts.keys], [texts.timeLeft, "number"], [texts.lastRenewal]];
   return [
-    element("p", { className: "muted" }, texts.leaseCount(count), ...links.filter(Boolean).flatMap((found) => [" · ", found])),
-    leases.length ? element("div", { className: "scroll" }, table) : "",
-    leases.length && silent.length ? element("p", { className: "muted" }, texts.silentMembers(silent.sort())) : "",
+    element("p", { className: "muted" }, summary, ...links.filter(Boolean).flatMap((found) => [" · ", found])),
+    leases.length && table(columns, leases.map(row)),
+    count === null && element("p", { className: "muted" }, texts.limitedLeases),
+    leases.length && silent.length && element("p", { className: "muted" }, texts.silentMembers([...silent].sort())),
   ];
 }
 
-let turns = 0;
+export class LeasesView {
+  constructor(request) {
+    this.loader = new Loader(request, render);
+    this.search = searchField(() => go(link("leases", { search: this.search.value }), !textParameter("search")));
+    byId("leases").append(this.search, this.loader.root);
+  }
 
-/** Shows a note instead of the leases, and drops any response that is still on its way. */
-export function hideLeases(note = "") {
-  turns += 1;
-  byId("leases").replaceChildren(element("p", { className: "muted" }, note));
-}
+  followAddress() {
+    const [search, after] = [textParameter("search"), textParameter("after")];
+    if (search !== this.searched) this.search.value = this.searched = search;
+    this.search.hidden = false;
+    const query = { search: toBase64(parameter("search")), after };
+    this.loader.open(location.hash, async (request) => ({ ...await request("leases", query), search, after }));
+  }
 
-/** Shows the page of leases that the URL names. `request` fetches JSON from a path of the console as the user. */
-export async function showLeases(request) {
-  const turn = (turns += 1);
-  const parts = await request("leases", { after: textParameter("after") }).then(page, (failure) => [failureNote(failure)]);
-  if (turn === turns) replaceKeepingFocus(byId("leases"), ...parts);
+  clear(note) {
+    Object.assign(this.search, { value: (this.searched = ""), hidden: true });
+    this.loader.clear(note);
+  }
+
+  refresh() {
+    this.loader.refresh();
+  }
+
+  showTexts() {
+    this.search.placeholder = this.search.ariaLabel = texts.searchLeases;
+    this.loader.show();
+  }
 }

@@ -137,7 +137,7 @@ function describeExpiry(expiry) {
 function describeEvents() {
   const own = (state.events ?? []).filter(({ kind }) => kind in texts.events).map((event) => ({
     time: event.time, level: EVENT_LEVELS[event.kind] ?? "note",
-    text: texts.events[event.kind]({ ...event, period: period(event.down_secs ?? 0) }),
+    text: texts.events[event.kind]({ ...event, own: memberName(state.member), period: period(event.down_secs ?? 0) }),
   }));
   // Only the member that led at the time knows an expiry.
   const expiries = state.members.flatMap((member) => member.report?.expired_leases ?? []);

@@ -1,3 +1,3 @@
-// `etcdctl console` replaces this file, with `{user, canWrite}` as the value. On a member, users log in instead.
+// `etcdctl console` replaces this file, with `{user, canWrite, title, endpoints}` as the value. On a member, users log in instead.
 
 export const etcdctl = null;

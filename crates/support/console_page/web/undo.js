@@ -1,15 +1,32 @@
 // The dialog of an undo: its plan, the question, the progress and the result.
 //
-// A wish is what the user asks for: `{selection, to, deletedOnly, allow}`. One with `again` continues the last undo or
-// takes it back.
+// A wish is what the user asks for, with the `allow` that they have chosen: `{selection, to, deletedOnly}`, or `{loss}` for
+// a row of deleted keys, or `{undo, again}` to continue that undo or take it back. Everything else that the dialog shows
+// comes from the plan or the undo itself, so it can't belong to another.
 
-import { difference, failureNote, keyLabel, kindBadge, selectionQuery } from "./differences.js";
+import { difference, keyLabel, kindBadge, selectionQuery } from "./differences.js";
 import { button, byId, element, focusable, replaceKeepingFocus } from "./elements.js";
+import { failureNote, isRefusal } from "./failures.js";
 import { fullMoment, nameText, toBytes } from "./format.js";
 import { etcdctl } from "./session.js";
 import { texts } from "./texts.js";
 
 const PROGRESS_MS = 300;
+/** The allowances that notes mention, by the kind of the note. */
+const NOTE_ALLOWANCES = { finalizers_kept: "finalizers", status_kept: "status" };
+
+/** Stores the undo whose result this tab has not shown yet, so that it survives a reload. Returns the last one. */
+function exchangeUnseen(plan) {
+  try {
+    const last = Number(sessionStorage.getItem(location.pathname));
+    sessionStorage.setItem(location.pathname, plan);
+    return last;
+  } catch {
+    return 0;
+  }
+}
+
+const titleOf = ({ subject }) => texts.undoTitles[subject.aim](subject.to);
 
 const paragraph = (text, className = "") => element("p", { className }, text);
 
@@ -20,12 +37,20 @@ function checkbox(name, text, checked, onChange) {
 }
 
 export class UndoDialog {
-  /** `onWritten` is called when an undo has ended. */
+  /** `onWritten` is called when an undo has begun or ended. */
   constructor(request, onWritten) {
-    Object.assign(this, { request, onWritten, dialog: byId("undo-dialog"), turn: 0 });
+    Object.assign(this, { request, onWritten, dialog: byId("undo-dialog"), turn: 0, showsResult: false });
+    this.dialog.addEventListener("close", () => this.showsResult && exchangeUnseen(0));
+  }
+
+  /** Shows the undo again that this tab was following before a reload. */
+  resume() {
+    const unseen = exchangeUnseen(0);
+    if (unseen) this.follow(unseen);
   }
 
   show(title, body, ...buttons) {
+    this.showsResult = false;
     const heading = element("h2", { id: "undo-title" }, title);
     replaceKeepingFocus(
       this.dialog, heading, element("div", { className: "body" }, ...body.filter(Boolean)), element("div", { className: "buttons" }, ...buttons),
@@ -43,14 +68,16 @@ export class UndoDialog {
   /** Shows the plan for a wish. Nothing is written yet. */
   async plan(wish) {
     const turn = (this.turn += 1);
-    const { selection, to = "", deletedOnly = false, allow = [], again = "" } = wish;
-    this.selection = selection;
+    const { selection, to = "", deletedOnly = false, allow = [], loss = "", undo = "", again = "" } = wish;
+    if (this.showsResult) exchangeUnseen(0);
     this.show(texts.undo, [...this.choices(wish, []), paragraph(texts.loading, "muted")], this.closeButton(texts.cancel));
-    const query = { ...selectionQuery(selection), to, deleted_only: deletedOnly, allow, again };
+    const query = { ...selection && selectionQuery(selection), to, deleted_only: deletedOnly, allow, loss, undo, again };
     const result = await this.request("plan", query).catch((failure) => failure);
     if (turn !== this.turn || !this.dialog.open) return;
     if (result instanceof Error) {
       this.show(texts.undo, [failureNote(result)], this.closeButton(texts.close));
+    } else if (result.running) {
+      this.follow(result.running, texts.otherUndoFirst);
     } else if (result.readings) {
       const readings = result.readings.map((reading) => this.offer(reading, wish));
       this.show(texts.undo, [paragraph(texts.rivals(result.why), "warning"), ...readings], this.closeButton(texts.cancel));
@@ -62,7 +89,7 @@ export class UndoDialog {
   /** The boxes for the scope, and for the steps that are left out unless the user asks for them. */
   choices(wish, offered) {
     const { allow = [], deletedOnly = false } = wish;
-    const scope = !wish.again && checkbox("scope", texts.deletedOnly, deletedOnly, (isOn) => this.plan({ ...wish, deletedOnly: isOn }));
+    const scope = wish.selection && checkbox("scope", texts.deletedOnly, deletedOnly, (isOn) => this.plan({ ...wish, deletedOnly: isOn }));
     const names = Object.keys(texts.allowances).filter((name) => allow.includes(name) || offered.includes(name));
     return [scope, ...names.map((name) => checkbox(name, texts.allowances[name], allow.includes(name), (isOn) => {
       this.plan({ ...wish, allow: isOn ? [...allow, name] : allow.filter((other) => other !== name) });
@@ -79,7 +106,7 @@ export class UndoDialog {
 
   showPlan(plan, wish) {
     const writes = plan.create + plan.update + plan.delete;
-    const facts = { ...wish, name: nameText(wish.selection.text), times: plan.time.map((time) => time && fullMoment(time)) };
+    const facts = { ...plan.subject, name: nameText(toBytes(plan.subject.text)), again: wish.again, times: plan.time.map((time) => time && fullMoment(time)) };
     const statement = texts.statement(plan, facts).flatMap(([label, text]) => [element("dt", {}, label), element("dd", {}, text)]);
     const notes = plan.notes.flatMap((note) => [paragraph(texts.note(note), "warning"), note.alternative && this.offer(note.alternative, wish)]);
     const steps = plan.writes.map((step) => {
@@ -90,10 +117,12 @@ export class UndoDialog {
     });
     const confirm = button(texts.writeKeys(plan.create + plan.update, plan.delete), () => this.start(plan), plan.delete ? "danger" : "primary");
     confirm.hidden = !writes || !etcdctl.canWrite;
-    const [scope, ...allowances] = this.choices(wish, plan.allowances);
-    this.show(texts.undoTo(plan.to), [
+    const [scope, ...allowances] = this.choices(wish, [...plan.allowances, ...plan.notes.map(({ kind }) => NOTE_ALLOWANCES[kind])]);
+    const discards = plan.subject.aim === "revision" && plan.update + plan.delete;
+    this.show(titleOf(plan), [
       element("dl", { className: "statement" }, ...statement), scope,
-      element("p", {}, element("strong", {}, writes ? texts.planSummary(plan) : texts.nothingToUndo)), ...notes,
+      element("p", {}, element("strong", {}, writes ? texts.planSummary(plan) : texts.nothingToUndo)),
+      discards && paragraph(texts.discardsChanges(discards, plan.subject.to), "warning"), ...notes,
       plan.recreated > 0 && paragraph(texts.recreated(plan.recreated), "muted"),
       writes > 0 && !plan.is_atomic && paragraph(texts.notAtomic, "warning"),
       writes > 0 && paragraph(etcdctl.canWrite ? texts.guarded : texts.readOnlyUndo, "muted"),
@@ -103,33 +132,60 @@ export class UndoDialog {
 
   async start(plan) {
     const turn = (this.turn += 1);
-    const isShown = () => turn === this.turn && this.dialog.open;
-    const title = texts.undoTo(plan.to);
-    this.show(title, [element("progress")], this.closeButton(texts.close));
-    try {
-      let report = await this.request("undo", { plan: plan.plan }, { method: "POST" });
-      while (report.is_running && report.plan === plan.plan) {
-        const progress = element("progress", { max: report.planned, value: report.written + report.left_out_count });
-        if (isShown()) this.show(title, [progress, paragraph(texts.undoProgress(report))], this.closeButton(texts.close));
-        await new Promise((resolve) => { setTimeout(resolve, PROGRESS_MS); });
-        report = await this.request("undo", {});
-      }
-      // A result that needs attention appears even if the dialog was closed.
-      if (turn === this.turn && (isShown() || report.failure || report.left_out_count)) this.showResult(title, report, plan);
-    } catch (failure) {
-      if (turn === this.turn) this.show(title, [failureNote(failure)], this.closeButton(texts.close));
+    this.show(titleOf(plan), [element("progress")], this.closeButton(texts.close));
+    exchangeUnseen(plan.plan);
+    // If the response is lost, the undo may have begun nevertheless. Its progress shows that.
+    const failure = await this.request("undo", { plan: plan.plan }, { method: "POST" }).then(() => null, (error) => error);
+    if (failure && !failure.isLocal) {
+      exchangeUnseen(0);
+      this.show(titleOf(plan), [failureNote(failure)], this.closeButton(texts.close));
+      return;
     }
+    this.onWritten();
+    await this.watch(plan.plan, turn, "");
+  }
+
+  /** Shows the progress of the undo of this plan, and then its result. */
+  follow(plan, note = "") {
+    exchangeUnseen(plan);
+    this.show(texts.undo, [element("progress")], this.closeButton(texts.close));
+    return this.watch(plan, (this.turn += 1), note);
+  }
+
+  async watch(plan, turn, note) {
+    let title = texts.undo;
+    for (;;) {
+      const report = await this.request("undo", { plan }).catch((failure) => failure);
+      if (turn !== this.turn) return;
+      const hasFailed = report instanceof Error;
+      if (hasFailed ? isRefusal(report) : !report.is_running) {
+        this.end(report);
+        return;
+      }
+      if (!hasFailed) title = titleOf(report);
+      const body = hasFailed ? [failureNote(report)] : [
+        note && paragraph(note, "warning"),
+        element("progress", { max: report.planned, value: report.written + report.left_out_count }), paragraph(texts.undoProgress(report)),
+      ];
+      if (this.dialog.open) this.show(title, body, this.closeButton(texts.close));
+      await new Promise((resolve) => { setTimeout(resolve, PROGRESS_MS); });
+    }
+  }
+
+  /** Shows the result. One that needs attention appears even if the dialog was closed. */
+  end(report) {
+    if (report instanceof Error) this.show(texts.undo, [failureNote(report)], this.closeButton(texts.close));
+    else if (this.dialog.open || report.failure || report.left_out_count) this.showResult(report);
+    this.showsResult = this.dialog.open;
+    if (!this.dialog.open) exchangeUnseen(0);
     this.onWritten();
   }
 
-  showResult(title, report, plan) {
-    const outcome = element("p", {}, element("strong", {}, texts.undoProgress(report)));
-    outcome.setAttribute("role", "status");
-    const again = (name, text, isOffered) => Object.assign(
-      button(text, () => this.plan({ selection: this.selection, again: name })), { hidden: !isOffered },
-    );
-    const afterwards = plan.notes.filter((note) => report.written && note.kind.startsWith("restart"));
-    this.show(title, [
+  showResult(report) {
+    const outcome = element("p", { role: "status" }, element("strong", {}, texts.undoProgress(report)));
+    const again = (name, text, isOffered) => Object.assign(button(text, () => this.plan({ undo: report.plan, again: name })), { hidden: !isOffered });
+    const afterwards = report.notes.filter((note) => report.written && note.kind.startsWith("restart"));
+    this.show(titleOf(report), [
       outcome, report.failure && failureNote({ message: report.failure, advice: report.advice }),
       report.is_in_doubt && paragraph(texts.inDoubt, "warning"), ...afterwards.map((note) => paragraph(texts.note(note), "warning")),
       paragraph(texts.planFile(report.file), "muted"), ...leftOut(report),

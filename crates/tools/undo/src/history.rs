@@ -153,17 +153,6 @@ pub async fn each_change(
     History::new(source, selection, period).each(sink).await
 }
 
-/// Short for [`History::newest`].
-pub async fn newest_changes<T>(
-    source: &Source,
-    selection: &Selection,
-    period: Period,
-    limit: usize,
-    keep: impl FnMut(Change) -> Option<T>,
-) -> Result<Newest<T>, Error> {
-    History::new(source, selection, period).newest(limit, keep).await
-}
-
 pub(crate) async fn read(
     source: &Source,
     selection: &Selection,

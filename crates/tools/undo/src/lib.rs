@@ -87,9 +87,7 @@ pub use exclusions::{Exclusions, UnmatchedPatterns};
 pub use execution::{Execution, UndoProgress};
 pub use guards::guarded_transaction;
 pub use harm::{Allow, Reason};
-pub use history::{
-    Change, ChangeFilter, Coverage, History, Newest, Period, Stamp, each_change, newest_changes, stamp_of,
-};
+pub use history::{Change, ChangeFilter, Coverage, History, Newest, Period, Stamp, each_change, stamp_of};
 pub use kube_object::Secrets;
 pub use note::{Alternative, Note, quote_for_terminal};
 pub use plan::{Options, PlanSummary, UndoPlan};

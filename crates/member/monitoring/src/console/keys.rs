@@ -5,13 +5,17 @@ use std::sync::Arc;
 use auth::Principal;
 use call_middleware::access::Access;
 use connections::response::HttpResponse;
-use console_page::{Changes, Listing, Query, VERSIONS_MAX, Value, Version};
+use console_page::{
+    Accounts, Changes, KeyHistory, Listing, Query, VERSIONS_MAX, Value, Version, granted, ranges_under,
+};
 use http::request::Parts;
 use mvcc::{Cursor, KvRef, Mvcc, RangeError, View, Wait};
 use prost::Message;
+use proto::authpb::permission::Type;
 use proto::mvccpb::KeyValue;
 use types::{ErrorKind, KeyRange, Revision};
 
+use super::{Console, author};
 use crate::response::{json, refused_with};
 use crate::routes::KeysRoute;
 
@@ -23,7 +27,7 @@ const SEARCH_BATCH_BYTES: u64 = 1 << 20;
 const HISTORY_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) async fn respond(
-    access: &Arc<Access>,
+    console: &Console,
     route: KeysRoute,
     request: &Parts,
     identity: Principal,
@@ -33,9 +37,11 @@ pub(crate) async fn respond(
         KeysRoute::Value => value,
         KeysRoute::History => history,
         KeysRoute::Changes => changes,
+        KeysRoute::Users => users,
+        KeysRoute::Author => return author::respond(console, request, &identity).await,
     };
     let query = Query::of(&request.uri);
-    let reader = access.clone();
+    let reader = console.access.clone();
     // Values and history may have to be read from the disk.
     let response = tasks::run_blocking(move || {
         let response = respond(&reader, &identity, &query)?;
@@ -67,7 +73,24 @@ fn list(access: &Access, identity: &Principal, query: &Query) -> Result<HttpResp
             found.iter().map(KvRef::parse).collect::<Result<_, _>>().map_err(|_| ErrorKind::Corrupt)?;
         listing.add(pairs.iter().map(|kv| (kv.key(), kv.value())));
     }
-    Ok(json(&listing.into_page(count, view.revision())))
+    Ok(json(&listing.into_page(count, view.revision(), &writable(access, identity))))
+}
+
+fn writable(access: &Access, identity: &Principal) -> Vec<KeyRange> {
+    let auth = access.replica.status.auth();
+    match auth.require_root(identity) {
+        Ok(()) => vec![KeyRange::All],
+        Err(_) => granted(auth.granted_to(&identity.user), Type::Write),
+    }
+}
+
+fn users(access: &Access, identity: &Principal, query: &Query) -> Result<HttpResponse, ErrorKind> {
+    let auth = access.replica.status.auth();
+    auth.require_root(identity)?;
+    let mut accounts = Accounts::new(auth.is_enabled(), query.bytes("key")?);
+    auth.users().for_each(|(name, roles)| accounts.add_user(name, roles));
+    auth.roles().for_each(|(name, permissions)| accounts.add_role(name, permissions));
+    Ok(json(&accounts))
 }
 
 /// Maps a read error to its `ErrorKind`. An error without a kind means damaged data.
@@ -99,7 +122,10 @@ fn value(access: &Access, identity: &Principal, query: &Query) -> Result<HttpRes
 
 fn history(access: &Access, identity: &Principal, query: &Query) -> Result<HttpResponse, ErrorKind> {
     let key = permitted_key(access, identity, query)?;
-    let (mut versions, mut at) = (Vec::new(), access.replica.mvcc.current());
+    let (mut versions, mut at) = (Vec::new(), query.number("revision"));
+    if at <= 0 {
+        at = access.replica.mvcc.current();
+    }
     while versions.len() < VERSIONS_MAX
         && let Ok(view) = access.replica.mvcc.view_at(at)
         && let Ok(Some(meta)) = view.get(&key)
@@ -108,12 +134,14 @@ fn history(access: &Access, identity: &Principal, query: &Query) -> Result<HttpR
         versions.push(Version { revision, version: meta.version });
         at = revision - 1;
     }
-    Ok(json(&versions))
+    let can_write = writable(access, identity).iter().any(|range| range.contains(&key));
+    Ok(json(&KeyHistory { versions, can_write }))
 }
 
 fn changes(access: &Access, identity: &Principal, query: &Query) -> Result<HttpResponse, ErrorKind> {
     let (prefix, since) = (query.bytes("prefix")?, query.number("since"));
-    let mut response = Changes::up_to(access.replica.mvcc.current());
+    let readable = ranges_under(&prefix, &access.replica.status.auth().readable(identity));
+    let mut response = Changes::up_to(access.replica.mvcc.current(), &readable);
     if since <= 0 || since >= response.revision {
         return Ok(json(&response));
     }

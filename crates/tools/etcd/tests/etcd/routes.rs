@@ -26,6 +26,8 @@ enum Audience {
     Administrators,
     /// Accepted callers who have logged in.
     Users,
+    /// Accepted callers who have logged in as root.
+    Root,
     /// Accepted callers who send a password.
     Passwords,
     /// Accepted callers who send a token, or all while authentication is off.
@@ -62,6 +64,8 @@ fn expected(path: &'static str) -> (&'static str, &'static str, &'static [Port],
         "/console/keys" => ("GET", path, METRICS, Users),
         "/console/key" => ("GET", "/console/key?key=L2NhbmFyeS8x", METRICS, Users),
         "/console/history" => ("GET", "/console/history?key=L2NhbmFyeS8x", METRICS, Users),
+        "/console/author" => ("GET", "/console/author?revision=1", METRICS, Root),
+        "/console/users" => ("GET", path, METRICS, Root),
         "/console/changes" => ("GET", "/console/changes?since=1", METRICS, Users),
         "/keelson/report" => ("GET", path, PEER, Members),
         "/keelson/report/leases" => ("GET", "/keelson/report/leases?ids=7", PEER, Members),
@@ -80,10 +84,18 @@ fn expected(path: &'static str) -> (&'static str, &'static str, &'static [Port],
 /// The only key is `/canary/1`.
 const KEY: &str = r#"{"key":"L2NhbmFyeS8x"}"#;
 
-/// The key's prefix as text and in Base64, its history, a token, the links to other members, and the client
-/// of a lease.
-const SECRETS: [&str; 6] =
-    ["/canary/", "L2NhbmFy", r#"[{"revision""#, r#""token""#, r#""links":"#, r#""renewer":{"#];
+/// The key's prefix as text and in Base64, its history, a token, the links to other members, the client
+/// of a lease, the permissions of a role, and an author.
+const SECRETS: [&str; 8] = [
+    "/canary/",
+    "L2NhbmFy",
+    r#"[{"revision""#,
+    r#""token""#,
+    r#""links":"#,
+    r#""renewer":{"#,
+    r#""grants":"#,
+    r#""author":{"#,
+];
 
 const ROOT: &str = r#"{"name":"root","password":"pw"}"#;
 const ANN: &str = r#"{"name":"ann","password":"pw"}"#;
@@ -229,6 +241,7 @@ impl Member {
                     Audience::Nobody => false,
                     Audience::Administrators => is_administrator,
                     Audience::Users => is_client && is_user == Some(true),
+                    Audience::Root => is_client && is_root,
                     Audience::Passwords => is_client && has_password,
                     Audience::Tokens => is_client && is_user != Some(false) && !has_password,
                     Audience::Members => is_administrator || has_certificate,

@@ -18,6 +18,9 @@ pub struct Console {
     /// Refuse all changes of keys.
     #[arg(long)]
     pub read_only: bool,
+    /// The name for the cluster in the page's header, such as production. By default, the header has its ID.
+    #[arg(long)]
+    pub title: Option<String>,
     /// The --etcd-prefix of the Kubernetes API server.
     #[arg(long, default_value = undo::kubernetes::DEFAULT_PREFIX)]
     pub kubernetes_prefix: String,

@@ -12,6 +12,7 @@ mod lost;
 mod overview;
 mod rewrites;
 mod undo;
+mod users;
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -34,6 +35,7 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, OnceCell};
+use types::print::without_user;
 
 use super::context::{self, Context, no_arguments};
 use super::interrupt::Signals;
@@ -41,6 +43,7 @@ use super::permissions;
 use crate::arguments;
 use crate::failure::{ExitReason, Failure};
 use entrance::Entrance;
+use lost::Losses;
 use overview::Overview;
 use undo::Undo;
 
@@ -56,6 +59,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const PAST_TIMEOUT: Duration = Duration::from_secs(600);
 /// The maximum size of a value that the console's page may write. The cluster's own limit is usually lower.
 const BODY_BYTES_MAX: usize = 16 << 20;
+/// The number of calls or key ranges that one request of the page reads at the same time.
+const CALLS_MAX: usize = 64;
 
 type Response = hyper::Response<Full<Bytes>>;
 
@@ -63,13 +68,14 @@ struct Console<'a> {
     context: &'a Context,
     entrance: Entrance,
     can_write: bool,
+    title: Option<&'a str>,
     kubernetes_prefix: &'a str,
     /// The name of the user that etcdctl is authenticated as, if known.
     user: Option<String>,
     overview: Mutex<Overview<'a>>,
-    /// Connected on first use, because a login needs a quorum and the overview page must work even without a
-    /// quorum.
+    /// It may be connected late, because a login needs a quorum, and the overview must work without one.
     client: OnceCell<Client>,
+    losses: Losses,
     undo: Undo,
 }
 
@@ -84,13 +90,19 @@ pub async fn run(context: &Context, arguments: &arguments::Console) -> Result<()
         context,
         entrance: Entrance::new()?,
         can_write: !arguments.read_only,
+        title: arguments.title.as_deref(),
         kubernetes_prefix: &arguments.kubernetes_prefix,
         // Connect now, so that a password prompt or an error appears before the URL is printed.
         overview: Mutex::new(Overview::connect(context).await?),
         user: permissions::user_name(context),
         client: OnceCell::new(),
+        losses: Losses::default(),
         undo: Undo::default(),
     };
+    // Only a client that exists can move to another member when the given endpoints fail.
+    if console.overview.lock().await.is_serving() {
+        console.client().await?;
+    }
     let mut signals = Signals::new()?;
     let url = format!("http://{}{}\n", listener.local_addr()?, console.entrance.path());
     eprintln!(
@@ -151,17 +163,18 @@ impl Console<'_> {
         body: Incoming,
     ) -> Result<Response, Failure> {
         let user = self.user.as_deref();
-        let selection = || history::selection(query, self.kubernetes_prefix);
         Ok(match (method.as_str(), name) {
             ("GET", "state") => {
-                let state = self.overview.lock().await.state(query).await?;
+                let state = self.overview.lock().await.state(query, self.client.get()).await?;
                 typed("application/json", state)
             }
             ("GET", "keys") => json(&keys::list(self.client().await?, user, query).await?),
             ("GET", "key") => json(&keys::value(self.client().await?, query).await?),
-            ("GET", "history") => json(&keys::versions(self.client().await?, query).await?),
+            ("GET", "history") => json(&keys::history(self.client().await?, user, query).await?),
+            ("GET", "author") => json(&history::origin(self.client().await?, query).await),
+            ("GET", "users") => json(&users::accounts(self.client().await?, query).await?),
             ("GET", "changes") => json(&keys::changes(self.client().await?, user, query).await?),
-            ("GET", "leases") => json(&leases::page(self.context, self.client().await?, query).await?),
+            ("GET", "leases") => json(&leases::page(self.context, self.client().await?, user, query).await?),
             ("PUT", "key") => {
                 let value = Limited::new(body, BODY_BYTES_MAX)
                     .collect()
@@ -171,27 +184,35 @@ impl Console<'_> {
                 json(&keys::write(self.client().await?, query, Some(value)).await?)
             }
             ("DELETE", "key") => json(&keys::write(self.client().await?, query, None).await?),
-            ("GET", "past") => {
-                let client = self.client_for_past().await?;
-                let parts = history::readable_parts(&client, user, selection()?).await?;
-                json(&history::changes(&client, &parts, query, self.kubernetes_prefix).await?)
-            }
-            ("GET", "lost") => {
-                let client = self.client_for_past().await?;
-                let parts = history::readable_parts(&client, user, selection()?).await?;
-                json(&lost::losses(&client, &parts, query, self.kubernetes_prefix).await?)
-            }
-            ("GET", "diff") => {
-                json(&history::differences(&self.client_for_past().await?, &selection()?, query).await?)
+            ("GET", "past" | "lost" | "diff") => {
+                let (client, prefix) = (self.client_for_past().await?, self.kubernetes_prefix);
+                let parts =
+                    history::readable_parts(&client, user, history::selection(query, prefix)?).await?;
+                json(&match name {
+                    "past" => history::changes(&client, &parts, query, prefix).await?,
+                    "diff" => history::differences(&client, &parts, query).await?,
+                    // The keys that a running undo has not reached yet are not lost.
+                    _ => match self.undo.running() {
+                        Some(plan) => json!({"running": plan}),
+                        None => self.losses.list(&client, &parts, query, prefix).await?,
+                    },
+                })
             }
             ("GET", "plan") => {
-                json(&self.undo.plan(&self.client_for_past().await?, query, self.kubernetes_prefix).await?)
+                let client = self.client_for_past().await?;
+                json(&self.undo.plan(&client, user, &self.losses, query, self.kubernetes_prefix).await?)
             }
             ("GET", "step") => json(&self.undo.step(query)?),
             ("POST", "undo") => json(&self.undo.start(self.context, self.client().await?, query)?),
-            ("GET", "undo") => json(&self.undo.report()),
+            ("GET", "undo") => json(&self.undo.report(query.number("plan"))?),
             ("GET", "session.js") => {
-                let session = json!({"user": user, "canWrite": self.can_write});
+                let endpoints = without_user(&self.context.endpoints().await?.join(","));
+                let session = json!({
+                    "user": user,
+                    "canWrite": self.can_write,
+                    "title": self.title,
+                    "endpoints": endpoints,
+                });
                 typed(JAVASCRIPT, format!("export const etcdctl = {session};\n"))
             }
             ("GET" | "HEAD", name) => match console_page::file(name) {

@@ -1,10 +1,11 @@
-//! Finds the key ranges that the user may read, so that listings can omit all others. The cluster still
-//! checks the permissions of each call.
+//! Finds the key ranges that the user may read or write, so that listings can omit all others. The cluster
+//! still checks the permissions of each call.
 
 use client::{Client, User};
-use console_page::ranges_under;
+use console_page::{granted, ranges_under};
+use futures_util::future::try_join_all;
 use proto::authpb::permission::Type;
-use proto::etcdserverpb::{AuthRoleGetRequest, AuthUserGetRequest, RangeRequest};
+use proto::etcdserverpb::{AuthRoleGetRequest, AuthStatusRequest, AuthUserGetRequest, RangeRequest};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use types::{ErrorKind, KeyRange};
@@ -49,15 +50,36 @@ pub async fn readable(client: &Client, user: Option<&str>, prefix: &[u8]) -> Res
     let Some(name) = user else {
         return Err(denied.into());
     };
-    // These calls need no root role: users may read their own roles.
-    let request = AuthUserGetRequest { name: name.into() };
-    let mut readable = Vec::new();
-    for role in client.user_get(request).await.map_err(|_| denied)?.roles {
-        let permissions = client.role_get(AuthRoleGetRequest { role }).await?.perm.into_iter();
-        let to_read = permissions.filter(|permission| permission.perm_type() != Type::Write);
-        readable.extend(to_read.map(|permission| KeyRange::from_wire(permission.key, permission.range_end)));
-    }
-    Ok(readable)
+    // Users may read their own roles.
+    let roles = client.user_get(AuthUserGetRequest { name: name.into() }).await.map_err(|_| denied)?.roles;
+    Ok(granted_to(client, roles, Type::Read).await?)
+}
+
+/// Returns the ranges that the user may write. If they can't be found out, all keys count as writable, and
+/// the cluster decides.
+pub async fn writable(client: &Client, user: Option<&str>) -> Vec<KeyRange> {
+    let limited = async {
+        let roles = client.user_get(AuthUserGetRequest { name: user?.into() }).await.ok()?.roles;
+        if roles.iter().any(|role| role == "root") {
+            return None;
+        }
+        // Some releases of etcd report the status only to root, which shows that authentication is on.
+        if client.auth_status(AuthStatusRequest {}).await.is_ok_and(|status| !status.enabled) {
+            return None;
+        }
+        granted_to(client, roles, Type::Write).await.ok()
+    };
+    limited.await.unwrap_or_else(|| vec![KeyRange::All])
+}
+
+async fn granted_to(
+    client: &Client,
+    roles: Vec<String>,
+    access: Type,
+) -> Result<Vec<KeyRange>, client::Error> {
+    let calls = roles.into_iter().map(|role| client.role_get(AuthRoleGetRequest { role }));
+    let roles = try_join_all(calls).await?;
+    Ok(granted(roles.iter().flat_map(|role| &role.perm), access))
 }
 
 /// Returns the parts of `selection` that the user may read, in key order. Fails if there are none.

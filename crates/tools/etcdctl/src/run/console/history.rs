@@ -3,26 +3,33 @@
 //!
 //! | path | response |
 //! |---|---|
-//! | `past?kind=&text=&since=&until=&only=` | the newest changes in a period; `only` is `deletions`, `all`, or empty for all but [rewrites](super::rewrites) and Kubernetes' routine |
+//! | `past?kind=&text=&since=&until=&only=&not_keys=&not_users=` | the newest changes in a period; `only` is `deletions`, `all`, or empty for all but [rewrites](super::rewrites) and Kubernetes' routine |
 //! | `diff?kind=&text=&since=&until=&secrets=` | the keys that differ between its start and its end |
 //!
 //! `text` is encoded in Base64. Depending on `kind`, it is a prefix, a key, a pattern or a namespace. A
 //! moment is a revision or a time. The page shows all times with the same offset from UTC, which it sends as
-//! `offset`, in seconds.
+//! `offset`, in seconds. `not_keys` and `not_users` are the prefixes and users to leave out, each in Base64,
+//! with commas between them.
 
+use std::cell::Cell;
 use std::time::SystemTime;
 
+use bytes::Bytes;
 use client::Client;
-use console_page::{Query, base64};
+use console_page::{ChangeAuthor, Origin, Query, base64};
+use futures_util::{StreamExt, stream};
 use human_time::Zone;
+use proto::keelson::v1::AuthorsRequest;
 use serde_json::{Value, json};
+use types::ErrorKind;
 use undo::kubernetes::{self, Namespace, object_name};
 use undo::{
-    Author, Authors, Change, Diff, Form, KeyState, Moment, Period, Secrets, Selection, Source, unified_diff,
+    Author, Authors, Change, ChangeFilter, Diff, Exclusions, Form, History, KeyState, Moment, Newest, Period,
+    Secrets, Selection, Source, unified_diff,
 };
 
-use super::permissions;
 use super::rewrites::{Rewrites, Verdict, is_rewrite};
+use super::{CALLS_MAX, permissions};
 use crate::failure::Failure;
 use crate::run::moments::present;
 
@@ -32,7 +39,7 @@ const CHANGES_MAX: usize = 500;
 const DIFFERENCES_MAX: usize = 100;
 /// The maximum number of lines in the diff of one key. Further lines are only counted.
 const LINES_MAX: usize = 1000;
-/// The maximum length of a line in a diff. Longer lines are truncated.
+/// The maximum length of a line in a list of diffs. The page requests a diff with longer lines separately.
 const LINE_CHARACTERS_MAX: usize = 2000;
 /// The length of the period if the request specifies none. A longer period may have to be read from the
 /// archive, so the default is short.
@@ -53,15 +60,15 @@ pub fn selection(query: &Query, kubernetes_prefix: &str) -> Result<Selection, Fa
     })
 }
 
-/// Splits a prefix selection into the ranges that the user may read. Other kinds of selection are returned
-/// unchanged.
+/// Splits a prefix or a pattern into the ranges that the user may read, of which there is at least one. Other
+/// kinds of selection are returned unchanged.
 pub async fn readable_parts(
     client: &Client,
     user: Option<&str>,
     selection: Selection,
 ) -> Result<Vec<Selection>, Failure> {
     match selection.form() {
-        Form::Prefix(_) => permissions::readable_parts(client, user, &selection).await,
+        Form::Prefix(_) | Form::Pattern(_) => permissions::readable_parts(client, user, &selection).await,
         _ => Ok(vec![selection]),
     }
 }
@@ -102,16 +109,36 @@ pub async fn moment_in(
     }))
 }
 
-/// Calls `read` with the period that the query specifies. The default is the last hour, or the whole history
-/// if the cluster does not record times.
-pub async fn in_period<T>(
+/// Returns the start and the end of the period that the query specifies.
+pub async fn moments(
     client: &Client,
     selection: &Selection,
     query: &Query,
-    mut read: impl AsyncFnMut(Period) -> Result<T, undo::Error>,
-) -> Result<T, Failure> {
+) -> Result<[Option<Moment>; 2], Failure> {
     let since = moment_in(client, selection, query, "since").await?;
     let until = moment_in(client, selection, query, "until").await?;
+    let source = Source::Cluster(client.clone());
+    let revision = async |moment| Some(KeyState::open(&source, selection, moment).await.ok()?.revision);
+    let is_reversed = match (since, until) {
+        (Some(Moment::Revision(start)), Some(Moment::Revision(end)))
+        | (Some(Moment::Time(start)), Some(Moment::Time(end))) => start > end,
+        (Some(start), Some(end)) => {
+            revision(start).await.zip(revision(end).await).is_some_and(|(a, b)| a > b)
+        }
+        _ => false,
+    };
+    if is_reversed {
+        return Err(Failure::arguments("the period begins after its end"));
+    }
+    Ok([since, until])
+}
+
+/// Calls `read` with the period between these [`moments`]. The default is the last hour, or the whole history
+/// if the cluster does not record times.
+pub async fn in_period<T>(
+    [since, until]: [Option<Moment>; 2],
+    mut read: impl AsyncFnMut(Period) -> Result<T, undo::Error>,
+) -> Result<T, Failure> {
     if since.is_none() && until.is_none() {
         let since = Some(Moment::Time(human_time::secs(SystemTime::now()) - DEFAULT_PERIOD_SECS));
         match read(Period { since, until: Moment::Latest }).await {
@@ -122,57 +149,100 @@ pub async fn in_period<T>(
     Ok(read(Period { since, until: until.unwrap_or_default() }).await?)
 }
 
+pub fn filter(query: &Query) -> Result<ChangeFilter, Failure> {
+    let as_pattern = |prefix: Vec<u8>| {
+        let escaped = prefix.into_iter().flat_map(|byte| [b'\\', byte]);
+        escaped.chain([b'*']).collect()
+    };
+    Ok(ChangeFilter {
+        keys: Exclusions::new(&Vec::from_iter(query.list("not_keys")?.into_iter().map(as_pattern))),
+        users: query.list("not_users")?.into_iter().map(Bytes::from).collect(),
+    })
+}
+
 pub async fn changes(
     client: &Client,
     parts: &[Selection],
     query: &Query,
     kubernetes_prefix: &str,
 ) -> Result<Value, Failure> {
-    let (source, only) = (Source::Cluster(client.clone()), query.text("only"));
-    let (mut changes, mut has_more, mut compacted, mut warning, mut hidden) =
-        (Vec::new(), false, None, None, 0_u64);
-    for part in parts {
-        let hides_routine = only != "all" && !(part.is_single_key() && parts.len() == 1);
+    let (source, only, filter) = (Source::Cluster(client.clone()), query.text("only"), filter(query)?);
+    let moments = moments(client, &parts[0], query).await?;
+    let hides_routine = only != "all" && !matches!(parts, [part] if part.is_single_key());
+    let hidden = Cell::new(0_u64);
+    let read_part = async |part| {
         let mut rewrites = Rewrites::default();
         let mut keep = |found: Change| {
             let verdict = if hides_routine { rewrites.judge(&found.kv) } else { Verdict::Change };
             let is_hidden = verdict == Verdict::Rewrite
                 || hides_routine && kubernetes::is_routine(kubernetes_prefix, &found.kv.key);
-            hidden += u64::from(is_hidden);
+            hidden.set(hidden.get() + u64::from(is_hidden));
             let is_shown = !is_hidden && (found.is_deletion || only != "deletions");
             is_shown.then(|| (found.kv.mod_revision, change(&found), found.kv.key, verdict))
         };
-        let read = async |period| undo::newest_changes(&source, part, period, CHANGES_MAX, &mut keep).await;
-        let newest = in_period(client, part, query, read).await?;
-        for (revision, change, key, verdict) in newest.changes {
-            // A full list stays full, because the page continues before its oldest change.
-            let is_in_doubt = verdict == Verdict::Unknown && !newest.has_more;
-            if is_in_doubt && is_rewrite(client, &key, revision).await {
-                hidden += 1;
-            } else {
-                changes.push((revision, change));
-            }
-        }
-        has_more |= newest.has_more;
-        compacted = compacted.max(newest.coverage.compacted);
-        warning = warning.or(newest.coverage.warning);
+        let read = async |period| {
+            History::new(&source, part, period).without(&filter).newest(CHANGES_MAX, &mut keep).await
+        };
+        in_period(moments, read).await
+    };
+
+    let mut changes: Vec<(i64, Value, Bytes, Verdict)> = Vec::new();
+    let (mut has_more, mut left_out) = (false, 0);
+    let (mut compacted, mut warning) = (None, None);
+    let mut reads = stream::iter(parts).map(read_part).buffered(CALLS_MAX);
+    while let Some(newest) = reads.next().await {
+        let Newest { changes: found, has_more: is_cut, coverage } = newest?;
+        changes.extend(found);
+        changes.sort_by_key(|(revision, ..)| *revision);
+        let surplus = changes.len().saturating_sub(CHANGES_MAX);
+        changes.drain(..surplus);
+        has_more |= is_cut || surplus > 0;
+        left_out += coverage.left_out;
+        compacted = compacted.max(coverage.compacted);
+        warning = warning.or(coverage.warning);
     }
-    changes.sort_by_key(|(revision, _)| *revision);
-    let surplus = changes.len().saturating_sub(CHANGES_MAX);
-    changes.drain(..surplus);
+    // The page continues before the oldest change that was read, even if that turns out to be a rewrite.
+    let oldest = changes.first().map(|(revision, ..)| *revision);
+    let judged = changes.into_iter().map(async |(revision, change, key, verdict)| {
+        let is_hidden = verdict == Verdict::Unknown && is_rewrite(client, &key, revision).await;
+        hidden.set(hidden.get() + u64::from(is_hidden));
+        (!is_hidden).then_some((revision, change))
+    });
+    let judged: Vec<_> = stream::iter(judged).buffered(CALLS_MAX).collect().await;
+    let mut changes = Vec::from_iter(judged.into_iter().flatten());
 
     let mut authors = Authors::new(client);
     authors.look_up(changes.iter().map(|(revision, _)| *revision).collect()).await;
     for (revision, change) in &mut changes {
-        change["author"] = author(&authors.of(*revision));
+        change["author"] = json!(author(&authors.of(*revision)));
     }
     Ok(json!({
         "changes": Vec::from_iter(changes.into_iter().map(|(_, change)| change)),
-        "has_more": has_more || surplus > 0,
-        "hidden": hidden,
+        "has_more": has_more,
+        "oldest": oldest,
+        "hidden": hidden.get(),
+        "left_out": left_out,
         "compacted": compacted,
         "warning": warning,
+        "needs_root": needs_root(client).await,
     }))
+}
+
+/// Serves the request `author`.
+pub async fn origin(client: &Client, query: &Query) -> Origin {
+    let (stamp, needs_root) =
+        tokio::join!(undo::stamp_of(client, query.number("revision")), needs_root(client));
+    Origin {
+        time: stamp.time.map(|time| time.into_inner().into()),
+        author: author(&stamp.author),
+        needs_root,
+    }
+}
+
+/// Whether the cluster hides the authors of changes from this user.
+async fn needs_root(client: &Client) -> bool {
+    let response = client.authors_with_lineage(AuthorsRequest::default()).await;
+    response.is_err_and(|error| error.kind() == Some(ErrorKind::PermissionDenied))
 }
 
 fn change(change: &Change) -> Value {
@@ -190,42 +260,45 @@ fn change(change: &Change) -> Value {
     })
 }
 
-/// The page shows an author without a user and without a lease as unknown.
-fn author(author: &Author) -> Value {
-    match author {
-        Author::Unnamed => Value::Null,
-        _ => json!({
-            "user": author.user().map(|user| base64(user)),
-            "lease_ended": matches!(author, Author::LeaseEnd(_)),
-        }),
-    }
+pub fn author(author: &Author) -> Option<ChangeAuthor> {
+    let (user, lease_ended) = (author.user().map(|user| &user[..]), matches!(author, Author::LeaseEnd(_)));
+    (*author != Author::Unnamed).then(|| ChangeAuthor::new(user, lease_ended))
 }
 
-pub async fn differences(client: &Client, selection: &Selection, query: &Query) -> Result<Value, Failure> {
+pub async fn differences(client: &Client, parts: &[Selection], query: &Query) -> Result<Value, Failure> {
     let source = Source::Cluster(client.clone());
-    let since = moment_in(client, selection, query, "since")
-        .await?
-        .ok_or_else(|| Failure::arguments("a comparison needs a time or a revision to start from"))?;
-    let until = moment_in(client, selection, query, "until").await?;
-    let before = KeyState::open(&source, selection, since).await?;
-    let after = KeyState::open(&source, selection, until.unwrap_or_default()).await?;
-    let mut diff = Diff::new(&before, &after);
+    let [since, until] = moments(client, &parts[0], query).await?;
+    let since =
+        since.ok_or_else(|| Failure::arguments("a comparison needs a time or a revision to start from"))?;
+    let line_characters_max = if query.text("kind") == "key" { usize::MAX } else { LINE_CHARACTERS_MAX };
+
     let (mut differences, mut count) = (Vec::new(), 0_u64);
-    while let Some(found) = diff.next().await? {
-        count += 1;
-        if differences.len() < DIFFERENCES_MAX {
-            let values = [&found.before, &found.after].map(|side| side.as_ref().map(|kv| &kv.value[..]));
-            differences.push(difference(&found.key, values, query));
+    // All parts are compared at the revisions of the first.
+    let mut revisions: Option<[i64; 2]> = None;
+    for part in parts {
+        let [start, end] =
+            revisions.map_or([since, until.unwrap_or_default()], |it| it.map(Moment::Revision));
+        let before = KeyState::open(&source, part, start).await?;
+        let after = KeyState::open(&source, part, end).await?;
+        revisions = Some([before.revision, after.revision]);
+        let mut diff = Diff::new(&before, &after);
+        while let Some(found) = diff.next().await? {
+            count += 1;
+            if differences.len() < DIFFERENCES_MAX {
+                let values = [&found.before, &found.after].map(|it| it.as_ref().map(|kv| &kv.value[..]));
+                differences.push(difference(&found.key, values, query, line_characters_max));
+            }
         }
     }
     let time = |moment| {
         if let Some(Moment::Time(secs)) = moment { Some(secs) } else { None }
     };
+    let [first, last] = revisions.unwrap_or_default();
     Ok(json!({
         "differences": differences,
         "count": count,
-        "since": before.revision,
-        "until": after.revision,
+        "since": first,
+        "until": last,
         "since_time": time(Some(since)),
         "until_time": time(until),
     }))
@@ -233,7 +306,12 @@ pub async fn differences(client: &Client, selection: &Selection, query: &Query) 
 
 /// Returns the JSON diff between a key's earlier and later value. A value is `None` if the key did not exist
 /// at that moment.
-pub fn difference(key: &[u8], values: [Option<&[u8]>; 2], query: &Query) -> Value {
+pub fn difference(
+    key: &[u8],
+    values: [Option<&[u8]>; 2],
+    query: &Query,
+    line_characters_max: usize,
+) -> Value {
     let kind = match values {
         [None, _] => "added",
         [_, None] => "deleted",
@@ -242,16 +320,15 @@ pub fn difference(key: &[u8], values: [Option<&[u8]>; 2], query: &Query) -> Valu
     let secrets = Secrets::shown_if(query.text("secrets") == "shown");
     let [old, new] = values.map(Option::unwrap_or_default);
     let text = unified_diff(key, old, new, secrets);
-    let mut lines = text.lines().map(|line| match line.char_indices().nth(LINE_CHARACTERS_MAX) {
-        Some((end, _)) => format!("{}…", &line[..end]),
-        None => line.to_owned(),
-    });
+    let is_too_long = text.lines().any(|line| line.chars().count() > line_characters_max);
+    let mut lines = text.lines().filter(|_| !is_too_long);
     json!({
         "key": base64(key),
         "kind": kind,
         "object": object_name(key, values[1].unwrap_or(old)),
         "is_masked": secrets == Secrets::Masked && [old, new].iter().any(|it| kubernetes::is_secret(key, it)),
         "lines": Vec::from_iter(lines.by_ref().take(LINES_MAX)),
+        "is_too_long": is_too_long,
         "more_lines": lines.count(),
     })
 }

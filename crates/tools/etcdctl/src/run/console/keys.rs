@@ -1,18 +1,22 @@
 //! Serves the page's requests about keys. Crate [`console_page`] documents these requests.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::Client;
 use console_page::{
-    Changes, Listing, Page, Query, VERSIONS_MAX, Value, Version, Written, guarded_write, ranges_under,
+    Changes, KeyHistory, Listing, Page, Query, VERSIONS_MAX, Value, Version, Written, guarded_write,
+    ranges_under,
 };
+use futures_util::{StreamExt, TryStreamExt, stream};
 use proto::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
 use proto::mvccpb::event::EventType;
 use types::{ErrorKind, KeyRange};
 use undo::{KeyState, Selection};
 
-use super::permissions::readable;
+use super::CALLS_MAX;
+use super::permissions::{readable, writable};
 use crate::failure::Failure;
 use crate::ranges::{self, Range};
 
@@ -69,7 +73,7 @@ pub async fn list(client: &Client, user: Option<&str>, query: &Query) -> Result<
         };
         listing.add(pairs(&client.range(request).await?));
     }
-    Ok(listing.into_page(count, revision))
+    Ok(listing.into_page(count, revision, &writable(client, user).await))
 }
 
 /// Passes the keys and values of `range` to `listing`, until the range ends or the listing's page is full.
@@ -109,7 +113,7 @@ pub async fn value(client: &Client, query: &Query) -> Result<Value, Failure> {
     Ok(pair.ok_or(ErrorKind::KeyNotFound)?.into())
 }
 
-pub async fn versions(client: &Client, query: &Query) -> Result<Vec<Version>, Failure> {
+pub async fn history(client: &Client, user: Option<&str>, query: &Query) -> Result<KeyHistory, Failure> {
     let mut request = RangeRequest { keys_only: true, ..read_key(query)? };
     let mut versions = Vec::new();
     while versions.len() < VERSIONS_MAX {
@@ -121,32 +125,35 @@ pub async fn versions(client: &Client, query: &Query) -> Result<Vec<Version>, Fa
         versions.push(Version { revision: pair.mod_revision, version: pair.version });
         request.revision = pair.mod_revision - 1;
     }
-    Ok(versions)
+    let can_write = writable(client, user).await.iter().any(|range| range.contains(&request.key));
+    Ok(KeyHistory { versions, can_write })
 }
 
 pub async fn changes(client: &Client, user: Option<&str>, query: &Query) -> Result<Changes, Failure> {
     let (prefix, since) = (query.bytes("prefix")?, query.number("since"));
     let ranges = ranges_under(&prefix, &readable(client, user, &prefix).await?);
     let Some(first) = ranges.first() else {
-        return Ok(Changes::up_to(since));
+        return Ok(Changes::up_to(since, &ranges));
     };
     let request =
         RangeRequest { key: first.start().to_vec().into(), count_only: true, ..RangeRequest::default() };
     let now = revision_of(&client.range(request).await?);
-    let mut changes = Changes::up_to(now);
+    let mut changes = Changes::up_to(now, &ranges);
     if since <= 0 || since >= now {
         return Ok(changes);
     }
     let start = (since + 1).max(now - CHANGED_REVISIONS_MAX);
     changes.is_partial = start > since + 1;
-    for range in &ranges {
-        let added = add_changes(client, range, start, &mut changes);
-        match tokio::time::timeout(CHANGES_TIMEOUT, added).await {
-            Err(_) | Ok(Err(client::Error::Compacted { .. })) => changes.is_partial = true,
+    let changes = RefCell::new(changes);
+    let add = async |range| {
+        match tokio::time::timeout(CHANGES_TIMEOUT, add_changes(client, range, start, &changes)).await {
+            Err(_) | Ok(Err(client::Error::Compacted { .. })) => changes.borrow_mut().is_partial = true,
             Ok(added) => added?,
         }
-    }
-    Ok(changes)
+        Ok::<_, client::Error>(())
+    };
+    stream::iter(&ranges).map(add).buffer_unordered(CALLS_MAX).try_collect::<()>().await?;
+    Ok(changes.into_inner())
 }
 
 /// Watches `range`, and adds its events from revision `start` up to `changes.revision` to `changes`.
@@ -154,8 +161,9 @@ async fn add_changes(
     client: &Client,
     range: &KeyRange,
     start: i64,
-    changes: &mut Changes,
+    changes: &RefCell<Changes>,
 ) -> Result<(), client::Error> {
+    let last = changes.borrow().revision;
     let request = WatchCreateRequest { start_revision: start, fragment: true, ..on_wire(range).into() };
     let mut watcher = client.watch(request).await?;
     let mut progress_interval = tokio::time::interval(PROGRESS_INTERVAL);
@@ -169,15 +177,17 @@ async fn add_changes(
                 continue;
             }
         };
-        if response.events.is_empty()
-            && response.header.is_some_and(|header| header.revision >= changes.revision)
-        {
+        if response.events.is_empty() && response.header.is_some_and(|header| header.revision >= last) {
             return Ok(());
         }
         for event in &response.events {
             match &event.kv {
-                Some(pair) if pair.mod_revision > changes.revision => return Ok(()),
-                Some(pair) => changes.add(&pair.key, pair.mod_revision, event.r#type() == EventType::Delete),
+                Some(pair) if pair.mod_revision > last => return Ok(()),
+                Some(pair) => changes.borrow_mut().add(
+                    &pair.key,
+                    pair.mod_revision,
+                    event.r#type() == EventType::Delete,
+                ),
                 None => {}
             }
         }

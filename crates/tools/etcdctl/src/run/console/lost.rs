@@ -1,54 +1,55 @@
 //! Serves the request `lost`, which lists keys that were deleted in a period and are still missing, or are
-//! being deleted. It takes the same parameters as the request `past`.
+//! being deleted. It takes the parameters of the request `past`, and the number of `rows`.
+//!
+//! Each row has an ID, under which its keys are kept. So a plan brings back exactly the keys that the row has
+//! counted, whatever has been deleted since.
 
-use std::collections::{BTreeMap, HashSet};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::hash::{BuildHasher, RandomState};
 use std::ops::{ControlFlow, RangeInclusive};
+use std::rc::Rc;
 
 use bytes::Bytes;
 use client::Client;
 use console_page::{Query, base64};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 use undo::kubernetes::{self, Namespace};
-use undo::{Change, Selection, Source};
+use undo::{Author, Authors, Change, History, Selection, Source};
 
-use super::history::in_period;
+use super::CALLS_MAX;
+use super::history::{self, in_period};
 use crate::failure::Failure;
 
 /// The maximum number of deleted keys to track. Beyond this limit, only deletions of Kubernetes namespaces
 /// are counted.
 const KEYS_MAX: usize = 100_000;
-/// The maximum number of losses (groups of deleted keys) listed in a response.
-const LOSSES_MAX: usize = 12;
+/// The number of keys in the rows that are kept for plans. Beyond it, the oldest rows are dropped.
+const KEPT_KEYS_MAX: usize = 3 * KEYS_MAX;
+/// The maximum number of rows in a response.
+const ROWS_MAX: i64 = 2000;
+/// Deletions that are at most this far apart may be the work of one script, and share a row. Where times are
+/// not known, the distance in revisions is used.
+const BURST_GAP_SECS: i64 = 5;
+const BURST_GAP_REVISIONS: i64 = 10;
 
-pub async fn losses(
-    client: &Client,
-    parts: &[Selection],
-    query: &Query,
-    kubernetes_prefix: &str,
-) -> Result<Value, Failure> {
-    let (source, mut missing) = (Source::Cluster(client.clone()), Missing::new(kubernetes_prefix));
-    for part in parts {
-        let mut add = |change| {
-            missing.add(change);
-            ControlFlow::Continue(())
-        };
-        in_period(client, part, query, async |period| {
-            undo::each_change(&source, part, period, &mut add).await
-        })
-        .await?;
-    }
-    let losses = missing.into_losses();
-    let shown = losses.iter().take(LOSSES_MAX).map(|loss| {
-        json!({
-            "kind": loss.kind,
-            "text": base64(&loss.text),
-            "count": loss.count,
-            "object": loss.first.object.as_ref().filter(|_| loss.kind == "key"),
-            "revision": loss.first.revision,
-            "time": loss.first.time.as_ref().map(|time| [time.start(), time.end()]),
-        })
-    });
-    Ok(json!({"losses": Vec::from_iter(shown), "count": losses.len()}))
+/// The rows that the page has been sent.
+#[derive(Default)]
+pub struct Losses {
+    hasher: RandomState,
+    listed: RefCell<VecDeque<(String, Rc<Loss>)>>,
+}
+
+/// A row: deleted keys that one undo brings back.
+pub struct Loss {
+    /// `kind` and `text` together select at least these keys, in the form of the page's query parameters.
+    pub kind: &'static str,
+    pub text: Vec<u8>,
+    /// The revision of each key's deletion. Empty for a namespace, whose undo selects the objects itself.
+    pub keys: BTreeMap<Bytes, i64>,
+    first: Deletion,
+    last: Deletion,
 }
 
 #[derive(Clone)]
@@ -58,13 +59,73 @@ struct Deletion {
     object: Option<String>,
 }
 
-/// A group of deleted keys that a single undo can restore.
-struct Loss {
-    /// `kind` and `text` together select the keys, in the form of the page's query parameters.
-    kind: &'static str,
-    text: Vec<u8>,
-    count: usize,
-    first: Deletion,
+impl Losses {
+    pub async fn list(
+        &self,
+        client: &Client,
+        parts: &[Selection],
+        query: &Query,
+        kubernetes_prefix: &str,
+    ) -> Result<Value, Failure> {
+        let (source, filter) = (Source::Cluster(client.clone()), history::filter(query)?);
+        let moments = history::moments(client, &parts[0], query).await?;
+        // Users are left out below. A key that such a user has written again is not missing.
+        let key_filter = undo::ChangeFilter { users: Vec::new(), ..filter.clone() };
+        let missing = RefCell::new(Missing::new(kubernetes_prefix));
+        let reads = parts.iter().map(async |part| {
+            let mut add = |change| {
+                missing.borrow_mut().add(change);
+                ControlFlow::Continue(())
+            };
+            let read =
+                async |period| History::new(&source, part, period).without(&key_filter).each(&mut add).await;
+            in_period(moments, read).await
+        });
+        stream::iter(reads).buffer_unordered(CALLS_MAX).try_collect::<Vec<_>>().await?;
+        let mut missing = missing.into_inner();
+        let is_partial = missing.keys.len() >= KEYS_MAX;
+
+        let mut authors = Authors::new(client);
+        authors.look_up(BTreeSet::from_iter(missing.keys.values().map(|it| it.revision))).await;
+        let is_left_out = |revision| authors.of(revision).user().is_some_and(|it| filter.users.contains(it));
+        missing.keys.retain(|_, it| !is_left_out(it.revision));
+        let losses = missing.into_losses(|revision| authors.of(revision));
+
+        let count = losses.len();
+        let rows = losses.into_iter().take(query.number("rows").clamp(1, ROWS_MAX) as usize).map(|loss| {
+            json!({
+                "kind": loss.kind,
+                "text": base64(&loss.text),
+                "count": loss.keys.len(),
+                "object": loss.first.object.as_ref().filter(|_| loss.kind == "key"),
+                "revisions": [loss.first.revision, loss.last.revision],
+                "time": loss.first.time.as_ref().map(|time| [time.start(), time.end()]),
+                "author": history::author(&authors.of(loss.first.revision)),
+                "id": self.keep(loss),
+            })
+        });
+        Ok(json!({"losses": Vec::from_iter(rows), "count": count, "is_partial": is_partial}))
+    }
+
+    pub fn get(&self, id: &str) -> Result<Rc<Loss>, Failure> {
+        let listed = self.listed.borrow();
+        let found = listed.iter().find(|(known, _)| known == id).map(|(_, loss)| loss.clone());
+        found.ok_or_else(|| Failure::arguments("this list of deleted keys is outdated"))
+    }
+
+    /// Keeps a row, and returns its ID. A row that is listed again has the same ID.
+    fn keep(&self, loss: Loss) -> String {
+        let id = format!("{:016x}", self.hasher.hash_one((&loss.text, &loss.keys)));
+        let mut listed = self.listed.borrow_mut();
+        listed.retain(|(known, _)| *known != id);
+        listed.push_back((id.clone(), Rc::new(loss)));
+
+        let mut keys: usize = listed.iter().map(|(_, loss)| loss.keys.len()).sum();
+        while keys > KEPT_KEYS_MAX || listed.len() > 3 * ROWS_MAX as usize {
+            keys -= listed.pop_front().map_or(0, |(_, loss)| loss.keys.len());
+        }
+        id
+    }
 }
 
 struct Missing<'a> {
@@ -100,42 +161,79 @@ impl<'a> Missing<'a> {
         }
     }
 
-    /// Groups the deleted keys into losses, sorted with namespaces first and then newest first. Keys that
-    /// were deleted in one revision are grouped under their common directory, and groups with the same
-    /// directory are merged.
-    fn into_losses(mut self) -> Vec<Loss> {
+    /// Groups the deleted keys into rows, with namespaces first and then the newest first.
+    ///
+    /// The keys of one revision share a row. So does a burst of alike deletions by one author in one
+    /// directory. The deletion of a single key is not like that of a whole directory, because the first may
+    /// have been intended.
+    fn into_losses(mut self, author_of: impl Fn(i64) -> Author) -> Vec<Loss> {
+        let mut losses = self.take_namespaces();
+        let mut by_revision: BTreeMap<i64, (Deletion, Vec<Bytes>)> = BTreeMap::new();
+        for (key, it) in self.keys {
+            by_revision.entry(it.revision).or_insert((it, Vec::new())).1.push(key);
+        }
+
+        // The newest row of each directory, for deletions of one key and for those of several.
+        let mut open: BTreeMap<(Vec<u8>, bool), usize> = BTreeMap::new();
+        for (revision, (deletion, keys)) in by_revision {
+            let directory = common_directory(&keys[0], &keys[keys.len() - 1]).to_vec();
+            let place = (directory.clone(), keys.len() == 1);
+            let continued = open.get(&place).copied().filter(|at| {
+                let last = &losses[*at].last;
+                last.is_just_before(&deletion) && author_of(last.revision) == author_of(revision)
+            });
+            let at = continued.unwrap_or_else(|| {
+                losses.push(Loss::new("key", keys[0].to_vec(), &deletion));
+                losses.len() - 1
+            });
+            open.insert(place, at);
+
+            let loss = &mut losses[at];
+            loss.keys.extend(keys.into_iter().map(|key| (key, revision)));
+            loss.last = deletion;
+            if loss.keys.len() > 1 {
+                (loss.kind, loss.text) = ("prefix", directory);
+            }
+        }
+        losses.sort_by_key(|loss| (loss.kind != "namespace", -loss.last.revision));
+        losses
+    }
+
+    /// Returns a row for each deleted namespace, and removes the keys that were deleted with it. An object
+    /// that was deleted earlier does not come back with the namespace, so it stays for a row of its own.
+    fn take_namespaces(&mut self) -> Vec<Loss> {
         let namespaces = self
             .keys
             .iter()
             .filter_map(|(key, it)| Some((Namespace::of_key(self.kubernetes_prefix, key)?, it.clone())));
         let mut losses = Vec::new();
         for (namespace, first) in Vec::from_iter(namespaces) {
-            let before = self.keys.len();
-            self.keys.retain(|key, _| !namespace.contains(key));
-            let (text, count) = (namespace.name().into(), before - self.keys.len());
-            losses.push(Loss { kind: "namespace", text, count, first });
-        }
-        let mut by_revision: BTreeMap<i64, Vec<&Bytes>> = BTreeMap::new();
-        for (key, it) in &self.keys {
-            by_revision.entry(it.revision).or_default().push(key);
-        }
-        let mut by_directory: BTreeMap<&[u8], Loss> = BTreeMap::new();
-        for keys in by_revision.values() {
-            let (key, directory) = (keys[0], common_directory(keys[0], keys[keys.len() - 1]));
-            let loss = by_directory.entry(directory).or_insert_with(|| Loss {
-                kind: "key",
-                text: key.to_vec(),
-                count: 0,
-                first: self.keys[key].clone(),
+            let mut loss = Loss::new("namespace", namespace.name().into(), &first);
+            self.keys.retain(|key, it| {
+                let is_part = namespace.contains(key) && it.revision >= first.revision;
+                if is_part && it.revision > loss.last.revision {
+                    loss.last = it.clone();
+                }
+                !is_part
             });
-            loss.count += keys.len();
-            if loss.count > 1 {
-                (loss.kind, loss.text) = ("prefix", directory.to_vec());
-            }
+            losses.push(loss);
         }
-        losses.extend(by_directory.into_values());
-        losses.sort_by_key(|loss| (loss.kind != "namespace", -loss.first.revision));
         losses
+    }
+}
+
+impl Loss {
+    fn new(kind: &'static str, text: Vec<u8>, first: &Deletion) -> Loss {
+        Loss { kind, text, keys: BTreeMap::new(), first: first.clone(), last: first.clone() }
+    }
+}
+
+impl Deletion {
+    fn is_just_before(&self, later: &Deletion) -> bool {
+        match (&self.time, &later.time) {
+            (Some(own), Some(later)) => later.end() - own.start() <= BURST_GAP_SECS,
+            _ => later.revision - self.revision <= BURST_GAP_REVISIONS,
+        }
     }
 }
 
@@ -156,11 +254,12 @@ mod tests {
         let mut missing = Missing::new("/registry");
         let (deleted, put, leased) = ((true, 0), (false, 0), (false, 7));
         for (mod_revision, key, (is_deletion, lease)) in [
-            (2, "/registry/secrets/shop/a", deleted),
-            (3, "/registry/namespaces/shop", deleted),
+            (1, "/registry/secrets/shop/earlier", deleted),
+            (2, "/registry/namespaces/shop", deleted),
+            (3, "/registry/secrets/shop/a", deleted),
             (4, "/app/a/1", deleted),
             (4, "/app/b/1", deleted),
-            (5, "/one/1", deleted),
+            (5, "/app/obsolete", deleted),
             (6, "/back/1", deleted),
             (7, "/back/1", put),
             (8, "/session/1", leased),
@@ -168,6 +267,8 @@ mod tests {
             (10, "/registry/pods/other/a", deleted),
             (11, "/jobs/1", deleted),
             (12, "/jobs/2", deleted),
+            (13, "/jobs/by-another", deleted),
+            (99, "/jobs/much-later", deleted),
         ] {
             let kv = KeyValue { key: key.into(), mod_revision, lease, ..Default::default() };
             missing.add(Change {
@@ -179,11 +280,19 @@ mod tests {
                 object: None,
             });
         }
-        let line =
-            |it: Loss| format!("{} {} {} {}", it.kind, it.text.escape_ascii(), it.count, it.first.revision);
-        assert_eq!(
-            Vec::from_iter(missing.into_losses().into_iter().map(line)),
-            ["namespace shop 2 3", "prefix /jobs/ 2 11", "key /one/1 1 5", "prefix /app/ 2 4"]
-        );
+        let author_of = |revision| Author::User(if revision < 13 { "ann" } else { "bob" }.into());
+        let line = |it: Loss| {
+            format!("{} {} {} {}", it.kind, it.text.escape_ascii(), it.keys.len(), it.first.revision)
+        };
+        let expected = [
+            "namespace shop 0 2",
+            "key /jobs/much-later 1 99",
+            "key /jobs/by-another 1 13",
+            "prefix /jobs/ 2 11",
+            "key /app/obsolete 1 5",
+            "prefix /app/ 2 4",
+            "key /registry/secrets/shop/earlier 1 1",
+        ];
+        assert_eq!(Vec::from_iter(missing.into_losses(author_of).into_iter().map(line)), expected);
     }
 }

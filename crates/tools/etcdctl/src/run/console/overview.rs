@@ -2,9 +2,12 @@
 //!
 //! Keelson members serve this state to the user root. If no member serves it, it is built from the facts that
 //! `doctor` collects, and then has no charts or events.
+//!
+//! While none of the given endpoints responds, the console uses the other members that it has found.
 
 use std::time::Duration;
 
+use client::Client;
 use console_page::Query;
 use doctor::{ClusterFacts, FindingReport, MemberFacts};
 use hyper::StatusCode;
@@ -16,7 +19,7 @@ use crate::run::context::Context;
 use crate::run::doctor::collect::collect_with;
 use crate::run::http;
 use crate::run::members::responding;
-use crate::run::survey::Survey;
+use crate::run::survey::{Members, Survey};
 
 const PATH: &str = "/keelson/overview";
 
@@ -32,6 +35,8 @@ pub struct Overview<'a> {
     source: Option<Source>,
     /// When to search for a better source. `None` while the state comes from the member in `wanted`.
     expires: Option<Instant>,
+    /// Whether a member with a leader has accepted the login at the start.
+    is_serving: bool,
 }
 
 /// The place from which the last state was obtained.
@@ -47,13 +52,21 @@ enum Source {
 impl<'a> Overview<'a> {
     pub async fn connect(context: &'a Context) -> Result<Self, Failure> {
         let mut survey = Survey::new(context);
-        survey.members().await?;
-        Ok(Overview { context, survey, wanted: String::new(), source: None, expires: None })
+        let members = survey.members().await?;
+        let is_serving = !members.is_partial && responding(&members.found).any(|it| it.status.leader != 0);
+        let overview =
+            Overview { context, survey, wanted: String::new(), source: None, expires: None, is_serving };
+        overview.choose_endpoints(&members, None).await?;
+        Ok(overview)
+    }
+
+    pub fn is_serving(&self) -> bool {
+        self.is_serving
     }
 
     /// Returns the cluster state as JSON: from the member that `query` names if possible, else from a
-    /// fallback source.
-    pub async fn state(&mut self, query: &Query) -> Result<String, Failure> {
+    /// fallback source. `client` is moved to other members if its endpoints have failed.
+    pub async fn state(&mut self, query: &Query, client: Option<&Client>) -> Result<String, Failure> {
         let (path, wanted) = (format!("{PATH}?since={}", query.number("since")), query.text("member"));
         let is_valid = wanted == self.wanted && self.expires.is_none_or(|expires| Instant::now() < expires);
         match self.source.as_ref().filter(|_| is_valid) {
@@ -67,16 +80,37 @@ impl<'a> Overview<'a> {
             None => {}
         }
         (self.wanted, self.source) = (wanted, None);
-        self.find_source(&path).await
+        self.find_source(&path, client).await
     }
 
-    async fn find_source(&mut self, path: &str) -> Result<String, Failure> {
+    /// Lets the survey ask every member that has ever responded. Gives `client` the endpoints of the user if
+    /// one of them responds, because they may be the only permitted or the nearest way to the cluster.
+    async fn choose_endpoints(&self, members: &Members, client: Option<&Client>) -> Result<(), Failure> {
+        let Some(surveyor) = self.survey.client().filter(|_| !members.is_partial) else {
+            return Ok(());
+        };
+        let given = self.context.endpoints().await?;
+        let voters = responding(&members.found).filter(|member| !member.status.is_learner);
+        let voters = Vec::from_iter(voters.map(|member| member.endpoint.clone()));
+
+        let mut known = surveyor.endpoints();
+        known.extend(Vec::from_iter(voters.iter().filter(|it| !known.contains(it)).cloned()));
+        surveyor.set_endpoints(&known)?;
+
+        let needs_others = !voters.is_empty() && !voters.iter().any(|voter| is_among(voter, &given));
+        if let Some(client) = client {
+            client.set_endpoints(if needs_others { &voters } else { &given })?;
+        }
+        Ok(())
+    }
+
+    async fn find_source(&mut self, path: &str, client: Option<&Client>) -> Result<String, Failure> {
         let members = self.survey.members().await?;
+        self.choose_endpoints(&members, client).await?;
         let given = self.context.endpoints().await?;
         let mut responding: Vec<_> = responding(&members.found).collect();
         responding.sort_by_key(|member| {
-            let is_given = given.iter().any(|given| member.endpoint.ends_with(given));
-            (format!("{:x}", member.id()) != self.wanted, !is_given)
+            (format!("{:x}", member.id()) != self.wanted, !is_among(&member.endpoint, &given))
         });
         let mut reason = "needs_keelson";
         for member in responding {
@@ -106,6 +140,10 @@ impl<'a> Overview<'a> {
         self.expires = Some(Instant::now() + SUBSTITUTE_AGE_MAX);
         Ok(state)
     }
+}
+
+fn is_among(endpoint: &str, given: &[String]) -> bool {
+    given.iter().any(|given| endpoint.ends_with(given))
 }
 
 /// Builds a reduced overview from the facts of `doctor`. `reason` explains to the page why the details are

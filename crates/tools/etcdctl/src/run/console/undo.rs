@@ -4,26 +4,32 @@
 //! | request | effect |
 //! |---|---|
 //! | GET `plan?kind=&text=&to=&deleted_only=&allow=` | makes a plan; for a namespace, an empty `to` means before its deletion |
-//! | GET `plan?again=&allow=` | makes a plan from the file of the last undo; `again` is `continue` or `take_back` |
-//! | GET `step?plan=&number=&secrets=` | the difference that a step of the last plan makes |
-//! | POST `undo?plan=` | starts that plan, once; it continues if the page is closed |
-//! | GET `undo` | returns the progress of the last undo |
+//! | GET `plan?loss=&allow=` | makes a plan for a row of [`Losses`] |
+//! | GET `plan?undo=&again=&allow=` | makes a plan from the file of that undo; `again` is `continue` or `take_back` |
+//! | GET `step?plan=&number=&secrets=` | the difference that a step of a plan makes |
+//! | POST `undo?plan=` | starts a plan, once; it continues if the page is closed |
+//! | GET `undo?plan=` | returns the progress of that plan's undo |
+//!
+//! Every request names its plan or undo, because several pages may be open. Only one undo runs at a time.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
 use client::Client;
-use console_page::{Query, base64};
+use console_page::{Query, base64, ranges_under};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
+use types::KeyRange;
 use undo::{
-    Action, Allow, Alternative, Error, Execution, Form, Note, Options, PlanFile, Scope, Source, Step,
-    UndoPlan,
+    Action, Allow, Alternative, Error, Execution, Form, Note, Options, PlanFile, Scope, Selection, Source,
+    Step, UndoPlan,
 };
 
-use super::history;
+use super::lost::{Loss, Losses};
+use super::{history, permissions};
 use crate::failure::{ExitReason, Failure};
 use crate::run::context::Context;
 use crate::run::undo::command_line;
@@ -31,15 +37,34 @@ use crate::run::undo::command_line;
 /// The maximum number of steps in a response, applied separately to writes and to skipped keys. The summary
 /// counts all steps.
 const STEPS_MAX: usize = 200;
+/// The number of plans that can still be started. Each has a temporary file.
+const PLANS_MAX: usize = 8;
+/// The number of undos whose results are kept.
+const REPORTS_MAX: usize = 100;
 
 #[derive(Default)]
 pub struct Undo {
-    /// The ID of the latest plan (plans are numbered from 1), and the plan itself until it is started.
-    plans: RefCell<(i64, Option<UndoPlan>)>,
+    /// The ID of the latest plan. Plans are numbered from 1.
+    last_id: Cell<i64>,
+    /// The plans that have not been started.
+    plans: RefCell<BTreeMap<i64, (UndoPlan, Subject)>>,
     /// A confirmed plan that [`execute`](Self::execute) has not picked up yet.
-    confirmed: RefCell<Option<Execution>>,
+    confirmed: RefCell<Option<(i64, Execution)>>,
     has_confirmed: Notify,
-    report: RefCell<UndoState>,
+    /// By the ID of the plan.
+    reports: RefCell<BTreeMap<i64, UndoState>>,
+}
+
+/// What a plan is for. The page takes the heading from here, so that it always belongs to the plan.
+#[derive(Clone, Default, Serialize)]
+struct Subject {
+    /// `revision`, `deleted` or `take_back`.
+    aim: &'static str,
+    /// `kind` and `text` are the selection, as in the query.
+    kind: String,
+    text: String,
+    /// The target revision.
+    to: i64,
 }
 
 #[derive(Clone, Default, Serialize)]
@@ -56,37 +81,50 @@ pub struct UndoState {
     is_in_doubt: bool,
     failure: Option<String>,
     advice: Option<String>,
+    subject: Subject,
+    notes: Vec<Value>,
 }
 
 impl Undo {
     pub async fn plan(
         &self,
         client: &Client,
+        user: Option<&str>,
+        losses: &Losses,
         query: &Query,
         kubernetes_prefix: &str,
     ) -> Result<Value, Failure> {
-        let allowed = Vec::from_iter(query.text("allow").split(',').filter_map(Allow::parse));
-        let UndoState { file, is_running, .. } = self.report();
-        let planned = match query.text("again").as_str() {
-            "" => {
+        if let Some(plan) = self.running() {
+            return Ok(json!({"running": plan}));
+        }
+        let options = Options {
+            scope: if query.text("deleted_only") == "true" { Scope::DeletedOnly } else { Scope::All },
+            allowed: Vec::from_iter(query.text("allow").split(',').filter_map(Allow::parse)),
+            kubernetes_prefix: Some(kubernetes_prefix.to_owned()),
+            ..Options::default()
+        };
+        let (planned, subject) = match (query.text("again").as_str(), query.text("loss").as_str()) {
+            ("", "") => {
                 let selection = history::selection(query, kubernetes_prefix)?;
-                let moment = history::moment_in(client, &selection, query, "to").await?;
-                if moment.is_none() && selection.namespace().is_none() {
-                    return Err(Failure::arguments("an undo needs a time or a revision"));
-                }
-                let options = Options {
-                    scope: if query.text("deleted_only") == "true" { Scope::DeletedOnly } else { Scope::All },
-                    allowed,
-                    kubernetes_prefix: Some(kubernetes_prefix.to_owned()),
-                    ..Options::default()
-                };
-                undo::propose(client, &Source::Cluster(client.clone()), &selection, moment, &options).await
+                let subject =
+                    Subject { aim: "revision", kind: query.text("kind"), text: query.text("text"), to: 0 };
+                (to_moment(client, user, selection, query, &options).await?, subject)
             }
-            _ if is_running || file.as_os_str().is_empty() => {
-                return Err(Failure::arguments("no undo has ended yet"));
+            ("", id) => {
+                let loss = losses.get(id)?;
+                let subject =
+                    Subject { aim: "deleted", kind: loss.kind.into(), text: base64(&loss.text), to: 0 };
+                (Ok(of_loss(client, user, &loss, &options).await?), subject)
             }
-            "continue" => PlanFile::continued(&file, client, &allowed).await,
-            _ => PlanFile::taken_back(&file, client, &allowed).await,
+            ("continue", _) => {
+                let UndoState { file, subject, .. } = self.report(query.number("undo"))?;
+                (PlanFile::continued(&file, client, &options.allowed).await, subject)
+            }
+            _ => {
+                let UndoState { file, subject, .. } = self.report(query.number("undo"))?;
+                let subject = Subject { aim: "take_back", ..subject };
+                (PlanFile::taken_back(&file, client, &options.allowed).await, subject)
+            }
         };
         let plan = match planned {
             Err(Error::Rivals { why, readings }) => {
@@ -94,41 +132,55 @@ impl Undo {
             }
             planned => planned?,
         };
+
+        let (id, subject) = (self.last_id.get() + 1, Subject { to: plan.statement().revision, ..subject });
+        self.last_id.set(id);
         let mut response = describe(&plan, query)?;
+        (response["plan"], response["subject"]) = (id.into(), json!(subject));
         let mut plans = self.plans.borrow_mut();
-        *plans = (plans.0 + 1, Some(plan));
-        response["plan"] = plans.0.into();
+        plans.insert(id, (plan, subject));
+        if plans.len() > PLANS_MAX {
+            plans.pop_first();
+        }
         Ok(response)
     }
 
-    /// Returns the diff that one step of the latest plan would make. The values come from the plan itself, so
-    /// this works even after a compaction.
+    /// Returns the diff that one step of a plan would make. The values come from the plan itself, so this
+    /// works even after a compaction.
     pub fn step(&self, query: &Query) -> Result<Value, Failure> {
-        let (id, last) = &*self.plans.borrow();
-        let plan = last.as_ref().filter(|_| *id == query.number("plan")).ok_or_else(outdated)?;
+        let plans = self.plans.borrow();
+        let (plan, _) = plans.get(&query.number("plan")).ok_or_else(outdated)?;
         let is_other = |step: &Step| step.number as i64 != query.number("number");
         let step = plan.steps().find(|step| !step.as_ref().is_ok_and(is_other)).ok_or_else(outdated)??;
         let values = [&step.found, &step.wanted].map(|side| side.as_ref().map(|it| &it.value[..]));
-        Ok(history::difference(&step.key, values, query))
+        Ok(history::difference(&step.key, values, query, usize::MAX))
     }
 
     pub fn start(&self, context: &Context, client: &Client, query: &Query) -> Result<UndoState, Failure> {
-        if self.report.borrow().is_running {
+        if self.running().is_some() {
             return Err(Failure::arguments("another undo is still running"));
         }
-        let (id, last) = &mut *self.plans.borrow_mut();
-        let plan = last.take_if(|_| *id == query.number("plan")).ok_or_else(outdated)?;
+        let id = query.number("plan");
+        let (plan, subject) = self.plans.borrow_mut().remove(&id).ok_or_else(outdated)?;
         if plan.is_refused {
             return Err(crate::run::plans::refused_take_back(&plan));
         }
         let file = plan.save(None)?;
-        self.report.replace(UndoState {
-            plan: *id,
+        let report = UndoState {
+            plan: id,
             is_running: true,
             planned: plan.summary.writes(),
             file: file.path().to_owned(),
+            subject,
+            notes: plan.notes.iter().map(note).collect(),
             ..UndoState::default()
-        });
+        };
+        let mut reports = self.reports.borrow_mut();
+        if reports.len() == REPORTS_MAX {
+            reports.pop_first();
+        }
+        reports.insert(id, report.clone());
+
         // Print the follow-up commands to the terminal, where they stay visible if the page is closed or this
         // process ends.
         eprintln!(
@@ -137,28 +189,35 @@ impl Undo {
             command_line::continued(context, &file),
             command_line::taken_back(context, &file),
         );
-        self.confirmed.replace(Some(plan.execute(client, file)));
+        self.confirmed.replace(Some((id, plan.execute(client, file))));
         self.has_confirmed.notify_one();
-        Ok(self.report())
+        Ok(report)
     }
 
-    pub fn report(&self) -> UndoState {
-        self.report.borrow().clone()
+    /// The ID of the plan that is being written, if there is one.
+    pub fn running(&self) -> Option<i64> {
+        self.reports.borrow().values().find(|report| report.is_running).map(|report| report.plan)
+    }
+
+    pub fn report(&self, plan: i64) -> Result<UndoState, Failure> {
+        let report = self.reports.borrow().get(&plan).cloned();
+        report.ok_or_else(|| Failure::arguments("this undo was not started; plan again"))
     }
 
     /// Executes each plan that the user confirms. Never returns.
     pub async fn execute(&self) {
         loop {
             self.has_confirmed.notified().await;
-            let Some(mut execution) = self.confirmed.take() else {
+            let Some((id, mut execution)) = self.confirmed.take() else {
                 continue;
             };
-            while self.report.borrow().is_running {
+            while self.running().is_some() {
                 let next = match execution.next().await {
                     Ok(None) => execution.finish().map(|()| None),
                     next => next,
                 };
-                let (mut report, progress) = (self.report.borrow_mut(), execution.progress());
+                let (mut reports, progress) = (self.reports.borrow_mut(), execution.progress());
+                let report = reports.get_mut(&id).expect("no report is dropped while an undo runs");
                 (report.written, report.left_out_count) = (progress.written, progress.left_out);
                 report.is_in_doubt = progress.is_in_doubt;
                 report.is_running = matches!(next, Ok(Some(_)));
@@ -179,17 +238,70 @@ impl Undo {
     /// Fails if an undo is still running. Called just before the process exits, since exiting interrupts the
     /// undo.
     pub fn check_finished(&self) -> Result<(), Failure> {
-        let report = self.report.borrow();
+        let Some(plan) = self.running() else { return Ok(()) };
+        let report = self.report(plan)?;
         let text = format!("an undo was interrupted after {} of {} keys", report.written, report.planned);
-        if report.is_running {
-            return Err(Failure::new(ExitReason::Interrupted, text).advice("The command above continues it."));
-        }
-        Ok(())
+        Err(Failure::new(ExitReason::Interrupted, text).advice("The command above continues it."))
     }
 }
 
+/// Plans to take the selected keys back to the moment of the query, as far as the user has access to them.
+/// The inner error is that of the plan, which may offer alternatives.
+async fn to_moment(
+    client: &Client,
+    user: Option<&str>,
+    selection: Selection,
+    query: &Query,
+    options: &Options,
+) -> Result<Result<UndoPlan, Error>, Failure> {
+    let mut parts = history::readable_parts(client, user, selection.clone()).await?;
+    let moment = history::moment_in(client, &parts[0], query, "to").await?;
+    if moment.is_none() && selection.namespace().is_none() {
+        return Err(Failure::arguments("an undo needs a time or a revision"));
+    }
+
+    let is_whole = matches!(&parts[..], [part] if part.has_range_of(&selection));
+    let Some(moment) = moment.filter(|_| !is_whole) else {
+        let source = Source::Cluster(client.clone());
+        return Ok(undo::propose(client, &source, &selection, moment, options).await);
+    };
+    let writable = ranges_under(b"", &permissions::writable(client, user).await);
+    let permitted = parts.iter().flat_map(|part| writable.iter().filter_map(|range| part.within(range)));
+    let permitted = Vec::from_iter(permitted);
+    // A user who may only read can still look at the plan.
+    if !permitted.is_empty() {
+        parts = permitted;
+    }
+    Ok(undo::propose_in_parts(client, &selection, &parts, moment, options).await)
+}
+
+async fn of_loss(
+    client: &Client,
+    user: Option<&str>,
+    loss: &Loss,
+    options: &Options,
+) -> Result<UndoPlan, Failure> {
+    let (Some((first, _)), Some((last, _))) = (loss.keys.first_key_value(), loss.keys.last_key_value())
+    else {
+        return Err(Failure::arguments("a namespace is selected by its name"));
+    };
+    let (selection, span) = if first == last {
+        (Selection::range(first.clone(), ""), KeyRange::All)
+    } else {
+        (Selection::prefix(&loss.text), KeyRange::Span(first.clone(), [&last[..], &[0]].concat().into()))
+    };
+    let parts = history::readable_parts(client, user, selection).await?;
+    let parts = Vec::from_iter(parts.iter().filter_map(|part| part.within(&span)));
+    Ok(undo::propose_deleted(client, &parts, &loss.keys, options).await?)
+}
+
 fn outdated() -> Failure {
-    Failure::arguments("this plan was started already, or a newer one was made; plan again")
+    Failure::arguments("this plan was started already, or is too old; plan again")
+}
+
+fn note(note: &Note) -> Value {
+    let offer = note.alternative.as_ref().map(alternative);
+    json!({"kind": note.kind, "subjects": note.subjects, "text": note.text, "alternative": offer})
 }
 
 fn describe(plan: &UndoPlan, query: &Query) -> Result<Value, Failure> {
@@ -202,14 +314,9 @@ fn describe(plan: &UndoPlan, query: &Query) -> Result<Value, Failure> {
         }
     }
     let (summary, statement) = (&plan.summary, plan.statement());
-    let note = |note: &Note| {
-        let offer = note.alternative.as_ref().map(alternative);
-        json!({"kind": note.kind, "subjects": note.subjects, "text": note.text, "alternative": offer})
-    };
     let allowances = summary.reasons.keys().filter_map(|reason| reason.overridden_by());
     Ok(json!({
         "statement": statement.lines(&history::zone(query)?, human_time::secs(SystemTime::now())),
-        "to": statement.revision,
         "time": [statement.earliest, statement.latest],
         "is_from_archive": plan.is_from_archive,
         "is_atomic": plan.is_atomic,
@@ -227,8 +334,7 @@ fn describe(plan: &UndoPlan, query: &Query) -> Result<Value, Failure> {
 
 /// Converts a suggested alternative to the undo plan into JSON.
 ///
-/// Returns null for a key range, which the page cannot select. That case does not arise for the page's own
-/// plans.
+/// Returns null for a key range, which the page cannot select.
 fn alternative(alternative: &Alternative) -> Value {
     let (kind, text) = match alternative.selection.form() {
         Form::Key(key) => ("key", key),
