@@ -1,6 +1,9 @@
-//! Chromium, driven through WebDriver: HTTP and JSON, without a library.
+//! Chromium and Firefox, driven with the commands of WebDriver, without a library.
 //!
 //! The browser runs without a window, and can't resolve names, so it reaches only addresses of this machine.
+//! It accepts any certificate.
+
+mod firefox;
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -10,10 +13,12 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 use testkit::ports::Ports;
 use testkit::{eventually, http};
 
 use crate::trial::TrialError;
+use firefox::Marionette;
 
 /// Keys as the WebDriver protocol names them.
 pub const ENTER: char = '\u{e007}';
@@ -24,9 +29,12 @@ pub const DOWN: char = '\u{e015}';
 /// A browser with one page. It ends when this is dropped.
 #[derive(Debug)]
 pub struct Browser {
+    /// Chromium's driver, or Firefox itself.
     driver: Child,
     address: SocketAddr,
     session: String,
+    firefox: Option<Marionette>,
+    _profile: Option<TempDir>,
 }
 
 impl Drop for Browser {
@@ -55,8 +63,34 @@ fn wait_until_started(output: ChildStdout) -> Result<(), String> {
 }
 
 impl Browser {
-    /// Starts a browser. Without one on this machine, the trial counts as ignored.
+    /// Starts Chromium, or Firefox if `KEELSON_BROWSER` is `firefox`. If that browser is not on this machine,
+    /// the trial counts as ignored.
     pub async fn start() -> Result<Self, TrialError> {
+        if std::env::var_os("KEELSON_BROWSER").is_some_and(|name| name == "firefox") {
+            Browser::start_firefox().await
+        } else {
+            Browser::start_chromium().await
+        }
+    }
+
+    /// Starts Firefox. It can't be resized, get a time zone, or save pictures.
+    pub async fn start_firefox() -> Result<Self, TrialError> {
+        let (profile, port) = (tempfile::tempdir()?, Ports::next());
+        let mut command = firefox::command(profile.path(), port)?;
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        std::os::unix::process::CommandExt::process_group(&mut command, 0);
+        let driver = command
+            .spawn()
+            .map_err(|_| TrialError::Unsupported("there is no Firefox (Debian's firefox-esr)".into()))?;
+
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
+        let mut browser =
+            Browser { driver, address, session: String::new(), firefox: None, _profile: Some(profile) };
+        browser.firefox = Some(Marionette::connect(address).await?);
+        Ok(browser)
+    }
+
+    pub async fn start_chromium() -> Result<Self, TrialError> {
         // Under root, Chromium raises its own priority, and starves the members of all running trials. Other
         // users get an error here, but lack the capability anyway.
         let _ = rustix::thread::remove_capability_from_bounding_set(rustix::thread::CapabilitySet::SYS_NICE);
@@ -73,8 +107,8 @@ impl Browser {
             )
         })?;
         let output = driver.stdout.take().ok_or("the driver has no output".to_owned())?;
-        let mut browser =
-            Browser { driver, address: SocketAddr::from(([127, 0, 0, 1], port)), session: String::new() };
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
+        let mut browser = Browser { driver, address, session: String::new(), firefox: None, _profile: None };
         wait_until_started(output)?;
         let arguments = [
             "--headless=new",
@@ -89,8 +123,8 @@ impl Browser {
             "--lang=en-US",
             "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
         ];
-        let capabilities =
-            json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": {"args": arguments}}}});
+        let wanted = json!({"acceptInsecureCerts": true, "goog:chromeOptions": {"args": arguments}});
+        let capabilities = json!({"capabilities": {"alwaysMatch": wanted}});
         let session = browser.request("/session", capabilities).await?;
         session["sessionId"].as_str().unwrap_or_default().clone_into(&mut browser.session);
         Ok(browser)
@@ -109,11 +143,26 @@ impl Browser {
     }
 
     async fn command(&self, command: &str, body: Value) -> Result<Value, String> {
-        self.request(&format!("/session/{}/{command}", self.session), body).await
+        match (&self.firefox, command) {
+            (None, _) => self.request(&format!("/session/{}/{command}", self.session), body).await,
+            (Some(firefox), "url") => firefox.send("Navigate", body).await,
+            (Some(firefox), "execute/sync") => firefox.send("ExecuteScript", body).await,
+            (Some(firefox), "actions") => firefox.send("PerformActions", body).await,
+            (Some(_), _) => Err(format!("only Chromium has the command {command}")),
+        }
     }
 
     pub async fn open(&self, url: &str) -> Result<(), String> {
-        self.command("url", json!({ "url": url })).await.map(drop)
+        self.command("url", json!({ "url": url })).await?;
+        if self.firefox.is_some() {
+            // Firefox reports the end of a navigation too early if the page needs another process.
+            let page = url.split('#').next().unwrap_or(url);
+            self.wait_for(&format!(
+                "location.href.startsWith({page:?}) && document.readyState === 'complete'"
+            ))
+            .await?;
+        }
+        Ok(())
     }
 
     /// Runs the body of a function in the page, and returns its result.

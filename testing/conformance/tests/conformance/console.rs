@@ -1,6 +1,8 @@
-//! The console in Chromium, and who sees what.
+//! The console in Chromium and Firefox, and who sees what.
 
+mod bring_back;
 mod browsing;
+mod faults;
 mod findings;
 mod history;
 mod leases;
@@ -12,6 +14,7 @@ mod pictures;
 mod sessions;
 mod small_json;
 mod stored_values;
+mod users;
 
 use std::net::SocketAddr;
 
@@ -23,7 +26,7 @@ use testkit::{Cluster, Server, eventually, http};
 use tokio::net::TcpStream;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    vec![
+    let mut trials = vec![
         Trial::new("shows_the_next_leader", next_leader),
         Trial::new("shows_certificates_and_disks_of_doctor", findings::certificate_and_disk),
         Trial::new("shows_unreachable_addresses_of_doctor", findings::unreachable_address),
@@ -62,8 +65,30 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("shows_load_and_history_of_small_json", small_json::load_and_history),
         Trial::new("searches_values_and_edits_json", small_json::search_and_editor),
         Trial::new("shows_the_current_value_after_editing", small_json::closed_editor),
+        Trial::new("rows_bring_back_their_keys_after_random_writes", bring_back::random_rows),
+        Trial::new("etcdctl_shows_each_user_their_part", users::through_etcdctl),
+        Trial::new("fits_a_phone", users::on_a_phone),
         Trial::new("pictures", pictures::of_the_overview),
         Trial::new("pictures_of_history", pictures::of_the_history),
+    ];
+    trials.extend(in_both_browsers("save_survives_a_pause_and_a_failover", faults::pause_and_failover));
+    trials.extend(in_both_browsers("editor_stores_what_it_shows", faults::editor));
+    trials.extend(in_both_browsers("undo_survives_a_reload_and_another_tab", bring_back::tabs_and_reload));
+    trials.extend(in_both_browsers("https_shows_each_user_their_part", users::on_a_member));
+    trials
+}
+
+fn in_both_browsers(
+    name: &str,
+    trial: impl AsyncFn(&Tools, Browser) -> TrialResult + Copy + Send + 'static,
+) -> [Trial; 2] {
+    [
+        Trial::new(format!("{name}_in_chromium"), async move |tools: &Tools| {
+            trial(tools, Browser::start_chromium().await?).await
+        }),
+        Trial::new(format!("{name}_in_firefox"), async move |tools: &Tools| {
+            trial(tools, Browser::start_firefox().await?).await
+        }),
     ]
 }
 
@@ -144,9 +169,8 @@ async fn click(browser: &Browser, selector: &str, text: &str) -> TrialResult {
     let found = format!(
         "[...document.querySelectorAll({selector:?})].find((found) => found.textContent === {text:?})"
     );
-    browser.wait_for(&found).await?;
-    browser.run(&format!("{found}.click()")).await?;
-    Ok(())
+    // One script finds and clicks the element, because the page may replace it at any moment.
+    Ok(browser.wait_for(&format!("((target) => (target?.click(), target))({found})")).await?)
 }
 
 async fn log_in(browser: &Browser, name: &str, password: &str) -> TrialResult {

@@ -144,7 +144,7 @@ pub(crate) async fn guards(tools: &Tools) -> TrialResult {
     assert!(!listed.contains(r#""author":{"#), "only root may see authors, but ann sees {listed}");
     assert_contains(&ann.request("GET", "past?kind=prefix&text=eg%3D%3D").await?, "permission denied");
     ann.request("POST", "undo?plan=1").await?;
-    ann.wait_for("undo", "permission denied").await?;
+    ann.wait_for("undo?plan=1", "permission denied").await?;
     for (request, error) in [
         ("plan?kind=prefix", "needs a time or a revision"),
         ("plan?kind=prefix&to=0", "the first revision is 1"),
@@ -156,18 +156,18 @@ pub(crate) async fn guards(tools: &Tools) -> TrialResult {
     ] {
         assert_contains(&root.request("GET", request).await?, error);
     }
-    // Only the plan that was shown last can be started, and only once.
+    // Only a plan that was made can be started, and only once.
     assert_contains(&root.request("GET", plan).await?, r#""delete":1"#);
-    assert_contains(&root.request("POST", "undo?plan=1").await?, "plan again");
+    assert_contains(&root.request("POST", "undo?plan=3").await?, "plan again");
     root.request("POST", "undo?plan=2").await?;
-    root.wait_for("undo", r#""is_running":false,"planned":1,"written":1"#).await?;
+    root.wait_for("undo?plan=2", r#""is_running":false,"planned":1,"written":1"#).await?;
     assert_contains(&root.request("POST", "undo?plan=2").await?, "plan again");
     Ok(())
 }
 
 /// The browser is eight hours ahead of etcdctl.
 pub(crate) async fn time_zone(tools: &Tools) -> TrialResult {
-    let browser = Browser::start().await?;
+    let browser = Browser::start_chromium().await?;
     browser.set_time_zone("Asia/Taipei").await?;
     let server = Server::start(&tools.ours, &[]).await?;
     let local = LocalConsole::start(tools, server.address(), &[]).await?;

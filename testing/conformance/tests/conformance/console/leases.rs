@@ -132,7 +132,7 @@ pub(crate) async fn holder_and_expiry(tools: &Tools) -> TrialResult {
     browser.open(&url(console(&cluster[called]))).await?;
     browser.wait_for(&shows("A lease (TTL 2 s) expired")).await?;
     click(&browser, ".views a", "Leases").await?;
-    browser.wait_for("document.querySelector('#leases').innerText.includes('Log in as')").await?;
+    browser.wait_for("document.querySelector('#leases').innerText.includes('Log in to')").await?;
     assert_eq!(browser.run("return document.body.textContent.includes('/service/')").await?, false);
     log_in(&browser, "root", "rootpw").await?;
     for text in ["/service/pg/leader", &format!("patroni {address}")] {

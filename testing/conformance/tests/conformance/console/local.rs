@@ -51,6 +51,13 @@ impl LocalConsole {
         send(address, method, &format!("{path}{name}"), "").await
     }
 
+    /// Like [`request`](Self::request), for a request that must succeed with JSON.
+    pub(crate) async fn json(&self, method: &str, name: &str) -> Result<serde_json::Value, String> {
+        let response = self.request(method, name).await?;
+        let body = response.strip_prefix("200 OK ").and_then(|body| serde_json::from_str(body).ok());
+        body.ok_or_else(|| format!("{name}: {response}"))
+    }
+
     /// Waits until the response for a path below the page contains a text.
     pub(crate) async fn wait_for(&self, name: &str, text: &str) -> TrialResult {
         let has_text = async || {
@@ -182,7 +189,7 @@ pub(crate) async fn other_callers(tools: &Tools) -> TrialResult {
 
 /// A migration: first one member runs Keelson, then only those in Go are left.
 pub(crate) async fn members_in_go(tools: &Tools) -> TrialResult {
-    let browser = Browser::start().await?;
+    let browser = Browser::start_chromium().await?;
     let mut cluster = Cluster::start(&tools.member_binaries(1), &[]).await?;
     cluster[1].etcdctl(tools, &["put", "key", "first-value"]).await?;
     browser.resize(1200, 900).await?;

@@ -9,7 +9,7 @@ use super::local::LocalConsole;
 use super::{click, console, has_role, shows, url};
 
 pub(crate) async fn events(tools: &Tools) -> TrialResult {
-    let browser = Browser::start().await?;
+    let browser = Browser::start_chromium().await?;
     let mut cluster = Cluster::start(&tools.member_binaries(3), &[]).await?;
     let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
     let [lost, own] = [leader, follower].map(|number| cluster[number].name().to_owned());
@@ -22,7 +22,7 @@ pub(crate) async fn events(tools: &Tools) -> TrialResult {
         browser.wait_for(&shows(text)).await?;
     }
     cluster[leader].kill();
-    for text in [&format!("{lost} is down"), "was elected leader"] {
+    for text in [&format!("{own} has lost its connection to {lost}"), "was elected leader"] {
         browser.wait_for(&shows(text)).await?;
     }
     let row = has_role(&cluster, leader, "unreachable");
@@ -30,7 +30,7 @@ pub(crate) async fn events(tools: &Tools) -> TrialResult {
     browser.wait_for("document.querySelector('#status.bad')?.textContent === 'Member down'").await?;
     browser.wait_for("document.querySelector('.plot .mark.bad')").await?;
     cluster[leader].spawn()?;
-    browser.wait_for(&shows(&format!("{lost} is back after"))).await?;
+    browser.wait_for(&shows(&format!("is connected to {lost} again after"))).await?;
     for command in [&["put", "a", "1"][..], &["compact", "2"]] {
         cluster[follower].etcdctl(tools, command).await?;
     }
@@ -38,7 +38,7 @@ pub(crate) async fn events(tools: &Tools) -> TrialResult {
 
     let local = LocalConsole::start(tools, cluster[follower].address(), &[]).await?;
     browser.open(&local.url).await?;
-    browser.wait_for(&shows(&format!("{lost} is back after"))).await?;
+    browser.wait_for(&shows(&format!("is connected to {lost} again after"))).await?;
     click(&browser, "#members a", &lost).await?;
     browser.wait_for(&shows(&format!("Last hour on {lost}"))).await?;
     Ok(())
@@ -63,7 +63,7 @@ const ALTER_STATE: &str = r#"
     document.dispatchEvent(new Event("visibilitychange"));"#;
 
 pub(crate) async fn peak_and_archive(tools: &Tools) -> TrialResult {
-    let browser = Browser::start().await?;
+    let browser = Browser::start_chromium().await?;
     let server = Server::start(&tools.ours, &[]).await?;
     browser.resize(1200, 900).await?;
     browser.open(&url(console(&server))).await?;

@@ -26,7 +26,7 @@ fn directory() -> TrialResult<PathBuf> {
 
 pub(crate) async fn of_the_overview(tools: &Tools) -> TrialResult {
     let directory = directory()?;
-    let browser = Browser::start().await?;
+    let browser = Browser::start_chromium().await?;
     let mut cluster = Cluster::start(&tools.member_binaries(3), &["--unsafe-no-fsync"]).await?;
     let leader = cluster.leader().await?;
     browser.open(&url(console(&cluster[leader]))).await?;
@@ -52,7 +52,7 @@ pub(crate) async fn of_the_overview(tools: &Tools) -> TrialResult {
 
 pub(crate) async fn of_the_history(tools: &Tools) -> TrialResult {
     let directory = directory()?;
-    let browser = Browser::start().await?;
+    let browser = Browser::start_chromium().await?;
     let server = Server::start(&tools.ours, &[]).await?;
     let config =
         |host, pool| format!("database:\n  host: {host}\n  port: 5432\n  pool: {pool}\nlog_level: info");

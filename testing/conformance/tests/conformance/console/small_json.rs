@@ -181,7 +181,7 @@ pub(crate) async fn closed_editor(tools: &Tools) -> TrialResult {
     let rounds = [
         ("kv/put", put("mode", "second mode", 0), "Cancel", "second mode"),
         ("kv/put", put("mode", "third mode", 0), "Save", "third mode"),
-        ("kv/deleterange", json!({"key": STANDARD.encode("mode")}), "Cancel", "Select a key"),
+        ("kv/deleterange", json!({"key": STANDARD.encode("mode")}), "Cancel", "This key does not exist."),
     ];
     for (number, (method, request, button, expected)) in (1..).zip(rounds) {
         click(&browser, ".detail button", "Edit").await?;

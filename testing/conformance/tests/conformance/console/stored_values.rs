@@ -43,20 +43,20 @@ pub(crate) async fn many_changes(tools: &Tools) -> TrialResult {
     select(&browser, "k000").await?;
     as_root(tools, &server, &["del", "k", "--prefix"]).await?;
     as_root(tools, &server, &["put", "afterwards", "1"]).await?;
-    for text in ["written afterwards", "deleted k249", "Not all changes are listed", "Select a key"] {
+    for text in ["written afterwards", "deleted k249", "Not all changes are listed", "does not exist"] {
         browser.wait_for(&shows(text)).await?;
     }
     // A request fails, and the history is compacted before the next one.
     let disconnect =
         "window.online = window.fetch; window.fetch = () => Promise.reject(new Error('offline'))";
     browser.run(disconnect).await?;
-    browser.wait_for(&shows("offline")).await?;
+    browser.wait_for(&shows("cannot reach the member")).await?;
     as_root(tools, &server, &["put", "missed", "1"]).await?;
     let put = as_root(tools, &server, &["put", "missed", "2", "-w=json"]).await?;
     let put: serde_json::Value = serde_json::from_str(&put)?;
     as_root(tools, &server, &["compact", &put["header"]["revision"].to_string()]).await?;
     browser.run("window.fetch = window.online").await?;
-    browser.wait_for(&format!("!{}", shows("offline"))).await?;
+    browser.wait_for(&format!("!{}", shows("cannot reach the member"))).await?;
     as_root(tools, &server, &["put", "again", "1"]).await?;
     browser.wait_for(&shows("written again")).await?;
     Ok(())
