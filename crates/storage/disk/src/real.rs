@@ -324,6 +324,7 @@ mod tests {
     use crate::{read_file, replace_file};
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "the platform call takes a plain file")]
     fn written_len_covers_data_after_a_hole_even_before_a_sync() {
         const LEN: u64 = 16 << 20;
         let dir = tempfile::tempdir().unwrap();

@@ -355,8 +355,10 @@ async fn snapshot_save_with_several_endpoints_waits_for_its_login() {
         let words = ["snapshot", "save", file.to_str().unwrap(), "--user=root:pw"];
         let mut save = crate::servers::etcdctl(&endpoints, &words).spawn().unwrap();
         tokio::time::sleep(std::time::Duration::from_millis(2500)).await;
-        (1..3).try_for_each(|number| cluster[number].thaw())?;
-        ensure(save.wait().unwrap().success(), "the backup has failed")
+        let thawed = (1..3).try_for_each(|number| cluster[number].thaw());
+        let status = save.wait().unwrap();
+        thawed?;
+        ensure(status.success(), "the backup has failed")
     };
     eventually("the backup is saved", saves).await.unwrap();
     assert!(is_backup(&fs::read(&file).unwrap()));
