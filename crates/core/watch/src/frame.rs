@@ -220,8 +220,8 @@ mod tests {
         ) {
             let plain = response(&[3, 5]);
             let header = plain.header.filter(|_| has_header);
-            let plain =
-                WatchResponse { header, created, canceled, fragment, compact_revision, cancel_reason, ..plain };
+            let plain = WatchResponse { header, created, canceled, fragment, ..plain };
+            let plain = WatchResponse { compact_revision, cancel_reason, ..plain };
             let frame = Frame::decode(plain.encode_to_vec().as_slice()).unwrap();
             prop_assert_eq!(Frame::from(PackedFrame::from(frame.clone())), frame);
         }

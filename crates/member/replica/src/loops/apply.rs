@@ -47,8 +47,8 @@ const REPAIR_PAUSES_MAX: u32 = 500;
 /// The queue of committed entries, and the applier behind a lock, so that several threads can apply them.
 pub(crate) struct ApplyLoop {
     queue: Arc<Queue<Committed>>,
-    /// It is `None` once the loop has ended, and after a failure, so that later entries are not applied to a state that lacks the failed
-    /// one.
+    /// It is `None` once the loop has ended, and after a failure, so that later entries are not applied to a
+    /// state that lacks the failed one.
     applier: Mutex<Option<Applier>>,
 }
 
