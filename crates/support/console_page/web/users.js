@@ -74,10 +74,16 @@ export class UsersView {
   followAddress() {
     const key = toBase64(parameter("key"));
     if (key !== this.key) this.search.value = name((this.key = key));
-    this.loader.open(key, (request) => request("users", { key }).then((found) => ({ ...found, key }), (failure) => {
-      if (kindOf(failure) !== "denied") throw failure;
-      return { isDenied: true };
-    }));
+    this.loader.open(key, async (request, last) => {
+      try {
+        // The response has no users if they are still those of this version.
+        const found = await request("users", { key, version: last?.version ?? "" });
+        return found.users ? { ...found, key } : last;
+      } catch (failure) {
+        if (kindOf(failure) !== "denied") throw failure;
+        return { isDenied: true };
+      }
+    });
   }
 
   clear(note) {
@@ -85,9 +91,9 @@ export class UsersView {
     this.loader.clear(note);
   }
 
-  /** Reading all users takes many calls, each of which etcd writes to its log. So only a failed read is repeated. */
+  /** A refused read is not repeated, because the member would log each refusal. */
   refresh() {
-    if (this.loader.failure) this.loader.refresh();
+    if (!this.loader.data?.isDenied) this.loader.refresh();
   }
 
   showTexts() {

@@ -47,7 +47,7 @@ impl Author {
 pub struct Authors {
     /// `None` once the cluster has refused a request or failed to respond.
     client: Option<Client>,
-    /// The other members that respond. It is `None` until they are needed.
+    /// The other members of this lineage that respond. It is `None` until they are needed.
     others: Option<Vec<Client>>,
     has_names: bool,
     /// The lineage in the first response, which is `Some(None)` if that member does not know it.
@@ -83,6 +83,12 @@ impl Authors {
         }
     }
 
+    /// The other members of this lineage that were asked for missing authors. A member that lacks the author
+    /// of a revision, because it has joined later, also lacks the time.
+    pub(crate) fn other_members(&self) -> &[Client] {
+        self.others.as_deref().unwrap_or_default()
+    }
+
     /// Fetches the authors of `revisions`, and forgets those of the previous call.
     pub async fn look_up(&mut self, revisions: BTreeSet<i64>) {
         self.found.clear();
@@ -101,7 +107,7 @@ impl Authors {
     async fn ask_members(&mut self, mut revisions: BTreeSet<i64>) {
         let Some(client) = self.client.clone() else { return };
         let asks_others = match self.ask(&client, &mut revisions).await {
-            Ok(()) => self.has_names && !revisions.is_empty(),
+            Ok(_) => self.has_names && !revisions.is_empty(),
             // This endpoint runs etcd or an earlier release, but another member may record authors.
             Err(error) if has_code(&error, Code::Unimplemented) => true,
             Err(error) => {
@@ -121,8 +127,7 @@ impl Authors {
         };
         let mut responding = Vec::new();
         for member in others {
-            let is_complete = self.has_names && revisions.is_empty();
-            if is_complete || self.ask(&member, &mut revisions).await.is_ok() {
+            if self.ask(&member, &mut revisions).await.is_ok_and(|is_of_lineage| is_of_lineage) {
                 responding.push(member);
             }
         }
@@ -130,14 +135,14 @@ impl Authors {
     }
 
     /// Asks one member, and removes the revisions whose authors it knows from `missing`. Makes one call even
-    /// if nothing is missing.
-    async fn ask(&mut self, member: &Client, missing: &mut BTreeSet<i64>) -> Result<(), client::Error> {
+    /// if nothing is missing. Returns whether the member has the lineage of the first response.
+    async fn ask(&mut self, member: &Client, missing: &mut BTreeSet<i64>) -> Result<bool, client::Error> {
         let all = Vec::from_iter(missing.iter().copied());
         for revisions in all.chunks(REQUEST_REVISIONS_MAX).chain(all.is_empty().then_some(&all[..])) {
             let request = AuthorsRequest { revisions: revisions.to_vec() };
             let (response, lineage) = member.authors_with_lineage(request).await?;
             if *self.lineage.get_or_insert(lineage) != lineage {
-                return Ok(());
+                return Ok(false);
             }
 
             self.has_names |= response.has_names;
@@ -151,7 +156,7 @@ impl Authors {
                 self.found.insert(found.revision, author);
             }
         }
-        Ok(())
+        Ok(true)
     }
 }
 

@@ -46,7 +46,8 @@ pub async fn propose_deleted(
         let now = KeyState::in_cluster(client, part, present.revision);
         is_from_archive |= before.origin == StateOrigin::Archive;
         let is_wanted = |key: &Bytes| deletions.contains_key(key);
-        let fates = read_fates(&source, &before, &now, is_wanted, Content::from).await?;
+        let fates =
+            read_fates(&source, &before, Moment::Revision(now.revision), is_wanted, Content::from).await?;
 
         let mut states = Diff::new(&before, &now);
         let mut next = states.next().await?;
@@ -82,38 +83,58 @@ pub async fn propose_deleted(
 #[derive(Default)]
 pub(crate) struct LaterValues {
     hasher: RandomState,
-    /// The revision of each key's deletion, and the hash of its last value.
-    keys: BTreeMap<Bytes, (i64, u64)>,
+    keys: BTreeMap<Bytes, LastValue>,
+    /// Whether the changes after the target could not be read.
+    is_unchecked: bool,
+}
+
+struct LastValue {
+    hash: u64,
+    /// The revision of the key's deletion. It is `None` for a key with a lease, which is expected to come and
+    /// go, and if an archive does not have the deletion yet.
+    deleted_at: Option<i64>,
 }
 
 impl LaterValues {
-    /// Finds none for other undos. A namespace has its own rules, because controllers change its objects
-    /// while it is being deleted.
+    /// Finds none for other undos, or for a backup, which has no later changes. A namespace has its own
+    /// rules, because controllers change its objects while it is being deleted.
     pub(crate) async fn of(
         source: &Source,
         target: &KeyState,
         now: &KeyState,
         options: &Options,
     ) -> Result<Self, Error> {
-        let is_of_cluster = matches!(source, Source::Cluster(_));
-        if options.scope != Scope::DeletedOnly || !is_of_cluster || target.selection().namespace().is_some() {
+        let until = match source {
+            Source::Cluster(_) => Moment::Revision(now.revision),
+            Source::Archive(_) => Moment::Latest,
+            Source::Path(_) => return Ok(LaterValues::default()),
+        };
+        if options.scope != Scope::DeletedOnly || target.selection().namespace().is_some() {
             return Ok(LaterValues::default());
         }
 
         let hasher = RandomState::new();
         let prefix = options.kubernetes_prefix.as_deref().unwrap_or(kubernetes::DEFAULT_PREFIX);
         let is_wanted = |key: &Bytes| !kubernetes::is_short_lived(prefix, key);
-        // Keys with a lease are expected to come and go.
-        let hash = |kv: KeyValue| (kv.lease == 0).then(|| hasher.hash_one(&kv.value));
-        let fates = read_fates(source, target, now, is_wanted, hash).await?;
-        let keys = fates.into_iter().filter_map(|(key, it)| Some((key, (it.deleted_at?, it.last_put??))));
-        Ok(LaterValues { keys: keys.collect(), hasher })
+        let hash = |kv: KeyValue| (hasher.hash_one(&kv.value), kv.lease);
+        let fates = match read_fates(source, target, until, is_wanted, hash).await {
+            // An archive can have a gap or a restore between the target and the present.
+            Err(_) if target.origin == StateOrigin::Archive => {
+                return Ok(LaterValues { is_unchecked: true, ..LaterValues::default() });
+            }
+            fates => fates?,
+        };
+        let keys = fates.into_iter().filter_map(|(key, fate)| {
+            let (hash, lease) = fate.last_put?;
+            Some((key, LastValue { hash, deleted_at: fate.deleted_at.filter(|_| lease == 0) }))
+        });
+        Ok(LaterValues { keys: keys.collect(), hasher, is_unchecked: false })
     }
 
     /// Whether the key had another value when it was deleted than at the target. If not, it is forgotten.
     pub(crate) fn take_is_outdated(&mut self, difference: &Difference) -> bool {
         let hash = |kv: &KeyValue| self.hasher.hash_one(&kv.value);
-        let last = self.keys.get(&difference.key).map(|(_, hash)| *hash);
+        let last = self.keys.get(&difference.key).map(|last| last.hash);
         let is_outdated = last.is_some() && last != difference.before.as_ref().map(hash);
         if !is_outdated {
             self.keys.remove(&difference.key);
@@ -123,10 +144,17 @@ impl LaterValues {
 
     /// Offers the undo that brings back most of the remaining keys with their last values.
     pub(crate) fn note(&self, selection: &Selection) -> Option<Note> {
-        let mut counts = BTreeMap::<i64, usize>::new();
-        for (revision, _) in self.keys.values() {
-            *counts.entry(*revision).or_default() += 1;
+        if self.is_unchecked {
+            let text = "The changes after the target cannot be read. A key that was changed before its \
+                        deletion gets its older value.";
+            return Some(Note::new("later_values_unknown", text, &[]));
         }
+
+        let mut counts = BTreeMap::<i64, usize>::new();
+        for revision in self.keys.values().filter_map(|last| last.deleted_at) {
+            *counts.entry(revision).or_default() += 1;
+        }
+        let total: usize = counts.values().sum();
         let (revision, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
 
         let text = "The target lacks the last values of {} of the deleted keys, which were written after it.";
@@ -134,7 +162,7 @@ impl LaterValues {
             scope: Scope::DeletedOnly,
             ..Alternative::new("last_values", "To just before their deletion", selection, revision - 1)
         };
-        Some(Note::new("later_values", text, &[&self.keys.len().to_string()]).or(Some(last_values)))
+        Some(Note::new("later_values", text, &[&total.to_string()]).or(Some(last_values)))
     }
 }
 
@@ -145,12 +173,12 @@ struct Fate<T> {
     deleted_at: Option<i64>,
 }
 
-/// Returns the fate of each wanted key that has changed between two states. `keep` reduces a put to what the
+/// Returns the fate of each wanted key that has changed after a state. `keep` reduces a put to what the
 /// caller needs of it.
 async fn read_fates<T>(
     source: &Source,
     from: &KeyState,
-    to: &KeyState,
+    until: Moment,
     is_wanted: impl Fn(&Bytes) -> bool,
     keep: impl Fn(KeyValue) -> T,
 ) -> Result<BTreeMap<Bytes, Fate<T>>, Error> {
@@ -166,8 +194,7 @@ async fn read_fates<T>(
         }
         ControlFlow::Continue(())
     };
-    let period =
-        Period { since: Some(Moment::Revision(from.revision)), until: Moment::Revision(to.revision) };
+    let period = Period { since: Some(Moment::Revision(from.revision)), until };
     match each_change(source, from.selection(), period, &mut sink).await?.compacted {
         Some(_) => Err(Error::Compacted),
         None => Ok(fates),

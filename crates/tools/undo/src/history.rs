@@ -28,6 +28,9 @@ pub struct Change {
     /// the key.
     pub kv: KeyValue,
     pub is_deletion: bool,
+    /// The value that this change has replaced. It is read only if users are left out, because the previous
+    /// change that is passed on may then be an older one.
+    pub previous: Option<Bytes>,
     /// The range of seconds since 1970 within which the change was made, if it is known.
     pub time: Option<RangeInclusive<i64>>,
     /// It is looked up only after [`History::with_authors`].
@@ -179,5 +182,9 @@ pub async fn stamp_of(client: &Client, revision: i64) -> Stamp {
 
     let mut known = times::with_kept(client).await.ok().flatten().unwrap_or_default();
     times::wait_for(client, &mut known, revision).await;
-    Stamp { time: known.time_of(revision), author: authors.of(revision) }
+    let mut time = known.time_of(revision);
+    if time.is_none() {
+        time = times::of_all(authors.other_members()).await.iter().find_map(|it| it.time_of(revision));
+    }
+    Stamp { time, author: authors.of(revision) }
 }

@@ -76,6 +76,9 @@ pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> 
     if printer.count == 0 && coverage.left_out > 0 {
         eprintln!("All changes were left out by --exclude or --exclude-user.");
     }
+    if printer.count > 0 && coverage.left_out == 0 && !filter.users.is_empty() {
+        eprintln!("--exclude-user has left out no change. It takes one exact name, and can be repeated.");
+    }
     match (coverage.compacted, printer.count + coverage.left_out) {
         (Some(revision), 0) => {
             let text = format!("no changes after revision {revision}, and those up to it are compacted");
@@ -208,7 +211,8 @@ impl<'a> Printer<'a> {
             self.print_batch()?;
         }
         self.count += 1;
-        self.batch_bytes += change.kv.key.len() + change.kv.value.len();
+        self.batch_bytes +=
+            change.kv.key.len() + change.kv.value.len() + change.previous.as_ref().map_or(0, Bytes::len);
         self.batch.push(change);
         Ok(())
     }
@@ -259,7 +263,8 @@ impl<'a> Printer<'a> {
             self.has_objects |= change.object.is_some();
             out.write(line + "\n")?;
             if self.arguments.diff {
-                let before = self.remember(change);
+                let remembered = self.remember(change);
+                let before = change.previous.clone().unwrap_or(remembered);
                 out.write(diff::of_values(
                     &change.kv.key,
                     [&before, &change.kv.value],

@@ -300,6 +300,12 @@ async fn history_leaves_out_keys_and_users() {
     assert!(output(&endpoint, &["compaction", "6", "--physical", AS_ROOT]).status.success());
     assert_eq!(revisions(&["--exclude-user=bob"]), [2, 3, 4]);
     assert_eq!(revisions(&["--exclude-user=bob", "--limit=2"]), [3, 4]);
+
+    for (value, user) in [("a1\nb1\n", "ann"), ("a1\nb2\n", "bob"), ("a2\nb2\n", "ann")] {
+        log_in(vec![server.endpoint()], user).await.unwrap().put(put_request("/both", value)).await.unwrap();
+    }
+    let diffs = stdout(&endpoint, &["history", "/both", "--diff", "--exclude-user=bob", AS_ROOT]);
+    assert!(diffs.contains("+a2") && !diffs.contains("+b2"), "bob's edit is not ann's: {diffs}");
 }
 
 /// The history is longer than the part that is read first.

@@ -147,6 +147,16 @@ fn undo_of_deleted_keys_writes_no_outdated_value() {
 }
 
 #[test]
+fn undo_of_deleted_keys_gives_no_outdated_value_to_a_key_with_a_lease() {
+    let cluster = Cluster::start(&[]);
+    cluster.put("a/leased", "old");
+    cluster.stdout(&["put", "a/leased", "new", "--ttl=1h"]);
+    cluster.stdout(&["del", "a/leased"]);
+    let plan = cluster.stdout(&["undo", "a/", "--prefix", "--deleted-only", "--rev=2", "--dry-run"]);
+    assert!(plan.contains("it had a later value"), "{plan}");
+}
+
+#[test]
 fn undo_can_bring_back_only_deleted_keys() {
     let cluster = Cluster::start(&[]);
     cluster.write_example();

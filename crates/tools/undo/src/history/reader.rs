@@ -45,6 +45,10 @@ pub(super) struct Reader<'a, 's> {
     /// The times that the member or the data directory has recorded.
     times: Timeline,
     archived_times: Timeline,
+    /// The times of other members, once they were asked for missing authors.
+    other_times: Vec<Timeline>,
+    /// The values that the changes of the current watch response have replaced, by revision and key.
+    previous: HashMap<(i64, Bytes), Bytes>,
     has_waited_for_times: bool,
     /// `None` if neither the caller nor the filter needs the authors.
     authors: Option<Authors>,
@@ -62,6 +66,8 @@ impl<'a, 's> Reader<'a, 's> {
             reached: Revision::FIRST,
             times: Timeline::default(),
             archived_times: Timeline::default(),
+            other_times: Vec::new(),
+            previous: HashMap::new(),
             has_waited_for_times: false,
             authors: None,
             may_be_other_lineage: false,
@@ -106,8 +112,12 @@ impl<'a, 's> Reader<'a, 's> {
         self.names.clear();
     }
 
+    fn leaves_out_users(&self) -> bool {
+        self.history.filter.is_some_and(|filter| !filter.users.is_empty())
+    }
+
     async fn prepare_authors(&mut self) -> Result<(), Error> {
-        let leaves_out_users = self.history.filter.is_some_and(|filter| !filter.users.is_empty());
+        let leaves_out_users = self.leaves_out_users();
         if let Source::Cluster(client) = self.history.source
             && (self.history.has_authors || leaves_out_users)
         {
@@ -151,6 +161,9 @@ impl<'a, 's> Reader<'a, 's> {
 
         if let Some(authors) = self.authors.as_mut().filter(|_| !self.may_be_other_lineage) {
             authors.look_up(changes.iter().map(|(kv, _)| kv.mod_revision).collect()).await;
+            if self.other_times.is_empty() {
+                self.other_times = times::of_all(authors.other_members()).await;
+            }
         }
         if let (Some(authors), Some(filter)) = (&self.authors, filter) {
             let is_by_excluded_user = |kv: &KeyValue| {
@@ -176,11 +189,13 @@ impl<'a, 's> Reader<'a, 's> {
         if let Some(name) = object.as_ref().filter(|_| !is_deletion && self.names.len() < NAMES_MAX) {
             self.names.insert(kv.key.to_vec(), name.clone());
         }
-        let times = [&self.times, &self.archived_times].map(|it| it.time_of(kv.mod_revision));
+        let timelines = [&self.times, &self.archived_times].into_iter().chain(&self.other_times);
+        let times = timelines.filter_map(|it| it.time_of(kv.mod_revision));
         let authors = self.authors.as_ref().filter(|_| self.history.has_authors);
         let change = Change {
-            time: times.into_iter().flatten().min_by_key(|time| time.end().abs_diff(*time.start())),
+            time: times.min_by_key(|time| time.end().abs_diff(*time.start())),
             author: authors.map(|it| it.of(kv.mod_revision)).unwrap_or_default(),
+            previous: self.previous.remove(&(kv.mod_revision, kv.key.clone())),
             // The key and the value are copied, so that a few changes do not keep many large responses in
             // memory.
             kv: KeyValue { key: kv.key.to_vec().into(), value: kv.value.to_vec().into(), ..kv },
@@ -265,7 +280,8 @@ impl<'a, 's> Reader<'a, 's> {
     pub(super) async fn watch(&mut self, client: &Client, until: i64) -> Result<(), Error> {
         let timeout = client.timeout().unwrap_or(SILENCE_MAX);
         self.reached = self.start();
-        let mut watcher = open_watch(client, self.history.selection, self.reached, timeout).await?;
+        let prev_kv = self.leaves_out_users();
+        let mut watcher = open_watch(client, self.history.selection, self.reached, prev_kv, timeout).await?;
         // Ignore the error: the request fails if the watch has ended, and then the watch's next item has the
         // reason.
         let _ = watcher.request_progress().await;
@@ -282,7 +298,8 @@ impl<'a, 's> Reader<'a, 's> {
                     has_tried_all = true;
                     // Keep the first watch if this one fails: the user may lack the permission for all keys.
                     if let Ok(all) =
-                        open_watch(client, &Selection::prefix(b""), self.reached, timeout - silence).await
+                        open_watch(client, &Selection::prefix(b""), self.reached, prev_kv, timeout - silence)
+                            .await
                     {
                         watcher = all;
                     }
@@ -298,10 +315,16 @@ impl<'a, 's> Reader<'a, 's> {
                 let kv = event.kv.unwrap_or_default();
                 reached = kv.mod_revision;
                 if reached <= until {
+                    // A new key has replaced nothing.
+                    let previous = event.prev_kv.map(|it| Bytes::copy_from_slice(&it.value));
+                    if let Some(previous) = previous.or((prev_kv && kv.version == 1).then(Bytes::new)) {
+                        self.previous.insert((reached, kv.key.clone()), previous);
+                    }
                     changes.push((kv, is_deletion));
                 }
             }
             self.pass_on(changes).await?;
+            self.previous.clear();
             if reached > self.reached {
                 (self.reached, silence, interval) = (reached, Duration::ZERO, PROGRESS_INTERVAL_MIN);
             }
@@ -416,12 +439,14 @@ async fn open_watch(
     client: &Client,
     keys: &Selection,
     after: i64,
+    prev_kv: bool,
     timeout: Duration,
 ) -> Result<Watcher, Error> {
     let request = WatchCreateRequest {
         key: keys.key.clone(),
         range_end: keys.range_end.clone(),
         start_revision: after + 1,
+        prev_kv,
         // Otherwise a response can have a thousand large revisions.
         fragment: true,
         ..Default::default()

@@ -22,6 +22,15 @@ pub(super) async fn with_kept(member: &Client) -> Result<Option<Timeline>, Error
     }
 }
 
+/// Returns the times of those `members` that respond with any.
+pub(super) async fn of_all(members: &[Client]) -> Vec<Timeline> {
+    let mut all = Vec::new();
+    for member in members {
+        all.extend(with_kept(member).await.ok().flatten());
+    }
+    all
+}
+
 /// Whether `revision` was made after the last mark of `times`.
 pub(super) fn is_too_recent(times: &Timeline, revision: i64) -> bool {
     times.marks().next_back().is_some_and(|last| last.revision < revision)

@@ -69,12 +69,14 @@ async fn as_reader(browser: &Browser) -> TrialResult {
 }
 
 /// Both consoles must show this to root, after bob has written `/shop/price` and it was compacted.
-async fn as_root(browser: &Browser) -> TrialResult {
+async fn as_root(tools: &Tools, server: &Server, browser: &Browser) -> TrialResult {
     go(browser, "#keys?key=/shop/price", &["by bob", "ago)"]).await?;
     click(browser, ".detail a", "who has access").await?;
     browser.wait_for(&shows("2 of 3 users may read or write /shop/price")).await?;
     expect_absent(browser, &["ann\t", "role reader"]).await?;
     go(browser, "#users", &["3 users", "keys that begin with /app/ · role reader"]).await?;
+    run_as(tools, server, ROOT, &["role add latecomer"]).await?;
+    browser.wait_for(&shows("latecomer")).await?;
     go(browser, "#leases?search=ALONE", &["1 lease", "/other/alone"]).await?;
     expect_absent(browser, &["/app/leader"]).await
 }
@@ -131,7 +133,7 @@ pub(crate) async fn on_a_member(tools: &Tools, browser: Browser) -> TrialResult 
     assert_eq!(browser.run(log_out).await?, true);
     log_in(&browser, "root", "rootpw").await?;
     browser.wait_for(&shows("Log out")).await?;
-    as_root(&browser).await?;
+    as_root(tools, &server, &browser).await?;
     go(&browser, "#keys?key=/shop/price", &["by bob"]).await?;
     retype(&browser, "6").await?;
     click(&browser, ".detail button", "Save").await?;
@@ -152,7 +154,7 @@ pub(crate) async fn through_etcdctl(tools: &Tools) -> TrialResult {
     let root = start(&[ROOT, "--title=staging"]).await?;
     browser.open(&root.url).await?;
     browser.wait_for("document.getElementById('cluster').textContent === 'staging'").await?;
-    as_root(&browser).await?;
+    as_root(tools, &server, &browser).await?;
 
     // The history follows the cluster, and can leave out prefixes and users.
     let put = server.etcdctl(tools, &[ROOT, "put", "/other/start", "1", "-w=json"]).await?;

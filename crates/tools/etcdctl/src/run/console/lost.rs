@@ -275,6 +275,7 @@ mod tests {
                 header: Default::default(),
                 kv,
                 is_deletion,
+                previous: None,
                 time: None,
                 author: Default::default(),
                 object: None,

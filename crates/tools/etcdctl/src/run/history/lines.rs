@@ -206,6 +206,7 @@ mod tests {
                 ..Default::default()
             },
             is_deletion: version == 0,
+            previous: None,
             time: None,
             author: Author::Unnamed,
             object: None,
@@ -231,6 +232,7 @@ mod tests {
         let change = |key: String, value: String| Change {
             kv: KeyValue { key: key.into(), value: value.into(), version: 1, ..Default::default() },
             is_deletion: false,
+            previous: None,
             time: Some(60..=60),
             author: Author::User("alice".into()),
             object: None,
