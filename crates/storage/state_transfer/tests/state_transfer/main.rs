@@ -47,7 +47,8 @@ fn new_member_gets_everything() {
 
 #[test]
 fn new_member_needs_less_disk_than_the_values_take_without_compression() {
-    let mut leader = Member::with_entries(0);
+    // The leader has a single open segment, so it has compressed nothing.
+    let mut leader = Member::open_with_segments(SimDisk::new(), 16 << 20, 16 << 20).unwrap();
     let mut values = 0;
     for n in 0..600 {
         values += pod(n).len();
