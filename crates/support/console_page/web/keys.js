@@ -230,8 +230,8 @@ export class KeyBrowser {
   async remove(key, seen) {
     const write = new Write(key, seen, null);
     if (!await confirmChange(texts.askDelete(nameText(key), Boolean(etcdctl)), texts.remove)) return;
-    // The browser's Back button may have opened another key behind the question.
-    if (toBase64(this.place.key) === toBase64(key)) this.send(write);
+    // The browser's Back button may have opened something else behind the question.
+    if (this.detailName !== null && toBase64(this.place.key) === toBase64(key)) this.send(write);
     else write.send(this.request, () => this.showWrite(write));
   }
 

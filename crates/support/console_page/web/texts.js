@@ -128,7 +128,7 @@ const TEXTS = {
       shared_lease: "its lease also holds a key that the user may not write", recreated: "its controller has created it again",
       patroni_state: "it is the state of a running Patroni cluster", unknown_object: "it is an unreadable object outside --kubernetes-prefix",
       changed: "it has changed since the plan", changed_since_undo: "it has changed since the undo", in_doubt: "it is not known whether the undo has written it", too_large: "it is too large for a request",
-      outdated: "it had a later value when it was deleted",
+      outdated: "it had a later value",
     },
     allowances: {
       "without-lease": "Write keys whose lease has ended. They never expire then.",

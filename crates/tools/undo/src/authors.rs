@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::Client;
 use proto::keelson::v1::AuthorsRequest;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 use tonic::Code;
 
 use crate::cluster::{Members, has_code};
@@ -21,6 +21,8 @@ pub(crate) const REQUEST_REVISIONS_MAX: usize = 4096;
 /// The total time for finding the other members, and the timeout of each call to them. Their client URLs are
 /// often unreachable from the user's machine.
 const OTHER_MEMBERS_WAIT: Duration = Duration::from_secs(2);
+/// The part of that time which one member may take, so that a paused member does not hide the others.
+const ONE_MEMBER_WAIT: Duration = Duration::from_millis(900);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Author {
@@ -83,9 +85,12 @@ impl Authors {
         }
     }
 
-    /// The other members of this lineage that were asked for missing authors. A member that lacks the author
-    /// of a revision, because it has joined later, also lacks the time.
-    pub(crate) fn other_members(&self) -> &[Client] {
+    /// Returns the other members of this lineage. There are none for a caller who may not see authors,
+    /// because only a response with authors names the lineage.
+    pub(crate) async fn other_members(&mut self) -> &[Client] {
+        if let (None, Some(client)) = (&self.others, self.client.clone()) {
+            self.ask_others(&client, BTreeSet::new()).await;
+        }
         self.others.as_deref().unwrap_or_default()
     }
 
@@ -117,13 +122,15 @@ impl Authors {
                 false
             }
         };
-        if !asks_others {
-            return;
+        if asks_others {
+            self.ask_others(&client, revisions).await;
         }
+    }
 
+    async fn ask_others(&mut self, client: &Client, mut revisions: BTreeSet<i64>) {
         let others = match self.others.take() {
             Some(others) => others,
-            None => other_members(&client).await,
+            None => find_other_members(client).await,
         };
         let mut responding = Vec::new();
         for member in others {
@@ -160,15 +167,20 @@ impl Authors {
     }
 }
 
-async fn other_members(client: &Client) -> Vec<Client> {
+async fn find_other_members(client: &Client) -> Vec<Client> {
     let deadline = Instant::now() + OTHER_MEMBERS_WAIT;
     let mut members = Members::of(client);
     // The first item is `client` itself.
     members.next().await;
 
     let mut others = Vec::new();
-    while let Ok(Some(member)) = timeout_at(deadline, members.next()).await {
-        others.push(member.with_timeout(OTHER_MEMBERS_WAIT));
+    while Instant::now() < deadline {
+        match timeout(ONE_MEMBER_WAIT, members.next()).await {
+            Ok(Some(member)) => others.push(member.with_timeout(OTHER_MEMBERS_WAIT)),
+            Ok(None) => break,
+            // The next call continues with another endpoint.
+            Err(_) => {}
+        }
     }
     others
 }

@@ -63,7 +63,7 @@ named_enum! {
     /// A put with a lease needs the permission to write all keys of that lease.
     SharedLease: "shared_lease", "its lease also holds a key that the user may not write";
     /// Only deleted keys are restored, and this one had another value when it was deleted.
-    Outdated: "outdated", "it had a later value when it was deleted";
+    Outdated: "outdated", "it had a later value";
 }
 
 named_enum! {

@@ -184,7 +184,7 @@ pub async fn stamp_of(client: &Client, revision: i64) -> Stamp {
     times::wait_for(client, &mut known, revision).await;
     let mut time = known.time_of(revision);
     if time.is_none() {
-        time = times::of_all(authors.other_members()).await.iter().find_map(|it| it.time_of(revision));
+        time = times::of_all(authors.other_members().await).await.iter().find_map(|it| it.time_of(revision));
     }
     Stamp { time, author: authors.of(revision) }
 }

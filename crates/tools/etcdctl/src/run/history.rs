@@ -76,9 +76,6 @@ pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> 
     if printer.count == 0 && coverage.left_out > 0 {
         eprintln!("All changes were left out by --exclude or --exclude-user.");
     }
-    if printer.count > 0 && coverage.left_out == 0 && !filter.users.is_empty() {
-        eprintln!("--exclude-user has left out no change. It takes one exact name, and can be repeated.");
-    }
     match (coverage.compacted, printer.count + coverage.left_out) {
         (Some(revision), 0) => {
             let text = format!("no changes after revision {revision}, and those up to it are compacted");

@@ -45,8 +45,8 @@ pub(super) struct Reader<'a, 's> {
     /// The times that the member or the data directory has recorded.
     times: Timeline,
     archived_times: Timeline,
-    /// The times of other members, once they were asked for missing authors.
-    other_times: Vec<Timeline>,
+    /// The times of the other members. They are asked once, if a time is missing.
+    other_times: Option<Vec<Timeline>>,
     /// The values that the changes of the current watch response have replaced, by revision and key.
     previous: HashMap<(i64, Bytes), Bytes>,
     has_waited_for_times: bool,
@@ -66,7 +66,7 @@ impl<'a, 's> Reader<'a, 's> {
             reached: Revision::FIRST,
             times: Timeline::default(),
             archived_times: Timeline::default(),
-            other_times: Vec::new(),
+            other_times: None,
             previous: HashMap::new(),
             has_waited_for_times: false,
             authors: None,
@@ -141,11 +141,15 @@ impl<'a, 's> Reader<'a, 's> {
                     Ok(revision) => Some(revision),
                     Err(nearest) => nearest.before.map(|mark| mark.revision),
                 };
-                at_most(&self.times).max(at_most(&self.archived_times))
+                self.timelines().filter_map(at_most).max()
             }
             None | Some(Moment::Latest) => None,
         };
         since.unwrap_or(0).max(self.reached)
+    }
+
+    fn timelines(&self) -> impl Iterator<Item = &Timeline> {
+        [&self.times, &self.archived_times].into_iter().chain(self.other_times.iter().flatten())
     }
 
     fn is_wanted(&self, kv: &KeyValue) -> bool {
@@ -161,9 +165,6 @@ impl<'a, 's> Reader<'a, 's> {
 
         if let Some(authors) = self.authors.as_mut().filter(|_| !self.may_be_other_lineage) {
             authors.look_up(changes.iter().map(|(kv, _)| kv.mod_revision).collect()).await;
-            if self.other_times.is_empty() {
-                self.other_times = times::of_all(authors.other_members()).await;
-            }
         }
         if let (Some(authors), Some(filter)) = (&self.authors, filter) {
             let is_by_excluded_user = |kv: &KeyValue| {
@@ -175,6 +176,18 @@ impl<'a, 's> Reader<'a, 's> {
 
         if let Some((newest, _)) = changes.last() {
             self.wait_for_times(newest.mod_revision).await;
+        }
+
+        // A member that has joined later lacks the older times. They may show that a change is too old.
+        let lacks_time =
+            |(kv, _): &(KeyValue, bool)| self.timelines().all(|it| it.time_of(kv.mod_revision).is_none());
+        if self.other_times.is_none()
+            && !self.may_be_other_lineage
+            && changes.iter().any(lacks_time)
+            && let Some(authors) = &mut self.authors
+        {
+            self.other_times = Some(times::of_all(authors.other_members().await).await);
+            changes.retain(|(kv, _)| self.is_wanted(kv));
         }
         changes.into_iter().try_for_each(|(kv, is_deletion)| self.pass_on_one(kv, is_deletion))
     }
@@ -189,8 +202,7 @@ impl<'a, 's> Reader<'a, 's> {
         if let Some(name) = object.as_ref().filter(|_| !is_deletion && self.names.len() < NAMES_MAX) {
             self.names.insert(kv.key.to_vec(), name.clone());
         }
-        let timelines = [&self.times, &self.archived_times].into_iter().chain(&self.other_times);
-        let times = timelines.filter_map(|it| it.time_of(kv.mod_revision));
+        let times = self.timelines().filter_map(|it| it.time_of(kv.mod_revision));
         let authors = self.authors.as_ref().filter(|_| self.history.has_authors);
         let change = Change {
             time: times.min_by_key(|time| time.end().abs_diff(*time.start())),
