@@ -171,10 +171,12 @@ fn sync_needs_one_write_and_one_fdatasync() {
     let (synced, ops) = disk.traced(|| wal.sync().unwrap());
     assert!(synced.durable && synced.bytes > 2700);
     // The first write also fills this small segment with zeros.
-    assert!(matches!(
-        &ops[..], [Op::Write { offset, len, .. }, Op::SyncData(file)]
-        if offset + len == LARGE.segment_bytes && *file == path
-    ));
+    let [zeros @ .., Op::Write { len: written, .. }, Op::SyncData(file)] = &ops[..] else {
+        panic!("{ops:?}")
+    };
+    assert_eq!((*written, file), (synced.bytes, &path));
+    assert!(zeros.iter().all(|op| matches!(op, Op::Write { .. })));
+    assert!(matches!(zeros, [.., Op::Write { offset, len, .. }] if offset + len == LARGE.segment_bytes));
     assert_eq!(disk.traced(|| wal.sync().unwrap()), (Default::default(), vec![]), "nothing to do");
 }
 
@@ -609,9 +611,12 @@ fn wal_fills_an_unprepared_segment_with_zeros_ahead_of_its_appends() {
     let mut zeros_end = Vec::new();
     for entry in entries.chunks(1) {
         wal.append(entry, None);
-        let (synced, ops) = disk.traced(|| wal.sync().unwrap());
-        zeros_end.extend(ops.iter().filter_map(|op| match op {
-            Op::Write { offset, len, .. } if *len > synced.bytes => Some(offset + len),
+        let (_, ops) = disk.traced(|| wal.sync().unwrap());
+        // The zeros are written before the records, but lie behind them.
+        zeros_end.extend(ops.windows(2).filter_map(|pair| match pair {
+            [Op::Write { offset, len, .. }, Op::Write { offset: records, .. }] if records < offset => {
+                Some(offset + len)
+            }
             _ => None,
         }));
     }
@@ -704,7 +709,8 @@ fn next_segment_is_prepared_in_the_steps_that_the_caller_chooses() {
     let len = |op: &Op| {
         if let Op::Write { len, .. } = op { Some(*len) } else { None }
     };
-    let writes: Vec<u64> = ops.iter().filter_map(len).collect();
+    let steps = ops.split(|op| matches!(op, Op::SyncData(_))).map(|step| step.iter().filter_map(len).sum());
+    let writes: Vec<u64> = steps.filter(|bytes| *bytes > 0).collect();
     assert_eq!(writes, [1000, 256 << 10, 2000, 497_000 - (256 << 10)]);
 }
 
