@@ -429,7 +429,7 @@ async fn certificate_names(tools: &Tools) -> TrialResult {
     eventually("top shows callers by name to root's certificate", async || {
         with_certificate(&["--user=ann:s3cr3t", "put", "/app/1", SECRET])?;
         let top = with_certificate(&["top", "--once"])?;
-        ensure(top.contains("ann (root) 127.0.0.1"), &top)
+        ensure(top.contains("ann cert=root 127.0.0.1"), &top)
     })
     .await?;
     log.has(json!({"keys": puts(&["/app/1"]), "certificate": "root", "user": "ann"})).await?;
