@@ -186,6 +186,8 @@ async fn same_restore_can_be_repeated_until_a_key_is_written(tools: &Tools) -> T
     restore_for(tools, &server, &[&backup])?;
     server.launch().await?;
     assert_eq!(server.get("lock").await?, None);
+    // A user takes no revision.
+    server.etcdctl(tools, &["user", "add", "ann:pw"]).await?;
     server.stop().await?;
     run(&tools.etcdutl, &["set-aside", &data_dir])?;
 
