@@ -98,9 +98,9 @@ pub(crate) struct ReplayMemory {
 #[derive(Clone, Copy, Debug)]
 struct Eviction {
     at_ms: u64,
-    /// How long the next readers may stall.
+    /// The time for which the next readers may stall.
     patience_ms: u64,
-    /// How many more clients are disconnected before that time doubles.
+    /// The number of further disconnections before `patience_ms` doubles.
     turns_left: usize,
 }
 

@@ -166,7 +166,7 @@ impl LaterValues {
     }
 }
 
-/// What has happened to a key in a period.
+/// A key's last put in a period, and its deletion after that put.
 struct Fate<T> {
     last_put: Option<T>,
     /// The revision of the deletion after the last put. Kubernetes' mark for a deletion counts as one.

@@ -43,7 +43,7 @@ pub struct KeyState {
     progress: Option<ReadProgress>,
 }
 
-/// How far the pages of a state have been read. Clones share their counts, so another thread can show them.
+/// The progress of a paged read. Clones share their counts, so another thread can show them.
 #[derive(Clone, Debug, Default)]
 pub struct ReadProgress {
     done: Arc<AtomicU64>,

@@ -48,7 +48,7 @@ fn events(endpoint: &str, flags: &[&str]) -> Result<Vec<Value>, String> {
     Ok(history["Events"].as_array().cloned().unwrap_or_default())
 }
 
-/// What a client knows about one of its changes.
+/// A client's own record of one of its changes.
 #[derive(Debug)]
 struct Written {
     user: &'static str,

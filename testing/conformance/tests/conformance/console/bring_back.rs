@@ -21,7 +21,7 @@ const KEYS_PER_DIRECTORY: u32 = 5;
 /// The number of writes before the rows are listed, and between the list and the first undo.
 const WRITES: [u32; 2] = [70, 6];
 
-/// What the store must have.
+/// The expected contents of the store.
 #[derive(Default)]
 struct Model {
     values: BTreeMap<String, String>,

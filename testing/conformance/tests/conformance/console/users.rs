@@ -1,4 +1,4 @@
-//! What root and other users see: authors, leases, permissions, and the page of users and roles.
+//! Tests the console as root and as other users: authors, leases, permissions, and the Users page.
 
 use conformance::browser::Browser;
 use conformance::trial::TrialResult;

@@ -19,7 +19,7 @@ use crate::failure::Failure;
 use crate::run::context::Context;
 use crate::run::lease::holders::{HeldLease, Holders, sorted_ids};
 
-/// How long the page waits for a member that hangs, before it lists the leases without that member's clients.
+/// The timeout for a member that hangs. The page then lists the leases without that member's clients.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub async fn page(

@@ -55,7 +55,7 @@ pub struct Undo {
     reports: RefCell<BTreeMap<i64, UndoState>>,
 }
 
-/// What a plan is for. The page takes the heading from here, so that it always belongs to the plan.
+/// The purpose of a plan. The page takes the heading from here, so that it always belongs to the plan.
 #[derive(Clone, Default, Serialize)]
 struct Subject {
     /// `revision`, `deleted` or `take_back`.
