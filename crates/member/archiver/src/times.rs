@@ -88,6 +88,18 @@ impl Times {
         recent.or_else(|| Timeline::from_iter(self.all_marks()).time_of(revision))
     }
 
+    /// Prepares the timeline for a start in the second `secs`. Returns whether the member's `revision` is
+    /// known to be that of the start of this second.
+    fn resume(&self, secs: i64, revision: i64) -> bool {
+        // After a restart within one second, the mark from `mark_stop` is still in the future. It no longer
+        // holds, because the member accepts writes again.
+        if self.timeline.lock().forget_after(secs) {
+            self.save();
+        }
+        let last = self.timeline.lock().marks().next_back();
+        revision == last.map_or(types::Revision::FIRST, |last| last.revision)
+    }
+
     /// Replaces the kept marks by those around the live revisions up to `compacted`.
     fn keep_live(&self, compacted: i64, has_live: impl Fn(RangeInclusive<i64>) -> bool) {
         let mut marks = self.all_marks();
@@ -156,12 +168,12 @@ fn tidy_and_save(keeper: &Timekeeper, compacted: i64, is_new_compaction: bool) {
     keeper.times.save();
 }
 
-/// At startup, adds a mark for the current second, but only if the revision still equals the last mark's.
-/// Otherwise a revision may have been created within this second. The member must have caught up.
+/// At startup, adds a mark for the current second if [`Times::resume`] allows it. The member must have caught
+/// up.
 pub fn mark_start(keeper: &Timekeeper) {
-    let last = keeper.times.timeline.lock().marks().next_back();
-    if keeper.replica.mvcc.current() == last.map_or(types::Revision::FIRST, |last| last.revision) {
-        add_mark(keeper, human_time::secs(SystemTime::now()));
+    let secs = human_time::secs(SystemTime::now());
+    if keeper.times.resume(secs, keeper.replica.mvcc.current()) {
+        add_mark(keeper, secs);
     }
 }
 
@@ -266,6 +278,26 @@ mod tests {
             times.save();
             assert_eq!(*Times::open(&config).timeline.lock(), *times.timeline.lock());
         }
+    }
+
+    #[test]
+    fn restart_within_the_second_of_a_write_keeps_its_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = config_in(&dir);
+        let stopped = Times::open(&config);
+        // Revision 5 is made in second 11, and the stop in that second adds the mark for 12.
+        for (secs, revision) in [(10, 3), (11, 4), (12, 5)] {
+            stopped.timeline.lock().push(Mark { secs, revision, index: revision as u64 });
+        }
+        stopped.save();
+        assert!(Times::open(&config).resume(12, 5));
+        assert!(!Times::open(&config).resume(11, 5));
+
+        // Revision 6 may still be made in second 11.
+        let restarted = Times::open(&config);
+        restarted.timeline.lock().push(Mark { secs: 13, revision: 6, index: 7 });
+        let times = [4, 5, 6].map(|revision| restarted.time_of(revision));
+        assert_eq!(times, [Some(10..=10), Some(11..=12), Some(11..=12)]);
     }
 
     /// Each second has one write, which replaces a random key's value.

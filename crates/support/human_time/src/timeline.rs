@@ -90,6 +90,13 @@ impl Timeline {
         self.0.drain(..earlier.saturating_sub(1));
     }
 
+    /// Drops the marks later than `secs`, and returns whether there were any.
+    pub fn forget_after(&mut self, secs: i64) -> bool {
+        let later = self.marks_after(secs).len();
+        self.0.truncate(self.0.len() - later);
+        later > 0
+    }
+
     /// Returns the marks later than `secs`, oldest first.
     pub fn marks_after(&self, secs: i64) -> impl DoubleEndedIterator<Item = Mark> + ExactSizeIterator {
         self.0.range(self.0.partition_point(|mark| mark.secs <= secs)..).copied()
