@@ -126,7 +126,7 @@ fn read_text(file: &Path) -> io::Result<String> {
         io::ErrorKind::FileTooLarge => io::Error::other("it is too long for a file of secrets"),
         _ => error,
     })?;
-    Ok(types::text::decode_lossy(&bytes))
+    types::text::decode(&bytes)
 }
 
 fn check(secret: &str) -> Result<(), SecretFault> {

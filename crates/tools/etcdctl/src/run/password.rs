@@ -85,7 +85,8 @@ fn from_file(global: &Global) -> Result<String, Failure> {
 pub fn read_line(mut input: impl Read) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     let mut byte = [0];
-    while line.len() < LINE_MAX && !text::ends_with_line_feed(&line) && input.read(&mut byte)? == 1 {
+    let is_complete = |line: &[u8]| text::decode_lossy(line).ends_with('\n');
+    while line.len() < LINE_MAX && !is_complete(&line) && input.read(&mut byte)? == 1 {
         line.extend(byte);
     }
     Ok(line)
@@ -153,10 +154,11 @@ mod tests {
     fn password_lines_are_read_one_by_one_in_every_encoding() {
         // In UTF-16, this letter contains the byte of a line feed.
         let line = "p\u{10a}w\r\n";
-        let text = format!("{BYTE_ORDER_MARK}{line}{line}");
+        let text = format!("{BYTE_ORDER_MARK}{line}");
         let utf16 = |unit: fn(u16) -> [u8; 2]| Vec::from_iter(text.encode_utf16().flat_map(unit));
         for file in [text.as_bytes().to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-            let mut input = &file[..];
+            let files = file.repeat(2);
+            let mut input = &files[..];
             for expected in [line, line, ""] {
                 assert_eq!(decode(&read_line(&mut input).unwrap()).unwrap(), expected, "{file:x?}");
             }
