@@ -101,7 +101,6 @@ impl Contents {
         if keys.is_empty() {
             return Err(missing("key", &identity.key, &parts, PartKind::PrivateKey));
         }
-        self.warn_if_etcd_cannot_read(&identity.key, PartKind::PrivateKey);
         let certificates = self.certificates(&identity.cert)?;
         for key in keys {
             let public = key.public_key();
@@ -155,14 +154,7 @@ impl Contents {
             let cause = parts.explain(PartKind::CutOff, file);
             warn!(file = %file.display(), "not all certificates can be read: {cause}");
         }
-        self.warn_if_etcd_cannot_read(file, PartKind::Certificate);
         Ok(certificates)
-    }
-
-    fn warn_if_etcd_cannot_read(&self, file: &Path, kind: PartKind) {
-        if let Some(Ok(content)) = self.0.get(file) {
-            crate::warn_if_etcd_cannot_read(file, content, kind);
-        }
     }
 
     /// The serial numbers on all revocation lists in a file. Every list must be readable, because skipping

@@ -45,7 +45,6 @@ mod server;
 mod signature;
 mod small_rsa;
 mod strict_der;
-mod strict_pem;
 mod verify;
 
 use std::fmt;
@@ -66,7 +65,6 @@ pub use secret::{SECRET_VARIABLE, SecretError, SecretFault, Secrets, generate_se
 pub use self_signed::{SelfSignedError, self_signed};
 pub use server::{ClientCertificate, RevocationWatch, Server};
 pub use strict_der::Malformed;
-pub use strict_pem::warn_if_etcd_cannot_read;
 pub use tokio_rustls::server::TlsStream;
 pub use verify::UNKNOWN_HOST;
 

@@ -34,8 +34,6 @@ use grpc::etcdserverpb::watch_server::WatchServer;
 use grpc_encoding::Encoding;
 use http::{Request, Response};
 use metrics::grpc::Grpc;
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 use tonic::body::Body;
 use tower_service::Service;
 use tracing::{info, warn};
@@ -412,10 +410,9 @@ fn refuse_common_name(tls: Option<&tls::Settings>) -> Result<(), ProxyError> {
         return Ok(());
     };
     let file = identity.cert;
-    // Discard the library's error, because it would quote a part of the file.
     let certificate = tls::read_pem_file(&file)
         .ok()
-        .and_then(|pem| CertificateDer::from_pem_slice(&pem).ok())
+        .and_then(|pem| tls::pem::read(&pem).certificates().into_iter().next())
         .ok_or_else(|| ProxyError::Tls(format!("no certificate in {}", file.display())))?;
     let presented = tls::ClientCertificate { certificate: Some(certificate) };
     match presented.common_name() {

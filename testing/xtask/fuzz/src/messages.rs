@@ -72,6 +72,8 @@ pub fn log_entries(mut input: &[u8]) {
 pub fn pem(input: &[u8]) {
     let parts = tls::pem::read(input);
     parts.private_keys();
+    parts.explain(tls::pem::PartKind::PrivateKey, "key".as_ref());
+    let _ = types::text::decode(input);
     for certificate in parts.certificates() {
         let _ = tls::Certificate::read(&certificate).map(|certificate| certificate.name());
     }

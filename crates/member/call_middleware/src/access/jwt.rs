@@ -224,14 +224,12 @@ impl Key {
         }
         let signer = private.map(|(file, content)| {
             let parts = pem::read(&content);
-            tls::warn_if_etcd_cannot_read(&file, &content, PartKind::PrivateKey);
             method.signer(&parts).ok_or_else(|| unusable(PartKind::PrivateKey, file, &parts))
         });
         let signer = signer.transpose()?;
         let parse = |key: Vec<u8>| ParsedPublicKey::new(method.verification(), key).ok();
         let public = public.map(|(file, content)| {
             let parts = pem::read(&content);
-            tls::warn_if_etcd_cannot_read(&file, &content, PartKind::PublicKey);
             public_key(&parts).and_then(parse).ok_or_else(|| unusable(PartKind::PublicKey, file, &parts))
         });
         let public = public.transpose()?;
@@ -265,7 +263,7 @@ impl Key {
 
 /// Returns the public key in a PEM file: a bare key, or else the key of a certificate.
 fn public_key(parts: &PemParts) -> Option<Vec<u8>> {
-    let bare = parts.of(PartKind::PublicKey).chain(parts.of(PartKind::RsaPublicKey)).next();
+    let bare = parts.of(PartKind::PublicKey).next();
     bare.map(<[u8]>::to_vec)
         .or_else(|| Some(tls::Certificate::read(parts.of(PartKind::Certificate).next()?).ok()?.key.info))
 }
@@ -455,14 +453,12 @@ mod tests {
     }
 
     #[test]
-    fn jwt_reads_keys_with_escaped_newlines_and_keeps_them_out_of_errors() {
+    fn jwt_keeps_damaged_keys_out_of_errors() {
         let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
-        let escaped = pair.replace('\n', "\\n");
-        let good = jwt("ES256", None, Some(&escaped)).unwrap();
-        check_token_lifetime(&good, &good.sign(&alice(), b"hash", NOW).unwrap());
-        let damaged = escaped.replacen("MI", "M", 1);
-        let error = jwt("ES256", None, Some(&damaged)).err().unwrap().to_string();
-        assert!(error.contains("damaged") && !error.contains(&pair[40..48]), "{error}");
+        for damaged in [pair.replace('\n', "\\n"), pair.replacen("MI", "M", 1)] {
+            let error = jwt("ES256", None, Some(&damaged)).err().unwrap().to_string();
+            assert!(error.contains("damaged") && !error.contains(&pair[40..48]), "{error}");
+        }
     }
 
     #[test]

@@ -239,9 +239,7 @@ async fn revocation_file_may_contain_several_lists() {
     };
     let [first, second, good] = [("first", 2), ("second", 3), ("good", 4)]
         .map(|(name, serial)| ours.client(Some(&ours.identity(name, serial))));
-    for lists in
-        [[pem(&one), pem(&two)], [one.clone(), two.clone()], [one.clone(), pem(&two)], [pem(&one), two]]
-    {
+    for lists in [[pem(&one), pem(&two)], [one.clone(), two.clone()], [one, pem(&two)]] {
         let file = ours.write("crl", lists.concat());
         let server = ours.server(|settings| settings.revoked = Some(file));
         assert!(!is_accepted(&server, &first).await && !is_accepted(&server, &second).await);

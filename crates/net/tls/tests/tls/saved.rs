@@ -36,58 +36,85 @@ fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
     text.encode_utf16().flat_map(bytes).collect()
 }
 
-/// The same content in the forms that files have after they were copied or embedded.
+fn block(label: &str, der: &[u8]) -> String {
+    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der))
+}
+
+fn revocation_list() -> Vec<u8> {
+    Authority::new("ours").unwrap().revocation_list(&[7]).unwrap()
+}
+
+/// The same content as editors and tools save it.
 fn forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
-    let lines = |change: fn(&str) -> String| text.lines().map(change).collect::<String>();
-    let escaped = text.replace('\n', "\\n");
-    let json = text.replace('\n', "\\n").replace('/', "\\/").replace('+', "\\u002B");
     let forms = [
         ("CRLF", text.replace('\n', "\r\n")),
         ("CR", text.replace('\n', "\r")),
-        ("line ends written as \\n", escaped.clone()),
-        ("line ends written as \\\\n", text.replace('\n', "\\\\n")),
-        ("blanks for line ends", text.replace('\n', " ")),
-        ("no line ends", text.replace('\n', "")),
         ("no last line end", text.trim_end().to_owned()),
         ("an empty line after each", text.replace('\n', "\n\n")),
         ("blanks at the ends of lines", text.replace('\n', "  \t\n")),
-        ("YAML", format!("tls.pem: |\n{}", lines(|line| format!("    {line}\n")))),
-        ("YAML in one string", format!("tls.pem: \"{escaped}\"\n")),
-        ("a variable of a shell", format!("PEM=\"{text}\"\n")),
-        ("JSON", format!("{{\"pem\": \"{json}\"}}")),
-        ("a list of lines", format!("[{}]", lines(|line| format!("\"{line}\",\n")))),
-        ("base64", STANDARD.encode(text)),
-        ("base64 in lines", STANDARD.encode(text).replace('L', "L\n")),
-        ("percent signs", text.replace('\n', "%0A").replace('+', "%2B").replace(' ', "%20")),
+        ("indentation", format!("tls.pem: |\n  {}", text.replace('\n', "\n  "))),
         ("text around it", format!("Bag Attributes\n    friendlyName: a\n\n{text}\nthe end\n")),
-        ("dashes of a word processor", text.replace("-----", "\u{2014}\u{2013}")),
-        ("marks without a width", text.replace('\n', "\u{200b}\n")),
-        ("blanks of a web page", text.replace(' ', "\u{a0}")),
-        ("no padding", text.replace('=', "")),
+        ("headers", text.replace("-----\nM", "-----\nComment: ours\nM")),
+        ("headers and an empty line", text.replace("-----\nM", "-----\nComment: ours\n\nM")),
+        ("other labels", text.replace("BEGIN ", "BEGIN OUR ").replace("END ", "END OUR ")),
+        ("parameters", block("EC PARAMETERS", &[6, 3, 0x2b, 101, 112]) + text),
+        ("a byte-order mark before each block", text.replace("-----BEGIN", "\u{feff}-----BEGIN")),
     ];
     let mut forms: Vec<_> = forms.map(|(name, text)| (name, text.into_bytes())).into();
-    forms.push(("a byte-order mark", format!("\u{feff}{text}").into_bytes()));
+    forms.push(("a comment in Latin-1", [&b"# M\xfcller\n"[..], text.as_bytes()].concat()));
     forms.push(("UTF-16", utf16(&format!("\u{feff}{text}"), u16::to_le_bytes)));
-    forms.push(("UTF-16 without a mark", utf16(text, u16::to_le_bytes)));
-    forms.push(("UTF-16, big end first", utf16(text, u16::to_be_bytes)));
+    forms.push(("UTF-16, big end first", utf16(&format!("\u{feff}{text}"), u16::to_be_bytes)));
     forms
 }
 
 #[test]
 fn pem_reads_all_forms_in_which_files_are_saved() {
-    let list = Authority::new("ours").unwrap().revocation_list(&[7]).unwrap();
-    let list = format!("-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n", STANDARD.encode(list));
+    let list = block("X509 CRL", &revocation_list());
     let pair = text("plain.key") + &text("plain.pem");
-    for original in [text("plain.key"), text("plain.pem"), pair, list] {
+    for original in [text("plain.key"), text("plain.pem"), text("public.pem"), pair, list] {
         let expected = parts(&original);
         assert!(!expected.is_empty());
         for (form, content) in forms(&original) {
+            assert_ne!(content, original.as_bytes(), "{form}");
             assert_eq!(parts(content), expected, "{form}");
         }
-        let der = expected.iter().flat_map(|(_, der)| der.clone()).collect::<Vec<_>>();
-        assert_eq!(parts(&der), expected, "DER");
-        assert_eq!(parts([&der, original.as_bytes()].concat()).len(), 2 * expected.len());
-        assert_eq!(parts([original.as_bytes(), &der].concat()).len(), 2 * expected.len());
+    }
+}
+
+#[test]
+fn pem_refuses_other_forms_with_a_cause() {
+    let key = text("plain.key");
+    let der = parts(&key).remove(0).1;
+    for (content, cause) in [
+        (der, "convert DER or PKCS#12 with `openssl pkey -in k -out plain.pem`"),
+        (utf16(&key, u16::to_le_bytes), "save a text file as UTF-8"),
+        (STANDARD.encode(&key).into_bytes(), "it is not PEM"),
+        (key.replace('\n', "\\n").into_bytes(), "line breaks or characters are missing"),
+        (key.replace('\n', " ").into_bytes(), "line breaks or characters are missing"),
+        (key.replace("-----", "\u{2014}\u{2013}").into_bytes(), "line breaks or characters are missing"),
+    ] {
+        let parts = pem::read(&content);
+        let outcome = parts.explain(PartKind::PrivateKey, Path::new("k"));
+        assert!(parts.private_keys().is_empty() && outcome.contains(cause), "{outcome}");
+    }
+}
+
+#[test]
+fn revocation_list_is_read_or_reported_but_never_skipped() {
+    let der = revocation_list();
+    let list = block("X509 CRL", &der);
+    let whole = (PartKind::RevocationList, der.clone());
+    assert_eq!(parts([&der[..], b"\r\n", &der[..], b"\n"].concat()), [whole.clone(), whole.clone()]);
+
+    let reported = [whole, (PartKind::Damaged, vec![])];
+    for second in [
+        der,
+        utf16(&list, u16::to_le_bytes),
+        list.replace('\n', " ").into_bytes(),
+        list.replace("-----", "\u{2014}\u{2013}").into_bytes(),
+        format!("crl: {list}").into_bytes(),
+    ] {
+        assert_eq!(parts([list.as_bytes(), &second[..]].concat()), reported);
     }
 }
 
@@ -102,16 +129,18 @@ fn pem_ignores_commented_blocks_and_reports_damaged_ones() {
     // A certificate that was commented out is ignored.
     let commented: String = certificate.lines().map(|line| format!("# {line}\n")).collect();
     assert_eq!(parts(format!("{certificate}{commented}")), one);
-    assert_eq!(parts(certificate.replace("-----BEGIN", "//-----BEGIN")), []);
+    assert_eq!(parts(format!("#{certificate}")), []);
     // A character is missing, or has changed.
     let damaged = [(PartKind::Damaged, vec![])];
     assert_eq!(parts(certificate.replacen("MII", "MI", 1)), damaged);
     assert_eq!(parts(certificate.replacen("MII", "MI*", 1)), damaged);
+    assert_eq!(parts(format!("//{certificate}")), damaged);
+    // As in Go, a damaged block does not hide the next one.
+    assert_eq!(parts(certificate.replacen("MII", "MI*", 1) + &certificate), [one, damaged.into()].concat());
 }
 
 #[test]
-fn pem_rejects_certificates_with_restricted_trust() {
-    assert_eq!(parts(text("trusted.pem")), parts(text("plain.pem")));
+fn pem_rejects_certificates_with_trust_settings() {
     assert_eq!(parts(text("trusted-for-clients.pem")), []);
 }
 
@@ -132,27 +161,23 @@ fn pem_errors_name_the_kind_of_file_and_how_to_convert_it() {
         ("encrypted-pkcs8.key", "encrypted with a password"),
         ("encrypted-pkcs8.key", "`openssl pkey -in tests/saved/encrypted-pkcs8.key -out"),
         ("encrypted-sec1.key", "encrypted with a password"),
-        ("openssh.key", "`ssh-keygen -p -N '' -m PKCS8 -f tests/saved/openssh.key`"),
-        ("store.p12", "`openssl pkcs12 -in tests/saved/store.p12 -nocerts"),
+        ("openssh.key", "other types of data"),
+        ("store.p12", "`openssl pkey -in tests/saved/store.p12 -out"),
         ("rsa-pss.key", "RSA-PSS"),
         ("p224.key", "P-224"),
         ("ed448.key", "Ed448"),
         ("public.pem", "the private key is needed"),
         ("plain.pem", "instead of the key"),
-        ("request.pem", "a certificate signing request"),
-        ("chain.p7b", "PKCS#7"),
     ] {
         let outcome = outcome("plain.pem", file);
         assert!(outcome.contains(words) && (words == "good" || outcome.contains(file)), "{outcome}");
     }
     for (file, words) in [
-        ("request.pem", "`openssl x509 -req -in tests/saved/request.pem"),
-        ("store.p12", "-nokeys"),
-        ("chain.p7b", "`openssl pkcs7 -in tests/saved/chain.p7b -print_certs"),
+        ("request.pem", "other types of data"),
+        ("store.p12", "`openssl x509 -in tests/saved/store.p12 -out"),
+        ("chain.p7b", "other types of data"),
         ("trusted-for-clients.pem", "`openssl x509 -in tests/saved/trusted-for-clients.pem"),
         ("plain.key", "instead of the certificate"),
-        ("public.pem", "a public key without a certificate"),
-        ("openssh.pub", "OpenSSH"),
     ] {
         let outcome = outcome(file, "plain.key");
         assert!(outcome.contains(words) && outcome.contains(file), "{outcome}");

@@ -236,10 +236,3 @@ async fn certificate_chain_rejects_trusted_issuers_that_are_no_authority() {
         );
     }
 }
-
-#[test]
-fn pem_blocks_may_share_their_dashes() {
-    let pem = authority("a").pem();
-    let joined = format!("{}{pem}", pem.trim_end().trim_end_matches('-'));
-    assert_eq!(tls::pem::read(joined.as_bytes()).certificates().len(), 2);
-}

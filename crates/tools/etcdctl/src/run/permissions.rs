@@ -6,8 +6,6 @@ use console_page::{granted, ranges_under};
 use futures_util::future::try_join_all;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb::{AuthRoleGetRequest, AuthStatusRequest, AuthUserGetRequest, RangeRequest};
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 use types::{ErrorKind, KeyRange};
 use undo::Selection;
 
@@ -22,7 +20,7 @@ pub fn user_name(context: &Context) -> Option<String> {
         Some(User::Token(_)) => None,
         None => {
             let pem = tls::read_pem_file(context.global.cert.as_ref()).ok()?;
-            let der = CertificateDer::from_pem_slice(&pem).ok()?;
+            let der = tls::pem::read(&pem).certificates().into_iter().next()?;
             tls::Certificate::read(&der).ok()?.common_name
         }
     }
