@@ -535,7 +535,10 @@ impl Cluster {
                 }
             }
             if let Some(handover) = effects.handover {
-                let (local_ms, successor_ms) = handover.times_ms.unwrap_or_default();
+                let (local_ms, successor_ms) = match handover.symptom {
+                    raft_node::Symptom::Outage => (0, 0),
+                    raft_node::Symptom::Slow { local_ms, successor_ms } => (local_ms, successor_ms),
+                };
                 self.note("hands over", id, [handover.to.0, local_ms, successor_ms]);
                 self.handovers.push(handover);
                 self.counts.handovers += 1;

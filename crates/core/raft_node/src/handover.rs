@@ -36,7 +36,7 @@ use self::local::LocalTimes;
 use self::probes::{Probe, Prober};
 
 pub use self::constants::HandoverConfig;
-pub use self::decision::{Handover, HandoverCause, Stay, StayReason};
+pub use self::decision::{Handover, HandoverCause, Stay, StayReason, Symptom};
 pub(crate) use self::hanging_disk::HangingDisk;
 pub(crate) use self::probes::is_probe;
 

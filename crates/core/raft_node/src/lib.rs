@@ -73,7 +73,7 @@ mod reads;
 mod stall;
 
 pub use effects::{Effects, Input, Lessor, Payload, Proposal, ReadId, ReadOutcome, Status, TransferId};
-pub use handover::{Handover, HandoverCause, HandoverConfig, Stay, StayReason};
+pub use handover::{Handover, HandoverCause, HandoverConfig, Stay, StayReason, Symptom};
 pub use lost_proposals::LostProposals;
 pub use node::{BACKLOG_MAX, Config, RaftNode, URGENT_BACKLOG_MAX};
 pub use stall::Stall;

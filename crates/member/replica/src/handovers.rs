@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use metrics::Metrics;
-use raft_node::{Handover, HandoverCause, Stay, StayReason};
+use raft_node::{Handover, HandoverCause, Stay, StayReason, Symptom};
 use tracing::{info, warn};
 use types::{MemberId, Term};
 
@@ -25,17 +25,19 @@ pub struct StayExplanation {
 impl StayExplanation {
     /// `now_ms` is the time since the process started.
     pub fn new(stay: Stay, now_ms: u64) -> Self {
-        let Handover { to, cause, times_ms, .. } = stay.rejected;
+        let Handover { to, cause, symptom, .. } = stay.rejected;
         let is_about_disk = cause == HandoverCause::SlowDisk;
-        let measured = match (cause, times_ms) {
-            (_, Some((local_ms, its_ms))) if is_about_disk => {
-                format!("a sync takes {local_ms} ms on the leader, and {its_ms} ms on the other member")
+        let measured = match (cause, symptom) {
+            (_, Symptom::Slow { local_ms, successor_ms }) if is_about_disk => {
+                format!("a sync takes {local_ms} ms on the leader, and {successor_ms} ms on the other member")
             }
-            (_, Some((local_ms, its_ms))) => {
-                format!("a write that takes {local_ms} ms now would take {its_ms} ms")
+            (_, Symptom::Slow { local_ms, successor_ms }) => {
+                format!("a write that takes {local_ms} ms now would take {successor_ms} ms")
             }
-            (HandoverCause::LinkTo(other), None) => format!("the leader does not reach member {other}"),
-            (_, None) => "large messages of the leader do not reach a quorum in time".to_owned(),
+            (HandoverCause::LinkTo(other), Symptom::Outage) => {
+                format!("the leader does not reach member {other}")
+            }
+            (_, Symptom::Outage) => "large messages of the leader do not reach a quorum in time".to_owned(),
         };
         let reason = match stay.reason {
             StayReason::OperatorsChoice => {
@@ -43,7 +45,7 @@ impl StayExplanation {
             }
             StayReason::NoClientGains => "the present clients would not gain enough".to_owned(),
             StayReason::UnknownClients => {
-                "a voter does not report its clients, as etcd and releases before 0.11.0 do not".to_owned()
+                "a voter does not report its clients, for example because it runs etcd".to_owned()
             }
             StayReason::OwnLoad => "the cause may be the load, which another leader would get too".to_owned(),
             StayReason::DisksIgnored => "--slow-disk-handover is false".to_owned(),
@@ -85,11 +87,15 @@ impl HandoverLog {
 
     pub(crate) fn record(&self, handover: Handover) {
         // A CPU limit prolongs whatever the process measures, so it looks like a slow disk or slow links.
-        let throttled_percent = cpu_throttled_percent(&self.status).filter(|_| handover.times_ms.is_some());
+        let throttled_percent =
+            cpu_throttled_percent(&self.status).filter(|_| handover.symptom != Symptom::Outage);
         let cause = if throttled_percent.is_some() { HandoverCause::StarvedProcess } else { handover.cause };
         self.metrics.leader_handovers.with(&[label(cause)]).inc();
 
-        let (local_ms, successor_ms) = handover.times_ms.unzip();
+        let (local_ms, successor_ms) = match handover.symptom {
+            Symptom::Outage => (None, None),
+            Symptom::Slow { local_ms, successor_ms } => (Some(local_ms), Some(successor_ms)),
+        };
         let cure = match cause {
             HandoverCause::DiskHangs => {
                 return warn!(
@@ -187,7 +193,7 @@ mod tests {
         to: MemberId(2),
         cause: HandoverCause::SlowLinks,
         steps_down: false,
-        times_ms: Some((200, 3)),
+        symptom: Symptom::Slow { local_ms: 200, successor_ms: 3 },
     };
 
     #[test]

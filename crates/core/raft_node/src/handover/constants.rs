@@ -30,7 +30,12 @@ pub(super) const OUTAGE_PINGS: usize = 3;
 const PATIENCE_PERIODS: u64 = 2;
 /// An outage is surveyed when it has lasted for these numbers of periods. They repeat after [`REST_MS`].
 /// The first survey saves the leases, and a member that stays down causes few.
-pub(super) const OUTAGE_SURVEY_PERIODS: [u64; 3] = [PATIENCE_PERIODS, 10, 60];
+pub(super) const OUTAGE_SURVEY_PERIODS: [u64; 3] = [PATIENCE_PERIODS, 10, LONG_OUTAGE_PERIODS];
+/// A lossy link often falls silent for some seconds. A survey during such a silence could show by chance that
+/// another member reaches the follower. So its silence is surveyed only after this many periods.
+pub(super) const LONG_OUTAGE_PERIODS: u64 = 60;
+/// A follower that has been silent for fewer periods than this may only be restarting.
+pub(super) const RESTART_PERIODS: u64 = 60;
 /// A round trip that takes this much longer than the quickest has probably lost a packet, which TCP sends
 /// again after 200 ms.
 pub(super) const RETRANSMISSION_MS: u64 = 150;

@@ -9,9 +9,17 @@ pub struct Handover {
     pub cause: HandoverCause,
     /// Whether the leader steps down without waiting until the successor has its whole log.
     pub steps_down: bool,
+    pub symptom: Symptom,
+}
+
+/// The effect of the leader's fault on clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Symptom {
+    /// Some clients cannot write at all.
+    Outage,
     /// The time of a write under this member, and under the successor. If the cause is a slow disk, these are
-    /// the times of a sync. They are `None` if the cause is an outage.
-    pub times_ms: Option<(u64, u64)>,
+    /// the times of a sync.
+    Slow { local_ms: u64, successor_ms: u64 },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +61,7 @@ pub enum StayReason {
 }
 
 impl Handover {
-    pub(super) fn new(to: MemberId, cause: HandoverCause, times_ms: Option<(u64, u64)>) -> Self {
-        Handover { to, cause, steps_down: false, times_ms }
+    pub(super) fn new(to: MemberId, cause: HandoverCause, symptom: Symptom) -> Self {
+        Handover { to, cause, steps_down: false, symptom }
     }
 }

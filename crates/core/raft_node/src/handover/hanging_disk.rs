@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use consensus::Role;
 use types::{Index, MemberId};
 
-use super::{Handover, HandoverCause, HandoverMonitor, Replication};
+use super::{Handover, HandoverCause, HandoverMonitor, Replication, Symptom};
 use crate::node::{Config, PendingAppend};
 
 #[derive(Default)]
@@ -79,7 +79,7 @@ impl HangingDisk {
         let to = candidates.copied().max_by_key(|id| id.0.wrapping_sub(config.raft.id.0))?;
         // A handover beyond the limit does not postpone the limit's recovery.
         monitor.limit.admit(now_ms, true);
-        Some(Handover::new(to, HandoverCause::DiskHangs, None))
+        Some(Handover::new(to, HandoverCause::DiskHangs, Symptom::Outage))
     }
 
     fn record_acknowledgements(

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use types::MemberId;
 
 use super::constants::{
-    CLIENT_PERIODS, DISK_WRITES, JUMBO_PING_BYTES, OUTAGE_SURVEY_PERIODS, PING_BYTES, REST_MS,
+    CLIENT_PERIODS, DISK_WRITES, JUMBO_PING_BYTES, LONG_OUTAGE_PERIODS, OUTAGE_SURVEY_PERIODS, PING_BYTES,
+    REST_MS, RESTART_PERIODS,
 };
 use super::limit::Limit;
 use super::local::LocalTimes;
@@ -13,13 +14,40 @@ use super::probes::{Probe, Prober, Report, Survey};
 use super::rule::Results;
 use super::samples::{Samples, nth_lowest, percentile};
 use super::voters::{Follower, Voters};
-use super::{Handover, HandoverCause, HandoverConfig, Replication, Stay, StayReason};
+use super::{Handover, HandoverCause, HandoverConfig, Replication, Stay, StayReason, Symptom};
 
-/// A better voter, and the reason why the leader stays nevertheless, if there is one.
-type Verdict = (Handover, Option<StayReason>);
+/// A handover to a better voter, and the reason against it, if there is one.
+struct Verdict {
+    handover: Handover,
+    reason_to_stay: Option<StayReason>,
+}
 
-/// The times in which a quorum responds to the leader's heartbeats and to its writes.
-type QuorumTimes = [Option<u64>; 2];
+/// The times in which a quorum responds to the leader. A time is `None` if it was not measured.
+#[derive(Clone, Copy, Default)]
+struct QuorumTimes {
+    heartbeat_ms: Option<u64>,
+    write_ms: Option<u64>,
+}
+
+/// A survey of slow links that is under way.
+struct SlowSurvey {
+    ends_ms: u64,
+    times_at_start: QuorumTimes,
+}
+
+/// The times at which the last survey of slow links has caused no handover.
+#[derive(Default)]
+struct Surveyed {
+    times: QuorumTimes,
+    /// Before this moment, only clearly slower times start another survey.
+    accepted_until_ms: u64,
+}
+
+/// A handover that this leader has begun. As it still leads, the handover has not succeeded yet.
+struct Attempt {
+    began_ms: u64,
+    handover: Handover,
+}
 
 /// The best times of a leader since an operator chose it.
 #[derive(Default)]
@@ -36,15 +64,12 @@ pub(crate) struct LeaderMonitor {
     /// The latest report of each voter in the present survey.
     pub(super) reports: BTreeMap<MemberId, Report>,
     choice: Option<OperatorsChoice>,
-    /// When the present survey of slow links ends, and the times that have started it.
-    slow_survey: Option<(u64, QuorumTimes)>,
+    slow_survey: Option<SlowSurvey>,
     slow_surveys: Limit,
-    /// Until when the times are accepted at which the last such survey has caused no handover.
-    surveyed: (u64, QuorumTimes),
+    surveyed: Surveyed,
     outage_survey_until_ms: u64,
     next_request_ms: u64,
-    /// The handover that this leader has begun, and when. As it still leads, that has not succeeded yet.
-    attempt: Option<(u64, Handover)>,
+    attempt: Option<Attempt>,
     /// Set while a better voter is known.
     pub stay: Option<Stay>,
 }
@@ -60,7 +85,7 @@ impl LeaderMonitor {
             choice: is_chosen.then(OperatorsChoice::default),
             slow_survey: None,
             slow_surveys: Limit::default(),
-            surveyed: Default::default(),
+            surveyed: Surveyed::default(),
             outage_survey_until_ms: 0,
             next_request_ms: 0,
             attempt: None,
@@ -85,7 +110,8 @@ impl LeaderMonitor {
             local.syncs = Default::default();
         }
 
-        let times = [self.voters.heartbeat_ms(now_ms), self.voters.write_ms()];
+        let times =
+            QuorumTimes { heartbeat_ms: self.voters.heartbeat_ms(now_ms), write_ms: self.voters.write_ms() };
         self.follow_operators_choice(now_ms, times, local);
         self.start_surveys(now_ms, times);
         self.request_reports(now_ms, local, prober);
@@ -100,14 +126,17 @@ impl LeaderMonitor {
             self.judge_links(now_ms, times, local),
             self.judge_disk(now_ms, local),
         ];
-        for (handover, reason) in verdicts.into_iter().flatten() {
-            let is_outage = handover.times_ms.is_none();
-            if reason.is_none() && limit.admit(now_ms, is_outage) {
-                (self.attempt, self.stay) = (Some((now_ms, handover)), None);
-                (self.outage_survey_until_ms, local.syncs) = Default::default();
+        for Verdict { handover, reason_to_stay } in verdicts.into_iter().flatten() {
+            let is_outage = handover.symptom == Symptom::Outage;
+            if reason_to_stay.is_none() && limit.admit(now_ms, is_outage) {
+                self.attempt = Some(Attempt { began_ms: now_ms, handover });
+                self.stay = None;
+                self.outage_survey_until_ms = 0;
+                local.syncs = Default::default();
                 return Some(handover);
             }
-            let reason = reason.unwrap_or(StayReason::Limit { until_ms: limit.allowed_from_ms(is_outage) });
+            let reason =
+                reason_to_stay.unwrap_or(StayReason::Limit { until_ms: limit.allowed_from_ms(is_outage) });
             self.stay = Some(Stay { rejected: handover, reason });
         }
         None
@@ -117,7 +146,7 @@ impl LeaderMonitor {
     /// Stepping down then completes the same handover, so the limit does not apply again.
     fn complete_attempt(&mut self, now_ms: u64, replication: &Replication<'_>) -> Option<Handover> {
         let patience_ms = self.config.patience_ms();
-        let (_, handover) = self.attempt.take_if(|(began_ms, _)| now_ms - *began_ms >= patience_ms)?;
+        let handover = self.attempt.take_if(|attempt| now_ms - attempt.began_ms >= patience_ms)?.handover;
         let responds = self.voters.followers.get(&handover.to)?.silent_ms(now_ms) < self.config.period_ms;
         let is_overruled = replication.status.transferring_to.is_some_and(|to| to != handover.to);
         // Only a survey shows that the successor can be elected without this member.
@@ -131,33 +160,36 @@ impl LeaderMonitor {
         let Some(choice) = &mut self.choice else { return };
         choice.sync_ms = choice.sync_ms.into_iter().chain(local.syncs.latest(1)).min();
         if now_ms - self.since_ms >= self.config.patience_ms() {
-            choice.quorum = lowest(choice.quorum, times);
+            choice.quorum = choice.quorum.lowest(times);
         }
     }
 
     fn start_surveys(&mut self, now_ms: u64, times: QuorumTimes) {
         let config = self.config;
-        let surveyed = if now_ms < self.surveyed.0 { self.surveyed.1 } else { QuorumTimes::default() };
+        let surveyed = if now_ms < self.surveyed.accepted_until_ms {
+            self.surveyed.times
+        } else {
+            QuorumTimes::default()
+        };
         let chosen = self.choice.as_ref().map(|choice| choice.quorum).unwrap_or_default();
-        let is_slow = self.is_slower(times, [0, 1].map(|kind| surveyed[kind].max(chosen[kind])));
+        let is_slow = self.is_slower(times, surveyed.highest(chosen));
 
         // While a near follower restarts, the quorum is slow under any leader.
-        let restart_ms = config.patience_ms()..OUTAGE_SURVEY_PERIODS[2] * config.period_ms;
+        let restart_ms = config.patience_ms()..RESTART_PERIODS * config.period_ms;
         let may_start = self.slow_survey.is_none()
             && !self.voters.followers.values().any(|it| restart_ms.contains(&it.silent_ms(now_ms)))
             && now_ms - self.since_ms >= config.trigger_ms()
             && !self.voters.has_bulk_traffic(now_ms);
         if is_slow && may_start && self.slow_surveys.admit(now_ms, false) {
-            self.slow_survey = Some((now_ms + config.survey_ms(), times));
+            self.slow_survey =
+                Some(SlowSurvey { ends_ms: now_ms + config.survey_ms(), times_at_start: times });
         }
 
-        // A follower on a lossy link often falls silent for some seconds. A survey during such a silence
-        // could show by chance that another member reaches it. So it does not trigger the first two surveys.
         let is_due =
             |lasted_ms: u64, starts: &[u64]| starts.contains(&(lasted_ms % REST_MS / config.period_ms));
         let is_cut = |follower: &Follower| {
             let silent_ms = follower.silent_ms(now_ms);
-            is_due(silent_ms, &OUTAGE_SURVEY_PERIODS[2..])
+            is_due(silent_ms, &[LONG_OUTAGE_PERIODS])
                 || (is_due(silent_ms, &OUTAGE_SURVEY_PERIODS) && !follower.is_lossy())
         };
         let is_stalled = is_due(self.voters.stalled_ms(now_ms), &OUTAGE_SURVEY_PERIODS);
@@ -211,29 +243,34 @@ impl LeaderMonitor {
         }
         let results = self.results();
         if let Some(handover) = results.voter_with_quorum() {
-            let reason = self.has_own_load(now_ms, handover.to).then_some(StayReason::OwnLoad);
+            let reason_to_stay = self.has_own_load(now_ms, handover.to).then_some(StayReason::OwnLoad);
             // If heartbeats suffer too, the size of the messages is not the cause.
             let is_lossy = self.voters.followers.values().all(Follower::is_lossy);
             let cause = if is_lossy { HandoverCause::SlowLinks } else { handover.cause };
-            return Some((Handover { cause, steps_down: self.is_stalled(now_ms), ..handover }, reason));
+            let handover = Handover { cause, steps_down: self.is_stalled(now_ms), ..handover };
+            return Some(Verdict { handover, reason_to_stay });
         }
 
         // After a cut of two seconds, TCP can need as long again to resume.
         let is_cut = |follower: &Follower| follower.silent_ms(now_ms) >= 2 * self.config.patience_ms();
         self.voters.followers.iter().filter(|(_, follower)| is_cut(follower)).find_map(|(id, follower)| {
             let was_accepted = self.choice.is_some() && !follower.has_responded;
-            Some((results.voter_that_reaches(*id)?, was_accepted.then_some(StayReason::OperatorsChoice)))
+            Some(Verdict {
+                handover: results.voter_that_reaches(*id)?,
+                reason_to_stay: was_accepted.then_some(StayReason::OperatorsChoice),
+            })
         })
     }
 
     fn judge_links(&mut self, now_ms: u64, times: QuorumTimes, local: &LocalTimes) -> Option<Verdict> {
-        let (_, first_times) = self.slow_survey.take_if(|(until_ms, _)| now_ms >= *until_ms)?;
+        let survey = self.slow_survey.take_if(|survey| now_ms >= survey.ends_ms)?;
         // If the quorum is slower than at the last survey, the survey is repeated soon, because this one may
         // have run at an untypical moment or without clients. Only the lower of the times at its start and
         // its end counts as examined, so a fault that has begun or ended meanwhile can trigger another one.
-        let is_new = self.is_slower(first_times, self.surveyed.1);
+        let is_new = self.is_slower(survey.times_at_start, self.surveyed.times);
         let rest_ms = if is_new { CLIENT_PERIODS * self.config.period_ms } else { REST_MS };
-        self.surveyed = (now_ms + rest_ms, lowest(first_times, times));
+        self.surveyed =
+            Surveyed { times: survey.times_at_start.lowest(times), accepted_until_ms: now_ms + rest_ms };
         self.stay = None;
 
         let results = self.results();
@@ -243,8 +280,9 @@ impl LeaderMonitor {
             handover.cause = HandoverCause::StarvedProcess;
         }
 
-        let chosen_ms = self.choice.as_ref().and_then(|choice| choice.quorum[0]);
-        let reason = if chosen_ms.is_some_and(|ms| !self.config.is_clearly_slower(round_trip_ms, ms)) {
+        let chosen_ms = self.choice.as_ref().and_then(|choice| choice.quorum.heartbeat_ms);
+        let reason_to_stay = if chosen_ms.is_some_and(|ms| !self.config.is_clearly_slower(round_trip_ms, ms))
+        {
             Some(StayReason::OperatorsChoice)
         } else if self.has_unknown_clients(now_ms) {
             Some(StayReason::UnknownClients)
@@ -253,7 +291,7 @@ impl LeaderMonitor {
         } else {
             self.has_own_load(now_ms, handover.to).then_some(StayReason::OwnLoad)
         };
-        Some((handover, reason))
+        Some(Verdict { handover, reason_to_stay })
     }
 
     /// The leader and its followers have written the same entries. A follower's time also includes its link,
@@ -272,18 +310,19 @@ impl LeaderMonitor {
 
         // The successor needs a quorum without this member's disk.
         let quorum_ms = nth_lowest(times.iter().map(|(ms, _)| *ms), self.voters.followers_needed() + 1)?;
-        let (its_ms, to) =
+        let (successor_ms, to) =
             times.into_iter().min().filter(|_| self.config.is_clearly_slower(sync_ms, quorum_ms))?;
 
         let chosen_ms = self.choice.as_ref().and_then(|choice| choice.sync_ms);
-        let reason = if !self.config.compares_disks {
+        let reason_to_stay = if !self.config.compares_disks {
             Some(StayReason::DisksIgnored)
         } else {
             chosen_ms
                 .is_some_and(|ms| !self.config.is_clearly_slower(sync_ms, ms))
                 .then_some(StayReason::OperatorsChoice)
         };
-        Some((Handover::new(to, HandoverCause::SlowDisk, Some((sync_ms, its_ms))), reason))
+        let symptom = Symptom::Slow { local_ms: sync_ms, successor_ms };
+        Some(Verdict { handover: Handover::new(to, HandoverCause::SlowDisk, symptom), reason_to_stay })
     }
 
     /// Whether the fault that a survey has found may still be there. The disk is judged anew at every tick.
@@ -295,12 +334,12 @@ impl LeaderMonitor {
                 self.is_stalled(now_ms) || self.voters.followers.keys().any(|id| self.is_silent(now_ms, *id))
             }
             HandoverCause::SlowLinks | HandoverCause::StarvedProcess => {
-                times.iter().flatten().any(|ms| *ms >= self.config.margin_ms)
+                times.heartbeat_ms.max(times.write_ms).is_some_and(|ms| ms >= self.config.margin_ms)
             }
         }
     }
 
-    /// A voter that runs etcd or a release before 0.11.0 reports neither its links nor its clients.
+    /// A voter that runs etcd reports neither its links nor its clients.
     fn has_unknown_clients(&self, now_ms: u64) -> bool {
         let has_reported = |id| self.reports.get(id).is_some_and(|report| !report.links.is_empty());
         self.voters.followers.keys().any(|id| !has_reported(id) && !self.is_silent(now_ms, *id))
@@ -312,9 +351,10 @@ impl LeaderMonitor {
     }
 
     fn is_slower(&self, times: QuorumTimes, others: QuorumTimes) -> bool {
-        [0, 1]
-            .iter()
-            .any(|kind| self.config.is_clearly_slower(times[*kind].unwrap_or(0), others[*kind].unwrap_or(0)))
+        let is_slower = |ms: Option<u64>, other_ms: Option<u64>| {
+            self.config.is_clearly_slower(ms.unwrap_or(0), other_ms.unwrap_or(0))
+        };
+        is_slower(times.heartbeat_ms, others.heartbeat_ms) || is_slower(times.write_ms, others.write_ms)
     }
 
     fn is_silent(&self, now_ms: u64, id: MemberId) -> bool {
@@ -333,6 +373,21 @@ impl LeaderMonitor {
     }
 }
 
-fn lowest(a: QuorumTimes, b: QuorumTimes) -> QuorumTimes {
-    [0, 1].map(|kind| a[kind].into_iter().chain(b[kind]).min())
+impl QuorumTimes {
+    /// The lower of the measured times of each kind.
+    fn lowest(self, other: Self) -> Self {
+        let lower = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
+        QuorumTimes {
+            heartbeat_ms: lower(self.heartbeat_ms, other.heartbeat_ms),
+            write_ms: lower(self.write_ms, other.write_ms),
+        }
+    }
+
+    /// The higher of the measured times of each kind.
+    fn highest(self, other: Self) -> Self {
+        QuorumTimes {
+            heartbeat_ms: self.heartbeat_ms.max(other.heartbeat_ms),
+            write_ms: self.write_ms.max(other.write_ms),
+        }
+    }
 }

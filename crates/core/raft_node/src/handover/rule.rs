@@ -8,7 +8,7 @@ use types::MemberId;
 use super::constants::{PING_BYTES, REQUESTS_MIN, SLOW_FACTOR};
 use super::probes::{Link, Report};
 use super::samples::nth_lowest;
-use super::{Handover, HandoverCause, HandoverConfig};
+use super::{Handover, HandoverCause, HandoverConfig, Symptom};
 
 pub(super) struct Results<'a> {
     pub config: HandoverConfig,
@@ -33,8 +33,10 @@ impl Results<'_> {
 
         let gain = self.mean_write_ms(self.leader).zip(self.mean_write_ms(to));
         let gain = gain.filter(|(now_ms, then_ms)| self.config.is_clearly_slower(*now_ms, *then_ms));
-        let times_ms = gain.unwrap_or((self.write_ms(to, self.leader), self.write_ms(to, to)));
-        Some((Handover::new(to, HandoverCause::SlowLinks, Some(times_ms)), gain.is_some()))
+        let (local_ms, successor_ms) =
+            gain.unwrap_or((self.write_ms(to, self.leader), self.write_ms(to, to)));
+        let symptom = Symptom::Slow { local_ms, successor_ms };
+        Some((Handover::new(to, HandoverCause::SlowLinks, symptom), gain.is_some()))
     }
 
     /// If large messages of the leader reach no quorum, finds a voter whose messages do.
@@ -43,7 +45,7 @@ impl Results<'_> {
         let quorum = types::quorum(self.voters.len());
         let has_lost_quorum = self.voters.len() - count(self.leader, false) < quorum;
         let to = self.candidates.iter().find(|id| has_lost_quorum && 1 + count(**id, true) >= quorum)?;
-        Some(Handover::new(*to, HandoverCause::NoCommit, None))
+        Some(Handover::new(*to, HandoverCause::NoCommit, Symptom::Outage))
     }
 
     /// If voter `silent` hears no leader, finds a voter that reaches it, and all that the leader reaches.
@@ -55,7 +57,7 @@ impl Results<'_> {
         };
         let is_asked = |id| self.link(id, silent).is_some_and(|link| link.hears_no_leader);
         let to = self.candidates.iter().find(|id| is_asked(**id) && loses_nobody(**id))?;
-        Some(Handover::new(*to, HandoverCause::LinkTo(silent), None))
+        Some(Handover::new(*to, HandoverCause::LinkTo(silent), Symptom::Outage))
     }
 
     /// Whether the pings of voter `id` were so quick that its links can carry these writes with ease. If not,
