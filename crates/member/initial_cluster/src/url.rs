@@ -30,10 +30,20 @@ impl Scheme {
         matches!(self, Scheme::Unix | Scheme::Unixs)
     }
 
+    /// The scheme as it stands in a [`Url`]. Member IDs are computed from this text.
+    fn name(self) -> &'static str {
+        match self {
+            Scheme::Http => "http",
+            Scheme::Https => "https",
+            Scheme::Unix => "unix",
+            Scheme::Unixs => "unixs",
+        }
+    }
+
     fn parse(name: &str) -> Option<Self> {
-        [("http", Scheme::Http), ("https", Scheme::Https), ("unix", Scheme::Unix), ("unixs", Scheme::Unixs)]
+        [Scheme::Http, Scheme::Https, Scheme::Unix, Scheme::Unixs]
             .into_iter()
-            .find_map(|(known, scheme)| name.eq_ignore_ascii_case(known).then_some(scheme))
+            .find(|scheme| name.eq_ignore_ascii_case(scheme.name()))
     }
 }
 
@@ -62,7 +72,7 @@ impl Url {
             .and_then(|(name, rest)| Some((Scheme::parse(name)?, rest)))
             .filter(|(scheme, rest)| rest.starts_with("//") || scheme.is_unix() && rest.starts_with('/'))
             .ok_or_else(|| UrlError::Scheme(without_user(text)))?;
-        let url = Url(format!("{}:{rest}", format!("{scheme:?}").to_ascii_lowercase()));
+        let url = Url(format!("{}:{rest}", scheme.name()));
         if !scheme.is_unix() {
             url.check_host_and_port(url.address())?;
         }
@@ -214,6 +224,14 @@ mod tests {
         let urls = Url::parse_list(" http://b:1,HTTP://a:1,http://b:1").unwrap();
         assert_eq!(urls.iter().map(Url::as_str).collect::<Vec<_>>(), ["http://a:1", "http://b:1"]);
         assert_eq!(Url::parse_list(""), Ok(vec![]));
+    }
+
+    #[test]
+    fn url_scheme_is_written_in_lower_case() {
+        for scheme in ["http", "https", "unix", "unixs"] {
+            let url = Url::parse(&format!("{}://a:1", scheme.to_uppercase())).unwrap();
+            assert_eq!(url.as_str(), format!("{scheme}://a:1"));
+        }
     }
 
     #[test]

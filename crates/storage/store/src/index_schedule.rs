@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 
 use crate::Store;
 use crate::error::SyncError;
+use crate::index_writer::IndexCoverage;
 use crate::writer::Writer;
 
 pub(crate) enum IndexAction {
@@ -32,7 +33,7 @@ pub(crate) struct KeptTombstones {
 impl Writer {
     pub(crate) fn next_index_action(&mut self, store: &Store) -> Result<IndexAction, SyncError> {
         let kept = self.kept_tombstone_bytes(store)?;
-        let (bytes, negligible) = (self.index_coverage.bytes, store.options.segment_bytes_min);
+        let (bytes, negligible) = (self.index_coverage.bytes(), store.options.segment_bytes_min);
         // A change takes less space in a checkpoint than in its record. So a checkpoint of over twice the
         // records' size consists mostly of changes that no longer exist.
         let is_oversized = bytes > negligible + 2 * store.plain_bytes();
@@ -82,7 +83,7 @@ impl Writer {
     /// Whether a new checkpoint would leave the disk reserve free. The checkpoint's size is not known in
     /// advance, so each failed attempt doubles the estimate. This keeps the number of attempts small.
     fn has_room_for_checkpoint(&self, store: &Store) -> bool {
-        let estimate = self.index_coverage.bytes.max(2 * self.abandoned_index_bytes);
+        let estimate = self.index_coverage.bytes().max(2 * self.abandoned_index_bytes);
         !store.is_below_reserve(store.free_bytes().saturating_sub(estimate))
     }
 
@@ -91,17 +92,17 @@ impl Writer {
     fn unread_bytes(&self, store: &Store) -> u64 {
         let state = store.state.read();
         let sealed = state.sealed.iter();
-        let unread = sealed.filter(|segment| !self.index_coverage.segments.contains(&segment.id));
+        let unread = sealed.filter(|segment| !self.index_coverage.has_segment(segment.id));
         unread.map(|segment| segment.len).sum::<u64>() + state.open.len
     }
 
     /// A new checkpoint is due once the segments that the current one does not cover reach the returned size.
     /// The result is at least the current checkpoint's size, so checkpoints at most double the bytes written.
     fn index_checkpoint_interval(&self, store: &Store) -> u64 {
-        if self.index_coverage.is_unusable() {
+        if matches!(self.index_coverage, IndexCoverage::Unusable) {
             0
         } else {
-            store.options.index_checkpoint_min.max(self.index_coverage.bytes)
+            store.options.index_checkpoint_min.max(self.index_coverage.bytes())
         }
     }
 }

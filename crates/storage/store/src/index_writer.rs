@@ -39,34 +39,38 @@ const UNSYNCED_BYTES_MAX: usize = 128 << 10;
 
 /// The part of the store that the current index checkpoint describes, and that recovery therefore does not
 /// read.
-pub(crate) struct IndexCoverage {
-    /// The checkpoint has all changes up to this main revision.
-    pub revision: i64,
-    /// Size of the checkpoint.
-    pub bytes: u64,
-    /// IDs of the segments that the checkpoint describes. Some may no longer exist.
-    pub segments: HashSet<u64>,
+pub(crate) enum IndexCoverage {
+    NoCheckpoint,
+    /// The checkpoint is wrong or could not be read. This differs from having no checkpoint, because a later
+    /// restart might still use the file.
+    Unusable,
+    Checkpoint {
+        /// The checkpoint has all changes up to this main revision.
+        revision: i64,
+        /// Size of the checkpoint.
+        bytes: u64,
+        /// IDs of the segments that the checkpoint describes. Some may no longer exist.
+        segments: HashSet<u64>,
+    },
 }
 
 impl IndexCoverage {
-    /// The coverage of a store without an index checkpoint.
-    pub(crate) fn none() -> IndexCoverage {
-        IndexCoverage { revision: i64::MAX, bytes: 0, segments: HashSet::new() }
+    /// Whether a usable checkpoint includes the changes of main revision `main`.
+    pub(crate) fn has_revision(&self, main: i64) -> bool {
+        matches!(self, IndexCoverage::Checkpoint { revision, .. } if main <= *revision)
     }
 
-    /// The coverage of a checkpoint that is wrong or could not be read. This differs from having no
-    /// checkpoint, because a later restart might still use the file.
-    pub(crate) fn unusable() -> IndexCoverage {
-        IndexCoverage { revision: 0, ..IndexCoverage::none() }
+    /// Whether a usable checkpoint describes the segment `id`.
+    pub(crate) fn has_segment(&self, id: u64) -> bool {
+        matches!(self, IndexCoverage::Checkpoint { segments, .. } if segments.contains(&id))
     }
 
-    /// Whether a checkpoint exists and includes the changes of main revision `main`.
-    pub(crate) fn has(&self, main: i64) -> bool {
-        self.bytes > 0 && main <= self.revision
-    }
-
-    pub(crate) fn is_unusable(&self) -> bool {
-        self.revision == 0
+    /// The size of the checkpoint, or 0 if there is no usable one.
+    pub(crate) fn bytes(&self) -> u64 {
+        match self {
+            IndexCoverage::Checkpoint { bytes, .. } => *bytes,
+            IndexCoverage::NoCheckpoint | IndexCoverage::Unusable => 0,
+        }
     }
 }
 
@@ -143,7 +147,7 @@ impl Writer {
         manifest.index_checkpoint.clear();
         let edit = Edit { manifest, state: None, dead: None };
         self.edit(store, edit)?;
-        self.index_coverage = IndexCoverage::none();
+        self.index_coverage = IndexCoverage::NoCheckpoint;
         Ok(())
     }
 
@@ -157,7 +161,12 @@ impl Writer {
     /// a restart from an index checkpoint that has the key, but not its deletion, would bring the key back.
     pub(crate) fn tombstones_kept_after(&self) -> i64 {
         let job = self.index_job.as_ref().map_or(i64::MAX, |job| job.revision);
-        self.index_coverage.revision.min(job)
+        match self.index_coverage {
+            IndexCoverage::NoCheckpoint => job,
+            // The revision of the file is not known, so all tombstones stay.
+            IndexCoverage::Unusable => 0,
+            IndexCoverage::Checkpoint { revision, .. } => revision.min(job),
+        }
     }
 
     fn begin_checkpoint(&mut self, store: &Store, mvcc: &Mvcc) -> Result<IndexJob, RewriteError> {
@@ -222,7 +231,7 @@ impl Writer {
 
         self.abandoned_index_bytes = 0;
         self.index_coverage =
-            IndexCoverage { revision: job.revision, bytes: job.len, segments: job.segments };
+            IndexCoverage::Checkpoint { revision: job.revision, bytes: job.len, segments: job.segments };
         Ok(())
     }
 }

@@ -358,16 +358,11 @@ impl StoreFiles {
 
         // The index checkpoint only saves time. Without it, the index is built from all segments.
         let (checkpoint_of_index, unusable_checkpoint) = load_index(disk, dir, &manifest.index_checkpoint);
-        let mut index_coverage = match unusable_checkpoint {
-            Some(_) => IndexCoverage::unusable(),
-            None => IndexCoverage::none(),
-        };
+        let index_bytes = checkpoint_of_index.as_ref().map(|checkpoint| checkpoint.bytes);
         let mut index = kept.index;
         let mut indexed = 0;
         let mut changes = HashMap::new();
         if let Some(checkpoint) = checkpoint_of_index {
-            index_coverage.revision = checkpoint.revision;
-            index_coverage.bytes = checkpoint.bytes;
             index = checkpoint.index;
             indexed = checkpoint.revision;
             changes = checkpoint.segments;
@@ -407,6 +402,11 @@ impl StoreFiles {
         let Replay { segments: mut sealed, index, tables, commit, unread, .. } = replay;
         let end = Damage::new(&file.path, end.offset, end.why);
         let open = sealed.pop().ok_or_else(|| damaged("it lists no segments"))?;
+        let index_coverage = match index_bytes {
+            Some(bytes) => IndexCoverage::Checkpoint { revision: indexed, bytes, segments: unread },
+            None if unusable_checkpoint.is_some() => IndexCoverage::Unusable,
+            None => IndexCoverage::NoCheckpoint,
+        };
         Ok(StoreFiles {
             sealed,
             open,
@@ -419,7 +419,7 @@ impl StoreFiles {
             checkpoint,
             checkpoint_bytes,
             bytes_since_checkpoint,
-            index_coverage: IndexCoverage { segments: unread, ..index_coverage },
+            index_coverage,
             unusable_checkpoint,
         })
     }

@@ -52,7 +52,7 @@ impl Verification {
     pub(crate) fn new(state: &StoreState, coverage: &IndexCoverage) -> Verification {
         let all = state.segments();
         let covered =
-            all.filter(|segment| coverage.segments.contains(&segment.id) || coverage.has(segment.first));
+            all.filter(|segment| coverage.has_segment(segment.id) || coverage.has_revision(segment.first));
         Verification {
             segments: covered.rev().map(|segment| (segment.id, segment.first)).collect(),
             ..Verification::default()
@@ -99,7 +99,7 @@ impl Store {
             if verified.corrected_keys > 0 {
                 let mut writer = self.writer.lock();
                 writer.abandon_index_job(self);
-                writer.index_coverage = IndexCoverage::unusable();
+                writer.index_coverage = IndexCoverage::Unusable;
             }
 
             let read = read.inspect_err(|_| current.segment.file.damage.note());
