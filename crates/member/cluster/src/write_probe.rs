@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::{Disk, RealDisk, SECTOR};
-use doctor::WriteFault;
+use doctor::{FILES_LOST_ERROR, WriteFault};
 use replica::{Replica, data_dir_of};
 use tasks::run_blocking;
 use tokio::time::timeout;
@@ -20,8 +20,6 @@ const WRITES_TIMEOUT: Duration = Duration::from_secs(3);
 /// directory of the raft log, in case a crash leaves it there.
 const PROBE_FILE: &str = "probe.tmp";
 const DISK_HANGS: &str = "its disk does not respond";
-/// etcdctl 0.11.0 recognizes this fault by its text.
-const FILES_LOST: &str = "its files were removed or moved; do not restart it";
 
 /// The kind of a fault, and its description.
 type WriteError = (WriteFault, String);
@@ -58,7 +56,7 @@ fn check_disk(replica: &Replica) -> Result<(), WriteError> {
     if let Some(presence) = &mut locked
         && (0..2).all(|_| presence.first_missing(&replica.store.needed_files()).is_some())
     {
-        return Err((WriteFault::FilesLost, FILES_LOST.to_owned()));
+        return Err((WriteFault::FilesLost, FILES_LOST_ERROR.to_owned()));
     }
     if replica.status.is_disk_full() || !replica.disk_space().has_reserves() {
         return Err(disk_fault("its disk is full"));
