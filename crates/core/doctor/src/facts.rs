@@ -247,7 +247,7 @@ pub struct Measurements {
     /// The number of audit log lines that the member has dropped since it started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit_dropped: Option<u64>,
-    /// When the member last dropped such a line, in Unix seconds. Older releases do not report it.
+    /// When the member last dropped such a line, in Unix seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit_dropped_secs: Option<i64>,
     /// Resident memory.
@@ -258,6 +258,9 @@ pub struct Measurements {
     /// The number of members that this one knows, including itself. 0 if it does not tell.
     #[serde(skip)]
     pub known_members: usize,
+    /// The revision of the users and roles.
+    #[serde(skip)]
+    pub auth_revision: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -424,6 +427,7 @@ impl Measurements {
             audit_dropped: unsigned("keelson_audit_dropped_total"),
             audit_dropped_secs: signed("keelson_audit_dropped_time_seconds"),
             known_members: metrics.all("etcd_network_known_peers").filter(|it| it.value > 0.0).count(),
+            auth_revision: unsigned("etcd_debugging_auth_revision"),
         }
     }
 }

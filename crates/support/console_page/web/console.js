@@ -44,7 +44,7 @@ const DETAILS = { ...CLOSED, needs_login: "needsLogin", needs_root: "needsRoot" 
 
 const requestAsUser = (...request) => requestAs(login ?? {}, ...request);
 const past = etcdctl && new HistoryView((path, query, options) => requestAs({}, path, { ...query, offset: OFFSET }, options));
-const [leases, users] = [new LeasesView(requestAsUser), new UsersView(requestAsUser)];
+const [leases, users] = [new LeasesView(requestAsUser), new UsersView(requestAsUser, () => state)];
 byId("history-note").hidden = Boolean(past);
 byId("history-form").hidden = !past;
 

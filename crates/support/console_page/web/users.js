@@ -62,7 +62,9 @@ function renderAccess(key, users, grantsOf) {
 }
 
 export class UsersView {
-  constructor(request) {
+  /** `state` returns the latest state of the cluster. */
+  constructor(request, state) {
+    this.state = state;
     this.loader = new Loader(request, (data) => {
       this.search.hidden = Boolean(data.isDenied);
       return render(data);
@@ -75,13 +77,16 @@ export class UsersView {
     const key = toBase64(parameter("key"));
     if (key !== this.key) this.search.value = name((this.key = key));
     this.loader.open(key, async (request, last) => {
+      // A read through etcdctl adds entries to the raft log, and a member logs each refusal. So the request is repeated
+      // only if the state, which the page polls anyway, shows that the response may have changed.
+      const { auth_revision: revision, is_auth_enabled: isEnabled, details } = this.state() ?? {};
+      const version = [revision, isEnabled, details].join();
+      if (version === last?.version) return last;
       try {
-        // The response has no users if they are still those of this version.
-        const found = await request("users", { key, version: last?.version ?? "" });
-        return found.users ? { ...found, key } : last;
+        return { ...await request("users", { key }), key, version };
       } catch (failure) {
         if (kindOf(failure) !== "denied") throw failure;
-        return { isDenied: true };
+        return { isDenied: true, version };
       }
     });
   }
@@ -91,9 +96,8 @@ export class UsersView {
     this.loader.clear(note);
   }
 
-  /** A refused read is not repeated, because the member would log each refusal. */
   refresh() {
-    if (!this.loader.data?.isDenied) this.loader.refresh();
+    this.loader.refresh();
   }
 
   showTexts() {

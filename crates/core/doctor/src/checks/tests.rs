@@ -46,6 +46,7 @@ fn healthy() -> ClusterFacts {
             memory_bytes: Some(100 << 20),
             memory_limit_bytes: None,
             known_members: 0,
+            auth_revision: None,
         },
         listed: Some(BTreeSet::from([1, 2, 3])),
         certificates: vec![certificate(-DAY_SECS, 364 * DAY_SECS)],

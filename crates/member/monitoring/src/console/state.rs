@@ -31,6 +31,8 @@ struct State {
     /// Whether clients of this member can read and write.
     is_serving: bool,
     is_auth_enabled: bool,
+    /// The page reads the users and roles again when this changes. `None` if the details are hidden.
+    auth_revision: Option<u64>,
     can_write: bool,
     details: Details,
     #[serde(flatten)]
@@ -100,6 +102,7 @@ pub(crate) async fn respond(console: &Console, request: &Parts, hidden: Option<D
         findings: insight::find(insight, &members, shows_details),
         is_serving: can_read && replicated.alarms.is_empty(),
         is_auth_enabled: insight.replica.status.auth_enabled(),
+        auth_revision: shows_details.then(|| insight.replica.status.auth().revision()),
         can_write: console.can_write,
         details: hidden.map_or(Details::Shown, Details::Hidden),
         report: InsightReport::of(insight, shows_details),

@@ -107,6 +107,7 @@ fn measurements(report: &MemberReport) -> Measurements {
         audit_dropped: report.audit_dropped,
         audit_dropped_secs: report.audit_dropped_secs,
         known_members: 0,
+        auth_revision: None,
         memory_bytes: report.memory_bytes,
         memory_limit_bytes: report.memory_limit_bytes,
     }

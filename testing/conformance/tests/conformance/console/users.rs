@@ -68,6 +68,30 @@ async fn as_reader(browser: &Browser) -> TrialResult {
     expect_absent(browser, &["bob"]).await
 }
 
+/// The Users page follows ann's roles without a reload. It sends no request while they stay the same, because
+/// through etcdctl each one would add entries to the raft log.
+async fn as_temporary_root(tools: &Tools, server: &Server, browser: &Browser) -> TrialResult {
+    const REFUSAL: &str = "Only users with the role root see this.";
+    go(browser, "#users", &[REFUSAL]).await?;
+    run_as(tools, server, ROOT, &["user grant-role ann root"]).await?;
+    browser.wait_for(&shows("3 users")).await?;
+
+    let requests = |path: &str| {
+        format!(
+            "performance.getEntriesByType('resource').filter((it) => it.name.includes('/{path}?')).length"
+        )
+    };
+    // The state may take a moment to settle after the change, so only the second round counts.
+    for _ in 0..2 {
+        browser.run("performance.clearResourceTimings()").await?;
+        browser.wait_for(&format!("{} >= 3", requests("state"))).await?;
+    }
+    assert_eq!(browser.run(&format!("return {}", requests("users"))).await?, 0);
+
+    run_as(tools, server, ROOT, &["user revoke-role ann root"]).await?;
+    Ok(browser.wait_for(&shows(REFUSAL)).await?)
+}
+
 /// Both consoles must show this to root, after bob has written `/shop/price` and it was compacted.
 async fn as_root(tools: &Tools, server: &Server, browser: &Browser) -> TrialResult {
     go(browser, "#keys?key=/shop/price", &["by bob", "ago)"]).await?;
@@ -118,6 +142,7 @@ pub(crate) async fn on_a_member(tools: &Tools, browser: Browser) -> TrialResult 
     log_in(&browser, "ann", "annpw").await?;
     browser.wait_for(&shows("Log out")).await?;
     as_reader(&browser).await?;
+    as_temporary_root(tools, &server, &browser).await?;
 
     // What ann may no longer read leaves the page.
     go(&browser, "#keys?key=/app/config/1", &["permitted-value", "1 key"]).await?;
@@ -151,6 +176,7 @@ pub(crate) async fn through_etcdctl(tools: &Tools) -> TrialResult {
     let ann = start(&["--user=ann:annpw"]).await?;
     browser.open(&ann.url).await?;
     as_reader(&browser).await?;
+    as_temporary_root(tools, &server, &browser).await?;
     let root = start(&[ROOT, "--title=staging"]).await?;
     browser.open(&root.url).await?;
     browser.wait_for("document.getElementById('cluster').textContent === 'staging'").await?;

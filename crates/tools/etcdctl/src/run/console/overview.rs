@@ -159,6 +159,7 @@ fn state_from(facts: &ClusterFacts, reason: &str) -> Value {
         "members": Vec::from_iter(facts.members.iter().map(|known| member(known, facts.now_secs))),
         "findings": Vec::from_iter(findings.iter().map(FindingReport::from)),
         "is_serving": leader.is_some() && facts.alarms.is_empty(),
+        "auth_revision": facts.members.iter().filter_map(|member| member.measurements.auth_revision).max(),
         "details": reason,
     })
 }

@@ -6,29 +6,13 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use proto::etcdserverpb::{
     AuthRoleGetRequest, AuthRoleListRequest, AuthStatusRequest, AuthUserGetRequest, AuthUserListRequest,
 };
-use serde::Serialize;
 
 use super::CALLS_MAX;
 use crate::failure::Failure;
 
-#[derive(Serialize)]
-pub struct VersionedAccounts {
-    version: String,
-    /// `None` if the page has this version already. Reading the accounts takes a call for each user and role.
-    #[serde(flatten)]
-    accounts: Option<Accounts>,
-}
-
-pub async fn accounts(client: &Client, query: &Query) -> Result<VersionedAccounts, Failure> {
-    // The version is read first, so that a change during the other calls causes another read.
-    let status = client.auth_status(AuthStatusRequest {}).await?;
-    let version = format!("{}-{}", status.auth_revision, status.enabled);
-    let is_known = query.text("version") == version;
-    let accounts = if is_known { None } else { Some(read(client, query, status.enabled).await?) };
-    Ok(VersionedAccounts { version, accounts })
-}
-
-async fn read(client: &Client, query: &Query, is_enabled: bool) -> Result<Accounts, Failure> {
+/// Each of these calls adds an entry to the raft log, so the page does not poll this request.
+pub async fn accounts(client: &Client, query: &Query) -> Result<Accounts, Failure> {
+    let is_enabled = client.auth_status(AuthStatusRequest {}).await?.enabled;
     let users = client.user_list(AuthUserListRequest {}).await?.users;
     let roles = client.role_list(AuthRoleListRequest {}).await?.roles;
     let mut accounts = Accounts::new(is_enabled, query.bytes("key")?);
