@@ -413,12 +413,12 @@ pub(super) fn swap_image(programs: &Programs) -> Outcome {
 }
 
 /// The service for members whose image lacks `member ok-to-stop`.
-pub(super) fn tools() -> Value {
+fn tools() -> Value {
     json!({"spec": {"services": [{"name": "tools", "spec": {}}]}})
 }
 
 /// The command with which that service asks whether the member `$1` may be stopped.
-pub(super) fn may_stop_by_tools() -> Result<String, Failed> {
+fn may_stop_by_tools() -> Result<String, Failed> {
     Ok(Section::read("Swap the image in an existing cluster")?.command("ok-to-stop")?.replace("etcd1", "$1"))
 }
 

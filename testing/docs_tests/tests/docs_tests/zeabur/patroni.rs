@@ -2,7 +2,7 @@
 //! `cargo xtask patroni`.
 //!
 //! `KEELSON_PATRONI` is a directory with Python's packages for each version, in a directory of its name.
-//! `KEELSON_PREVIOUS` has the programs of 0.7.0.
+//! `KEELSON_PREVIOUS` has the programs of the previous release.
 
 use std::env;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use std::time::Duration;
 use docs_tests::programs::Programs;
 use libtest_mimic::{Failed, Trial};
 
-use super::guide::{READS_NOTHING, adding_a_member, may_stop_by_tools, tools};
+use super::guide::{READS_NOTHING, adding_a_member};
 use super::platform::{Project, TLS_SECRET, quoted};
 use super::section::Section;
-use super::{Outcome, PASSWORD, play_within, template, unprepared_for_patroni};
+use super::{Outcome, PASSWORD, play_within, template};
 
 /// This version is in Spilo 3.2. It lists the members before it logs in.
 const OLD: &str = "3.2.2";
@@ -112,60 +112,32 @@ fn new_cluster(programs: &Programs, version: &str) -> Outcome {
     play(programs, &project, version, &commands)
 }
 
-/// The cluster has the settings that 0.7.0 recommends. There, the old Patroni can't have a password.
+/// The members begin with the previous release, and get today's image one at a time.
 fn upgrade(programs: &Programs, version: &str) -> Outcome {
+    let project = Project::new(&[template("cluster")?], PASSWORD);
+    let endpoints = &project.exposed()?["KEELSON_ENDPOINTS"];
     let previous = quoted(&env::var("KEELSON_PREVIOUS")?);
-    let may_stop = may_stop_by_tools()?;
-    let section = Section::read("Connect Patroni")?;
-    let create = section.command("user add")?;
-    let public_list = section.assignment("ETCD_PUBLIC_MEMBER_LIST")?;
-    let public_renewal = section.assignment("ETCD_PUBLIC_LEASE_RENEWAL")?;
-    let use_proxies = section.assignment("ETCD3_USE_PROXIES")?;
     let commands = format!(
-        r#"
-        as_root() {{ etcdctl --endpoints=etcd1:2379 --user="$root" --dial-timeout=1m "$@"; }}
+        r"
         for name in $members; do image_command[$name]={previous}/etcd; done
-        deploy $members tools
-        ready_members $members
-        eventually {create}
-        # This template advertises plain URLs in a read-only variable.
-        settings+=({use_proxies})
-        with_login=("${{settings[@]}}")
-        if $as_spilo; then
-            eventually as_root auth disable
-            settings=($(printf '%s\n' "${{settings[@]}}" | grep -v -e USERNAME -e PASSWORD))
-        fi
-        # The CA is that of 0.7.0, and Patroni keeps it.
+        deploy $members
+        eventually check_cluster
+        # Patroni keeps this copy of the CA throughout.
         zeabur service exec --name etcd1 -- {previous}/etcdutl tls ca >ca.crt
         start_database
 
-        swap() {{
-            eventually {may_stop}
-            halt TERM $1
-            image_command[$1]=etcd
-            deploy $1
-        }}
-        for name in $members; do primary_stays swap $name; done
+        for name in $members; do
+            image_command[$name]=etcd
+            primary_stays one_by_one $name
+        done
         eventually check_cluster
 
-        if $as_spilo; then
-            set_variables "$members" {public_list} {public_renewal}
-            primary_stays one_by_one $members
-            settings=("${{with_login[@]}}")
-            restart_database
-            primary_stays eventually as_root auth enable
-        fi
-        KEELSON_ENDPOINTS=https://etcd1.zeabur.internal:2382
+        KEELSON_ENDPOINTS={endpoints}
         {READS_NOTHING}
         fail_over
         has_all_rows
         fails grep -E 'etcd server http://' pg?.log
-        "#
+        "
     );
-    play(
-        programs,
-        &Project::new(&[unprepared_for_patroni(template("cluster")?)?, tools()], PASSWORD),
-        version,
-        &commands,
-    )
+    play(programs, &project, version, &commands)
 }
