@@ -1,7 +1,6 @@
 //! Defines the log entry at which members compare their whole contents, and judges the results.
 //!
-//! The entry is a request to list alarms. It changes nothing, so etcd members and older releases can apply it
-//! like any other.
+//! The entry is a request to list alarms. It changes nothing, so etcd members can apply it like any other.
 
 use bytes::Bytes;
 use prost::Message;

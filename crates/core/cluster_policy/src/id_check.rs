@@ -149,10 +149,9 @@ pub struct PeerReport {
     /// The identity of the reporting member's lineage. etcd members do not report it.
     pub lineage: Option<LineageIdentity>,
     /// Whether the reporting member has applied all committed entries that its log had when it started. etcd
-    /// members and older releases do not report this.
+    /// members do not report this.
     pub has_replayed: Option<bool>,
-    /// The last log entry that the reporting member has applied. etcd members and older releases do not
-    /// report it.
+    /// The last log entry that the reporting member has applied. etcd members do not report it.
     pub applied: Option<Index>,
     /// Set if the reporting member is the only voter of a restored cluster.
     pub restored_alone: Option<RestoredAlone>,

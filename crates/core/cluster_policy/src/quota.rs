@@ -11,8 +11,7 @@ pub struct StoreSize {
     pub bytes: u64,
     /// `None` if the store has no limit.
     pub quota_bytes: Option<u64>,
-    /// Whether the member's disk counts as full: see [`full_disk`](crate::full_disk). Older releases do not
-    /// report this.
+    /// Whether the member's disk counts as full: see [`full_disk`](crate::full_disk).
     #[serde(default)]
     pub is_disk_full: bool,
 }

@@ -68,7 +68,7 @@ impl ReadRequests {
     }
 }
 
-/// Returns the term in which an ID was made, or `None` for IDs from etcd members and older Keelson releases.
+/// Returns the term in which an ID was made, or `None` for IDs from etcd members.
 pub(crate) fn term_of(id: &[u8]) -> Option<Term> {
     Some(parse(id)?.1)
 }

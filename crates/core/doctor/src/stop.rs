@@ -5,8 +5,8 @@
 //! name or firewall rule, until a restart or a pause of the network ends them. Raft could do with fewer
 //! links, but any member of that quorum may become its leader.
 //!
-//! A member counts toward the quorum only if its checks have passed. Checks that etcd and older releases
-//! don't support are skipped, and the verdict lists them as unchecked.
+//! A member counts toward the quorum only if its checks have passed. Checks that etcd doesn't support are
+//! skipped, and the verdict lists them as unchecked.
 
 use std::collections::BTreeSet;
 

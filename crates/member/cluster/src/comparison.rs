@@ -30,8 +30,7 @@ use types::{Index, MemberId};
 use crate::member_client::MemberClient;
 use crate::response::{self, HttpResponse};
 
-/// A request to this path returns a member's digests as of a log entry. etcd members and older releases
-/// respond with 404.
+/// A request to this path returns a member's digests as of a log entry. etcd members respond with 404.
 pub const CONTENTS_PATH: &str = "/keelson/contents";
 
 /// The first and the longest pause between two polls of members that are still computing their digests.

@@ -23,8 +23,7 @@ use crate::response::{self, CLUSTER_ID, HttpResponse};
 use crate::tickets;
 use replica::Replica;
 
-/// A request to this path returns individual records of the store. etcd members and older releases respond
-/// with 404.
+/// A request to this path returns individual records of the store. etcd members respond with 404.
 pub const RECORDS_PATH: &str = "/keelson/records";
 /// Requests to this path return the whole state, one part at a time.
 pub const STATE_PATH: &str = "/keelson/state";

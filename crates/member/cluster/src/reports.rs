@@ -61,7 +61,7 @@ pub const STARTING_TIMEOUT: Duration = Duration::from_millis(300);
 struct Contacts {
     /// A random number that identifies the process.
     process: u64,
-    /// The member's own ID. Older releases do not send it.
+    /// The member's own ID.
     id: Option<u64>,
     /// The members that have sent votes or acknowledgements since the process started.
     #[serde(rename = "relied_on")]
@@ -69,7 +69,7 @@ struct Contacts {
     /// The members that are connected now.
     #[serde(default)]
     connected: Vec<u64>,
-    /// The identity of the member's lineage. Older releases do not send it.
+    /// The identity of the member's lineage, if it has one.
     #[serde(rename = "history")]
     lineage: Option<LineageIdentity>,
     /// See [`PeerReport::has_replayed`].

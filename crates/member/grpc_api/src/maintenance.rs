@@ -47,7 +47,7 @@ const SNAPSHOT_BLOB_BYTES: usize = 32 << 10;
 /// `client` reads it.
 const NOTICE_KEY: &str = "keelson-notice";
 /// The gRPC metadata key that tells `etcdctl` that this member serves a link report, so that an unreachable
-/// report is not mistaken for an older release. A `Status` response has the key only if its request does.
+/// report is not mistaken for a member of etcd. A `Status` response has the key only if its request does.
 const LINKS_KEY: &str = "keelson-links";
 /// The gRPC metadata key with which a `HashKV` request asks a learner to respond. Without this key, a learner
 /// refuses the call, as in etcd.

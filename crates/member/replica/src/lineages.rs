@@ -87,7 +87,7 @@ type Contacts = BTreeMap<MemberId, Contact>;
 pub struct Contact {
     pub id: MemberId,
     pub urls: Vec<String>,
-    /// `None` for etcd members and older Keelson releases, which send no summary of their lineage.
+    /// `None` for etcd members, which send no summary of their lineage.
     pub summary: Option<Summary>,
     pub is_of_other_cluster: bool,
     at: Instant,

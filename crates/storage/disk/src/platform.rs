@@ -63,7 +63,7 @@ mod calls {
     }
 
     /// Takes or releases an open file description (OFD) lock on the whole file. An OFD lock also conflicts
-    /// with the POSIX record locks that releases up to 0.4.0 take.
+    /// with the POSIX record locks of other programs.
     pub(crate) fn set_lock(file: &File, is_locked: bool) -> Result<(), Errno> {
         let lock = libc::flock {
             l_type: if is_locked { libc::F_WRLCK } else { libc::F_UNLCK } as _,

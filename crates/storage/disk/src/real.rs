@@ -443,18 +443,18 @@ mod tests {
         assert!(RealDisk.open_writable(&path).unwrap().try_lock().unwrap());
     }
 
-    /// Releases up to 0.4.0 take a record lock, which also conflicts with the current lock in one process.
+    /// A POSIX record lock stands for another program, because it conflicts even within one process.
     #[test]
     #[cfg(target_os = "linux")]
-    fn lock_and_the_record_lock_of_older_releases_exclude_each_other() {
+    fn lock_and_a_record_lock_exclude_each_other() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f");
         let file = RealDisk.create(&path).unwrap();
-        let older = for_writing().open(&path).unwrap();
-        let lock_records = || rustix::fs::fcntl_lock(&older, FlockOperation::NonBlockingLockExclusive);
+        let other = for_writing().open(&path).unwrap();
+        let lock_records = || rustix::fs::fcntl_lock(&other, FlockOperation::NonBlockingLockExclusive);
         lock_records().unwrap();
         assert!(!file.try_lock().unwrap());
-        rustix::fs::fcntl_lock(&older, FlockOperation::Unlock).unwrap();
+        rustix::fs::fcntl_lock(&other, FlockOperation::Unlock).unwrap();
         assert!(file.try_lock().unwrap());
         // These would release a record lock.
         file.check_close().unwrap();

@@ -29,8 +29,8 @@ use crate::{
 const PREFIX: &str = "keelson-";
 const SUFFIX: &str = ".part";
 
-/// Release 0.9.0 opens every file of its own scope for writing, even on mounted object storage. It computes
-/// the scope without this prefix, and so leaves the files of later releases alone.
+/// The scope in a temporary file's name is computed with this prefix. With another value, the files that the
+/// previous release has left would seem to belong to another scope.
 const SCOPE_VERSION: &[u8] = b"2";
 
 /// A [`TempDir`] has the name of its lock file, followed by this suffix.
@@ -157,12 +157,8 @@ fn lock(file: &File, operation: FlockOperation) -> Result<(), Errno> {
 /// Identifies the running kernel and the file system of `dir`. The boot ID is preferred to the host name,
 /// because all containers on a machine share it.
 fn lock_scope(dir: &Path) -> io::Result<String> {
-    scope_with(dir, SCOPE_VERSION)
-}
-
-fn scope_with(dir: &Path, version: &[u8]) -> io::Result<String> {
     let mut hasher = DefaultHasher::new();
-    hasher.write(version);
+    hasher.write(SCOPE_VERSION);
     match fs::read_to_string("/proc/sys/kernel/random/boot_id") {
         Ok(boot_id) => boot_id.hash(&mut hasher),
         Err(_) => rustix::system::uname().nodename().hash(&mut hasher),
@@ -307,14 +303,6 @@ mod tests {
         drop(TempDir::create_in(dir.path()).unwrap());
         assert_eq!(RealDisk.list(dir.path()).unwrap(), kept);
         assert!(running.path().exists());
-    }
-
-    #[test]
-    fn cleanup_of_release_0_9_0_takes_our_files_for_those_of_another_host() {
-        let dir = tempfile::tempdir().unwrap();
-        let own = file_with(dir.path(), "own");
-        let name = own.path.file_name().unwrap().to_str().unwrap();
-        assert_ne!(scope_in(name).unwrap(), scope_with(dir.path(), b"").unwrap());
     }
 
     #[test]

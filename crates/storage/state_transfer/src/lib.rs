@@ -27,8 +27,8 @@
 //! ([`record_requests`]), or the same messages that a leader would send ([`TransferSource::respond`]).
 //! `docs/formats/repair.md` describes both. [`Contents`] shows whether two members have the same state.
 //!
-//! etcd members and older Keelson releases do not serve `/keelson/changes`. They get the whole state as a
-//! bbolt file from crate `snapshot_db`.
+//! etcd members do not serve `/keelson/changes`. They get the whole state as a bbolt file from crate
+//! `snapshot_db`.
 
 mod amount;
 mod check;

@@ -46,7 +46,7 @@ const TEXTS = {
     leasesTitle: "Leases", leaseId: "Lease", timeLeft: "Time left", lastRenewal: "Last renewal", unknownRenewer: "client unknown",
     leaseCount: (count) => counted(count, "lease"), firstPage: "First page", nextPage: "Next page",
     seconds: (secs) => `${digits(secs)} s`, ofTtl: (ttl) => `of ${ttl}`, renewedAgo: (time) => `renewed ${time} ago`,
-    silentMembers: (names) => `Clients that renew through ${names.join(", ")} are not shown. That needs Keelson 0.8.0 on a member that responds, and ${
+    silentMembers: (names) => `Clients that renew through ${names.join(", ")} are not shown. That needs a Keelson member that responds, and ${
       etcdctl ? "the role root" : "etcdctl console or certificates between the members"}.`,
     archive: "Archive", archiveFrom: "Restores from", archiveTo: "Up to", lastCheck: "Last check", unknownTime: "time unknown",
     checkPassed: "Passed", checkFailed: "Failed", notChecked: "None yet", revision: (revision) => `revision ${revision}`,
@@ -302,7 +302,7 @@ const TEXTS = {
     leasesTitle: "租約", leaseId: "租約", timeLeft: "剩餘時間", lastRenewal: "上次續約", unknownRenewer: "用戶端不明",
     leaseCount: (count) => `${digits(count)} 個租約`, firstPage: "第一頁", nextPage: "下一頁",
     seconds: (secs) => `${digits(secs)} 秒`, ofTtl: (ttl) => `共 ${ttl}`, renewedAgo: (time) => `${time}前續約`,
-    silentMembers: (names) => `未顯示透過 ${names.join("、")} 續約的用戶端。成員必須執行 Keelson 0.8.0 且有回應，並且需要${
+    silentMembers: (names) => `未顯示透過 ${names.join("、")} 續約的用戶端。成員必須執行 Keelson 且有回應，並且需要${
       etcdctl ? " root 角色" : "使用 etcdctl console，或在成員之間使用憑證"}。`,
     archive: "封存", archiveFrom: "最早可還原到", archiveTo: "最晚可還原到", lastCheck: "上次檢查", unknownTime: "時間不明",
     checkPassed: "通過", checkFailed: "失敗", notChecked: "尚未檢查", revision: (revision) => `修訂 ${revision}`,

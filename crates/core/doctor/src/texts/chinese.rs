@@ -240,7 +240,7 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
                 }
             ),
             "請以各成員自己的用戶端 URL 執行 `etcdctl doctor`；若已開啟驗證，請以 root 執行。\
-             etcd 與較舊的 Keelson 不會回報所有資訊。要檢查 etcd 成員的磁碟空間，請在它的機器上執行 doctor。",
+             etcd 不會回報所有資訊。要檢查 etcd 成員的磁碟空間，請在它的機器上執行 doctor。",
         ),
         Problem::DataDiffers => Text::new(
             format!("{member} 的資料損壞或與其他成員不同：CORRUPT 警報"),

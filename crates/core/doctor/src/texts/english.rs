@@ -645,8 +645,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
                 if subjects.contains(&Subject::Data) { DATA_NEEDS_A_LEADER } else { "" }
             ),
             "Run `etcdctl doctor` with the members' own client URLs, and as root if authentication is \
-             enabled. etcd and older Keelson releases do not report all of these facts. To check the free \
-             disk space of an etcd member, run doctor on its machine.",
+             enabled. etcd does not report all of these facts. To check the free disk space of an etcd \
+             member, run doctor on its machine.",
         ),
     }
 }

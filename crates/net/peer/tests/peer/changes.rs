@@ -32,7 +32,7 @@ async fn changes_sender_returns_the_response_or_why_there_is_none() {
     assert!(one.transport.changes_sender(TWO).is_none());
 }
 
-/// Members in Go, and older releases, respond with 404.
+/// Members in Go respond with 404.
 #[tokio::test]
 async fn member_without_support_for_changes_needs_a_database() {
     let one = Node::start(ONE).await;

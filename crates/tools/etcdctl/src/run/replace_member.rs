@@ -245,7 +245,7 @@ async fn promote(context: &Context, client: &Client, id: u64) -> Result<(), Fail
             Ok(response) => return context.show(&Output::MemberPromote(id, response)),
             Err(error) => match error.kind() {
                 Some(ErrorKind::LearnerNotReady | ErrorKind::Unhealthy) => sleep(RETRY_PAUSE).await,
-                // A leader that runs etcd or an older Keelson release may not have applied the addition yet.
+                // A leader that runs etcd may not have applied the addition yet.
                 Some(ErrorKind::MemberNotFound) if is_member(client, id).await? => sleep(RETRY_PAUSE).await,
                 // An earlier attempt succeeded, but its response was lost.
                 Some(ErrorKind::MemberNotLearner) => return Ok(()),

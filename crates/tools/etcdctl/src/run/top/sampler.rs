@@ -128,8 +128,7 @@ impl<'a> Sampler<'a> {
         let endpoint = &responding.endpoint;
         let mut member = MemberHttp::new(self.context, endpoint, responding.id());
         let response = member.get(http::INSIGHT, authorization).await;
-        // On an error, fall back to the metrics, which need neither a password nor a leader. Earlier Keelson
-        // releases cannot check a password without a leader.
+        // On an error, fall back to the metrics, which need neither a password nor a leader.
         let response = response.ok();
         // Only a 404 identifies etcd, which lacks the route. Other errors may come from Keelson, which can
         // refuse users without the role `root`.
