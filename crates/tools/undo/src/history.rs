@@ -4,7 +4,7 @@ mod newest;
 mod reader;
 mod times;
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::ops::{ControlFlow, RangeInclusive};
 
 use bytes::Bytes;
@@ -56,6 +56,8 @@ pub struct Coverage {
     pub warning: Option<String>,
     /// The number of changes that were read, but left out by a [`ChangeFilter`].
     pub left_out: u64,
+    /// The users of the [`ChangeFilter`] because of whom a change was left out.
+    pub left_out_users: HashSet<Bytes>,
     /// The compact revision, if all compacted changes were skipped.
     pub(crate) skipped: Option<i64>,
 }

@@ -76,6 +76,11 @@ pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> 
     if printer.count == 0 && coverage.left_out > 0 {
         eprintln!("All changes were left out by --exclude or --exclude-user.");
     }
+    if printer.count > 0 {
+        for user in filter.users.iter().filter(|user| !coverage.left_out_users.contains(*user)) {
+            eprintln!("--exclude-user={} left out no change.", types::print::name(user));
+        }
+    }
     match (coverage.compacted, printer.count + coverage.left_out) {
         (Some(revision), 0) => {
             let text = format!("no changes after revision {revision}, and those up to it are compacted");

@@ -167,10 +167,11 @@ impl<'a, 's> Reader<'a, 's> {
             authors.look_up(changes.iter().map(|(kv, _)| kv.mod_revision).collect()).await;
         }
         if let (Some(authors), Some(filter)) = (&self.authors, filter) {
-            let is_by_excluded_user = |kv: &KeyValue| {
-                authors.of(kv.mod_revision).user().is_some_and(|it| filter.users.contains(it))
+            let excluded_author = |kv: &KeyValue| {
+                authors.of(kv.mod_revision).user().filter(|user| filter.users.contains(user)).cloned()
             };
-            changes.retain(|(kv, _)| !is_by_excluded_user(kv));
+            self.coverage.left_out_users.extend(changes.iter().filter_map(|(kv, _)| excluded_author(kv)));
+            changes.retain(|(kv, _)| excluded_author(kv).is_none());
         }
         self.coverage.left_out += (selected - changes.len()) as u64;
 
