@@ -291,10 +291,7 @@ impl Hub {
     }
 
     /// Records that the client sends no more requests. Its watchers continue, and the stream ends with its
-    /// last watcher.
-    ///
-    /// The stream must end then, because some clients never close it in any other way, and the number of
-    /// streams per connection is limited.
+    /// last watcher. Without this call, the stream stays open until its reader is gone, as in etcd.
     pub fn half_close(&mut self, id: StreamId) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.is_half_closed = true;
@@ -393,23 +390,9 @@ impl Hub {
     /// Records that the store was compacted at `revision`. Watchers that still need an earlier revision are
     /// cancelled: at once, or when their outbox has room again.
     pub fn compacted(&mut self, revision: i64) {
-        if revision > self.compacted {
-            self.compacted = revision;
-            self.notify_of_compaction();
-        }
+        self.compacted = self.compacted.max(revision);
         while let Some(stream) = self.ready.below(self.compacted) {
             self.cancel_all_compacted(stream);
-        }
-    }
-
-    /// Sends a progress notification to each watcher with `progress_notify` whose resume revision is now
-    /// compacted. Otherwise the client could not resume after a broken connection.
-    fn notify_of_compaction(&mut self) {
-        for &key in self.streams.values().flat_map(|stream| &stream.notified) {
-            let watcher = &mut self.watchers[key];
-            if watcher.resume_revision < self.compacted {
-                watcher.notify_progress(self.header);
-            }
         }
     }
 

@@ -39,6 +39,11 @@ use self::send_times::SendTimes;
 use crate::require_leader::RequireLeader;
 use crate::responses::count_failure;
 
+/// As in etcd, a stream stays open after its client has ended its requests, even without watchers. jetcd
+/// 0.8.5 leaves such a stream behind for each watcher, and would use up the streams of its connection. So a
+/// stream that is opened beside this many others ends when it has no watchers and can get no more.
+const LASTING_STREAMS_MAX: usize = 1_000;
+
 static WATCHERS: Limit = Limit::new("watchers of a stream", "cancel unused watchers, or use several streams");
 
 static UNREAD_REPLAYS: Limit = Limit::new(
@@ -79,9 +84,12 @@ impl watch_server::Watch for Watches {
 
         let (stream, frames, counted) = self.replica.watches.open();
         stream.outbox.set_weight(counted_bytes(&head, 1) as usize);
-        if let Some(client) = head.extensions().get::<Arc<ClientLoad>>() {
+        let client = head.extensions().get::<Arc<ClientLoad>>();
+        if let Some(client) = client {
             stream.outbox.set_disconnect(Arc::new(Disconnect(client.clone())).into());
         }
+        let (counted_in_connection, other_streams) = client.map(|it| it.count_watch_stream()).unzip();
+        let ends_if_unused = other_streams.is_some_and(|others| others >= LASTING_STREAMS_MAX);
         let (fail, failure) = oneshot::channel();
         let requested = Requested::default();
         let responses = ResponseStream {
@@ -94,11 +102,13 @@ impl watch_server::Watch for Watches {
             replica: self.replica.clone(),
             send_times: SendTimes::default(),
             _counted: counted,
+            _counted_in_connection: counted_in_connection,
         };
         let responses = RequireLeader::new(&self.replica, &head, responses);
 
         tasks::spawn(async move {
-            if let Err(error) = forward_requests(&access, stream, head, requests, requested).await {
+            let forwarding = forward_requests(&access, stream, head, requests, requested, ends_if_unused);
+            if let Err(error) = forwarding.await {
                 let _client_is_gone = fail.send(error);
             }
         });
@@ -107,13 +117,14 @@ impl watch_server::Watch for Watches {
 }
 
 /// Passes the client's requests to the watch loop until the client half-closes or the stream ends. Watchers
-/// keep running after a half-close.
+/// keep running after a half-close. With `ends_if_unused`, the stream then ends with its last watcher.
 async fn forward_requests(
     access: &Access,
     stream: OpenStream,
     head: CallHead,
     mut requests: Streaming<WatchRequest>,
     requested: Requested,
+    ends_if_unused: bool,
 ) -> Result<(), Status> {
     // Check for a future start revision only once per stream, so that a client cannot spawn unlimited tasks.
     let mut has_checked_start = false;
@@ -121,7 +132,9 @@ async fn forward_requests(
         let Some(request) =
             requests.message().await.inspect_err(|error| count_failure(&access.replica, "watch", error))?
         else {
-            stream.send(watch_loop::Request::HalfClose(stream.id));
+            if ends_if_unused {
+                stream.send(watch_loop::Request::HalfClose(stream.id));
+            }
             return Ok(());
         };
         if !stream.outbox.room().await {
@@ -215,6 +228,7 @@ pub(crate) struct ResponseStream {
     replica: Arc<Replica>,
     send_times: SendTimes,
     _counted: StreamGuard,
+    _counted_in_connection: Option<Arc<()>>,
 }
 
 impl ResponseStream {

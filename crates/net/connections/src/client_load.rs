@@ -31,6 +31,8 @@ pub struct ClientLoad {
     is_disconnected: AtomicBool,
     /// The task that waits for the connection's socket.
     socket_task: AtomicWaker,
+    /// Each open watch stream of the connection holds a clone.
+    watch_streams: Arc<()>,
 }
 
 impl ClientLoad {
@@ -60,6 +62,13 @@ impl ClientLoad {
 
     pub fn user(&self) -> Bytes {
         self.user.lock().clone()
+    }
+
+    /// Counts a watch stream until the returned guard is dropped. Also returns the number of the connection's
+    /// other watch streams.
+    pub fn count_watch_stream(&self) -> (Arc<()>, usize) {
+        let others = Arc::strong_count(&self.watch_streams) - 1;
+        (self.watch_streams.clone(), others)
     }
 
     /// Closes the connection at once, which frees the responses that wait for it.

@@ -8,13 +8,15 @@ use bytes::Bytes;
 use conformance::grpc_client::compressed;
 use conformance::trial::{Trial, TrialResult};
 use flate2::read::GzDecoder;
+use futures_util::stream;
 use grpc::etcdserverpb::lease_client::LeaseClient;
+use grpc::etcdserverpb::watch_client::WatchClient;
 use prost::Message;
 use proto::etcdserverpb::range_request::SortTarget;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
     LeaseGrantRequest, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TxnRequest,
-    WatchCreateRequest, WatchRequest, WatchResponse, request_op,
+    WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse, request_op,
 };
 use proto::v3lockpb::LockRequest;
 use testkit::Server;
@@ -32,6 +34,9 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("watch_stream_can_be_compressed", compressed_watch),
         Trial::new("deadline_ends_a_call_and_removes_it_from_the_lock_queue", deadline),
         Trial::new("deadline_ends_a_stream", stream_deadline),
+        Trial::new("watch_stream_without_watchers_stays_open", unused_watch_stream),
+        Trial::new("watch_stream_without_watchers_ends_on_a_crowded_connection", crowded_watch_streams),
+        Trial::new("unary_call_ignores_a_second_message", second_message),
         Trial::new("malformed_deadlines_are_refused", malformed_deadlines),
         Trial::new("range_stream_header_has_the_current_revision", range_stream),
         Trial::new("range_stream_sorts_each_message", sorted_range_stream),
@@ -226,6 +231,57 @@ async fn stream_deadline(tools: &Tools) -> TrialResult {
             let ended = raw_grpc::call(at, path, &timeout, &[request], true, usize::MAX).await?;
             assert_eq!(ended.grpc_status(), deadline_exceeded(), "{path}");
         }
+        Ok(())
+    })
+    .await
+}
+
+/// The requests with which jetcd opens and closes a watcher, before it ends its side of the stream.
+fn create_and_cancel() -> [WatchRequest; 2] {
+    let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 });
+    [watch("a"), WatchRequest { request_union: Some(cancel) }]
+}
+
+/// Only the deadline ends these streams, although their requests have ended.
+async fn unused_watch_stream(tools: &Tools) -> TrialResult {
+    with_server(tools, async |server| {
+        let at = server.address();
+        let timeout = [("grpc-timeout", "300m")];
+        let requests = create_and_cancel().map(|request| uncompressed(&request));
+        let ended = raw_grpc::call(at, WATCH, &timeout, &requests, false, usize::MAX).await?;
+        assert_eq!(ended.grpc_status(), deadline_exceeded());
+
+        let socket = tokio::net::TcpStream::connect(at).await?;
+        let timeout = "Grpc-Timeout: 300m\r\n";
+        let ended = testkit::http::first_line(socket, at, "/v3/watch", timeout, b"").await?;
+        assert_eq!(ended.status, "504 Gateway Timeout");
+        Ok(())
+    })
+    .await
+}
+
+async fn crowded_watch_streams(tools: &Tools) -> TrialResult {
+    with_server(tools, async |server| {
+        let mut watches = WatchClient::new(channel(server.address()));
+        let mut streams = Vec::new();
+        for _ in 0..1_001 {
+            let mut responses = watches.watch(stream::iter(create_and_cancel())).await?.into_inner();
+            assert!(responses.message().await?.is_some_and(|response| response.created));
+            assert!(responses.message().await?.is_some_and(|response| response.canceled));
+            streams.push(responses);
+        }
+        assert_eq!(streams[1_000].message().await?, None);
+        Ok(())
+    })
+    .await
+}
+
+async fn second_message(tools: &Tools) -> TrialResult {
+    with_server(tools, async |server| {
+        let requests = [framed(0, b""), framed(0, b"")];
+        let path = "/etcdserverpb.Maintenance/Status";
+        let response = raw_grpc::call(server.address(), path, &[], &requests, false, usize::MAX).await?;
+        assert_eq!((response.grpc_status().0.as_str(), response.messages.len()), ("0", 1));
         Ok(())
     })
     .await

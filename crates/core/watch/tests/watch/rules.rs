@@ -1040,21 +1040,15 @@ fn metrics_count_pending_and_sent_events() {
 // Clients that resume after the revision in a header.
 
 #[test]
-fn compaction_notifies_watchers_that_could_not_resume() {
+fn compaction_causes_no_progress_notification() {
     let mut w = world();
-    for (key, progress_notify) in [("quiet", true), ("quiet", false), ("k", true)] {
-        w.create(0, Create { progress_notify, ..one(key) });
-    }
+    w.create(0, Create { progress_notify: true, ..one("quiet") });
     for _ in 0..3 {
         w.commit(&[put("k", "v")]);
     }
     w.read();
-    w.compact(2);
-    assert_eq!(w.read(), [""; 0], "all can resume from 2");
-    w.compact(3);
-    assert_eq!(w.read(), ["#0@4:"]);
     w.compact(4);
-    assert_eq!(w.read(), [""; 0], "it knows revision 4");
+    assert_eq!(w.read(), [""; 0]);
 }
 
 #[test]

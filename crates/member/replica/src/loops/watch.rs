@@ -50,7 +50,7 @@ pub enum Request {
     Cancel(StreamId, i64),
     /// Send a progress notification.
     Progress(StreamId),
-    /// The client has sent its last request.
+    /// The client has sent its last request, and the stream must end with its last watcher.
     HalfClose(StreamId),
     /// End a stream with an error.
     End(StreamId, ErrorKind),
