@@ -14,8 +14,8 @@ use grpc_encoding::EncodedCodec;
 use prost::Message;
 use tonic::codec::{Codec, EnabledCompressionEncodings, EncodeBuf, Encoder};
 use tonic::codegen::{Body, BoxFuture, StdError, http};
-use tonic::server::{Grpc, UnaryService};
-use tonic::{Request, Response, Status};
+use tonic::server::{ClientStreamingService, Grpc, UnaryService};
+use tonic::{Request, Response, Status, Streaming};
 
 /// A response message of any type. It is encoded only when the HTTP body is polled, which may happen on
 /// another thread.
@@ -75,12 +75,27 @@ impl AnyMethod {
     }
 }
 
-impl UnaryService<Bytes> for AnyMethod {
+/// Calls a method with the first message of a request. Further messages are ignored as in etcd, whereas
+/// tonic's unary calls reject them.
+struct FirstMessage(Option<AnyMethod>);
+
+impl ClientStreamingService<Bytes> for FirstMessage {
     type Response = AnyResponse;
     type Future = AnyFuture;
 
-    fn call(&mut self, request: Request<Bytes>) -> AnyFuture {
-        (self.0)(request)
+    fn call(&mut self, request: Request<Streaming<Bytes>>) -> AnyFuture {
+        let AnyMethod(mut method) = self.0.take().expect("tonic calls a method only once");
+        Box::pin(async move {
+            let (metadata, extensions, mut messages) = request.into_parts();
+            // This is tonic's text, which crate `grpc_encoding` replaces with etcd's.
+            let missing = || Status::internal("Missing request message.");
+            let message = messages.message().await?.ok_or_else(missing)?;
+            while messages.message().await?.is_some() {}
+            drop(messages);
+
+            let response = method(Request::from_parts(metadata, extensions, message));
+            response.await
+        })
     }
 }
 
@@ -101,7 +116,7 @@ where
     let mut grpc = Grpc::new(AnyCodec)
         .apply_compression_config(accepted, sent)
         .apply_max_message_size_config(max_decoding_bytes, max_encoding_bytes);
-    Box::pin(async move { Ok(grpc.unary(method, request).await) })
+    Box::pin(async move { Ok(grpc.client_streaming(FirstMessage(Some(method)), request).await) })
 }
 
 /// The codec for [`AnyMethod`].
