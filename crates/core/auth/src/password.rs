@@ -77,7 +77,7 @@ pub fn is_hash(hash: &str) -> bool {
 
 /// Whether a shorter password has the same bcrypt hash. That is possible because bcrypt repeats a password
 /// and its terminating zero byte to fill `BYTES_MAX` bytes.
-fn is_repetition(password: &[u8]) -> bool {
+pub fn is_repetition(password: &[u8]) -> bool {
     let repeated = |password: &[u8]| -> Vec<u8> {
         let ended = password.iter().chain(&[0]);
         ended.cycle().take(BYTES_MAX).copied().collect()

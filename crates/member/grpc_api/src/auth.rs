@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use auth::Principal;
-use auth::password::BYTES_MAX;
+use auth::password::{BYTES_MAX, is_repetition};
 use call_middleware::access::login_limit::LoginAttempt;
 use call_middleware::access::passwords::LoginError;
 use call_middleware::access::{self, Access, CallHead};
@@ -77,12 +77,12 @@ impl Auth {
         }
     }
 
-    /// Hashes a new password. Rejects a password that is too short or contains a zero byte, because bcrypt
-    /// may ignore everything after that byte.
+    /// Hashes a new password. Rejects a password that is too short, or that has the same hash as a shorter
+    /// one.
     async fn hash(&self, password: String) -> Result<String, Status> {
-        if password.contains('\0') {
+        if password.len() <= BYTES_MAX && is_repetition(password.as_bytes()) {
             return Err(Status::invalid_argument(
-                "etcdserver: the password contains a zero byte; bcrypt may ignore everything after it",
+                "etcdserver: the password repeats itself after a zero byte, so a shorter one would match",
             ));
         }
         let least = self.password_length_min;
