@@ -19,10 +19,9 @@ use serde_json::value::RawValue;
 use crate::values::escaped;
 use crate::{ErrorResponse, Method};
 
-/// Maximum depth of nested messages, such as transactions. The protobuf decoder allows about three times as
-/// many levels. The limit also bounds the work for one request, because each level parses the text of its
-/// inner levels again.
-const DEPTH_MAX: usize = 32;
+/// Maximum depth of nested messages, such as transactions, which is also that of the protobuf decoder. The
+/// limit bounds the work for one request, because each level parses the text of its inner levels again.
+const DEPTH_MAX: usize = 100;
 
 /// Maximum number of commas and opening brackets in a request. The limit bounds memory: each of them may
 /// stand for a value that takes two or three bytes of JSON, but a hundred bytes in memory. A request of the
@@ -567,7 +566,7 @@ mod tests {
             let close = "}]}".repeat(depth);
             read::<TxnRequest>("/v3/kv/txn", &format!("{open}{{}}{close}"))
         };
-        assert!(nested(15).is_ok());
-        assert_eq!(nested(40), Err("proto: exceeded max recursion depth".into()));
+        assert!(nested(47).is_ok());
+        assert_eq!(nested(50), Err("proto: exceeded max recursion depth".into()));
     }
 }

@@ -167,9 +167,13 @@ impl ErrorResponse {
         body.to_string().into_bytes()
     }
 
-    /// The last line of a stream that ends with this error. It repeats the code as `grpc_code`, the name that
-    /// older gateways used. Clients that were written for those need it to recognize errors to retry.
+    /// The last line of a stream that ends with this error.
     pub fn line(&self) -> Vec<u8> {
+        error_line(self)
+    }
+
+    /// Like [`line`](Self::line), but repeats the code as `grpc_code`, the name that older gateways used.
+    pub fn legacy_line(&self) -> Vec<u8> {
         #[derive(serde::Serialize)]
         struct StreamError<'a> {
             #[serde(flatten)]
@@ -177,12 +181,14 @@ impl ErrorResponse {
             grpc_code: i32,
         }
 
-        let mut json = br#"{"error":"#.to_vec();
-        json.extend(
-            serde_json::to_vec(&StreamError { error: self, grpc_code: self.code }).unwrap_or_default(),
-        );
-        line(json)
+        error_line(&StreamError { error: self, grpc_code: self.code })
     }
+}
+
+fn error_line(error: &impl serde::Serialize) -> Vec<u8> {
+    let mut json = br#"{"error":"#.to_vec();
+    json.extend(serde_json::to_vec(error).unwrap_or_default());
+    line(json)
 }
 
 /// Closes the object and ends the line of a stream. etcd's gateway escapes the characters that are special in
@@ -269,6 +275,10 @@ mod tests {
         let refusal = ErrorResponse::new(14, "etcdserver: no leader");
         assert_eq!(
             String::from_utf8(refusal.line()).unwrap(),
+            "{\"error\":{\"code\":14,\"message\":\"etcdserver: no leader\"}}\n"
+        );
+        assert_eq!(
+            String::from_utf8(refusal.legacy_line()).unwrap(),
             "{\"error\":{\"code\":14,\"message\":\"etcdserver: no leader\",\"grpc_code\":14}}\n"
         );
     }

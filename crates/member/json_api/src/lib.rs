@@ -180,8 +180,10 @@ impl Gateway {
         let limits = CallLimits { deadline, half_close: caller.half_close.clone().filter(|_| is_long) };
         let reader =
             RequestReader { method, chunks, share, values: Values::new(self.json_bytes_max), ended: false };
+        let quirks = ClientQuirks::of(&caller.headers);
         let call = Call {
             method,
+            quirks,
             metadata: metadata(&caller.headers),
             extensions: caller.extensions(),
             limits,
@@ -192,7 +194,7 @@ impl Gateway {
         match (method.client_streaming, method.server_streaming) {
             (false, false) => match call.unary(reader).await {
                 Ok(body) => ok_response(body),
-                Err(refusal) if ClientQuirks::of(&caller.headers).needs_error_field => {
+                Err(refusal) if quirks.needs_legacy_errors => {
                     error_response(&refusal).map(|_| ResponseBody::http(refusal.legacy_body().into()))
                 }
                 Err(refusal) => error_response(&refusal),
@@ -397,6 +399,7 @@ fn server_stopped() -> ErrorResponse {
 /// A call that has not been made yet.
 struct Call {
     method: &'static Method,
+    quirks: ClientQuirks,
     metadata: MetadataMap,
     extensions: Extensions,
     limits: CallLimits,
@@ -426,15 +429,15 @@ impl Call {
         mut self,
         requests: impl Stream<Item = Bytes> + Send + 'static,
     ) -> Response<ResponseBody> {
-        let (method, limits) = (self.method, self.limits.clone());
+        let (method, quirks, limits) = (self.method, self.quirks, self.limits.clone());
         let (request, path) = self.request(requests);
         let begun = limits.run(async {
             let responses = self.grpc.streaming(request, path, EncodedCodec).await.map_err(to_refusal)?;
             Ok(responses.into_inner())
         });
         let mut responses = match begun.await {
-            Ok(messages) => ResponseStream { method, limits, messages },
-            Err(refusal) => return stream_error_response(refusal),
+            Ok(messages) => ResponseStream { method, quirks, limits, messages },
+            Err(refusal) => return stream_error_response(&refusal, quirks),
         };
         // As in etcd's gateway, the headers are sent only once the first message has arrived.
         match responses.next().await {
@@ -442,7 +445,7 @@ impl Call {
                 ok_response(lines(stream::iter([first]).chain(responses.into_lines(self.stop))))
             }
             Ok(None) => Response::new(lines(stream::empty())),
-            Err(refusal) => stream_error_response(refusal),
+            Err(refusal) => stream_error_response(&refusal, quirks),
         }
     }
 
@@ -456,6 +459,7 @@ impl Call {
 
 struct ResponseStream {
     method: &'static Method,
+    quirks: ClientQuirks,
     limits: CallLimits,
     messages: Streaming<Bytes>,
 }
@@ -485,7 +489,7 @@ impl ResponseStream {
             };
             match next {
                 Ok(line) => line.map(|line| (line, Some((responses, stop)))),
-                Err(refusal) => Some((refusal.line().into(), None)),
+                Err(refusal) => Some((responses.quirks.error_line(&refusal), None)),
             }
         })
     }
@@ -544,9 +548,9 @@ fn error_response(refusal: &ErrorResponse) -> Response<ResponseBody> {
 }
 
 /// A stream whose only line is an error.
-fn stream_error_response(refusal: ErrorResponse) -> Response<ResponseBody> {
-    let only = stream::iter([Bytes::from(refusal.line())]);
-    error_with_body(&refusal, lines(only))
+fn stream_error_response(refusal: &ErrorResponse, quirks: ClientQuirks) -> Response<ResponseBody> {
+    let only = stream::iter([quirks.error_line(refusal)]);
+    error_with_body(refusal, lines(only))
 }
 
 fn error_with_body(refusal: &ErrorResponse, body: ResponseBody) -> Response<ResponseBody> {

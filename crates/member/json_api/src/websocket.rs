@@ -82,7 +82,7 @@ pub(crate) fn open(
     }
     let caller = Caller {
         headers: authorization(headers),
-        // Half-close detection is not needed, because a websocket has its own close message.
+        // Half-close detection is not needed, because a client can send a close frame.
         half_close: None,
         ..Caller::of(request)
     };
@@ -154,7 +154,7 @@ fn refuse(status: StatusCode) -> Response<ResponseBody> {
 }
 
 /// Passes messages in both directions until the call ends, or the connection does.
-/// `call` makes the call with the client's messages.
+/// `call` makes the call with the client's messages. As in etcd, no close frame follows the last response.
 async fn relay<F, S>(call: impl FnOnce(BodyChunks) -> F, socket: S)
 where
     F: Future<Output = Response<ResponseBody>>,
@@ -176,7 +176,6 @@ where
                 return;
             }
         }
-        let _gone_already = out.close().await;
     };
     tokio::select! {
         () = responding => {}

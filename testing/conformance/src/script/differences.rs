@@ -32,15 +32,6 @@ pub const DIFFERENCES: &[Difference] = &[
         },
     },
     Difference {
-        name: "grpc-code",
-        listed_as: "Errors in JSON streams also have the field `grpc_code`",
-        rewrite: |response| {
-            let after_name = response.split_once("\"code\":").unwrap_or_default().1;
-            let code = after_name.split_once(',').unwrap_or_default().0;
-            response.replace("\"}}", &format!("\",\"grpc_code\":{code}}}}}"))
-        },
-    },
-    Difference {
         name: "no-hash",
         listed_as: "A `hashedPassword` that is no bcrypt hash is refused",
         rewrite: |_| {

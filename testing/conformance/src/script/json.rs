@@ -174,10 +174,9 @@ impl JsonClient {
         let socket = self.sockets.get_mut(name).ok_or("no such websocket")?;
         let mut messages = Vec::new();
         while messages.len() < count {
-            // The real server closes the connection where ours sends a close message first.
             messages.push(match socket.next().await {
                 Some(Ok(Message::Text(text))) => text.to_string(),
-                Some(Ok(Message::Close(_)) | Err(_)) | None => "(end)".to_owned(),
+                Some(Err(_)) | None => "(end)".to_owned(),
                 Some(Ok(other)) => format!("{other:?}"),
             });
         }

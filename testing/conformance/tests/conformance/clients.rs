@@ -88,7 +88,7 @@ async fn gateway_watch_ends_with_an_error_when_the_member_stops(tools: &Tools) -
     server.stop().await?;
     assert_eq!(
         lines.next().await?.as_deref().map(str::trim_end),
-        Some(r#"{"error":{"code":14,"message":"error reading from server: EOF","grpc_code":14}}"#)
+        Some(r#"{"error":{"code":14,"message":"error reading from server: EOF"}}"#)
     );
     assert_eq!(lines.next().await?, None);
     Ok(())
@@ -150,7 +150,7 @@ async fn limits_of_size_are_logged(tools: &Tools) -> TrialResult {
         assert!(kv.put(put("k".into(), value_bytes)).await.is_err());
         wait_for_limit(&server, limit).await?;
     }
-    let deep = r#"{"success": [{"request_txn": "#.repeat(20) + "{}" + &"}]}".repeat(20);
+    let deep = r#"{"success": [{"request_txn": "#.repeat(60) + "{}" + &"}]}".repeat(60);
     let _refused = http::Lines::open(server.address(), "/v3/kv/txn", "", deep.as_bytes()).await?;
     wait_for_limit(&server, "JSON request").await
 }

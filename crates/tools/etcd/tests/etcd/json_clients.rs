@@ -41,6 +41,32 @@ async fn only_patroni_gets_the_message_in_the_field_error_too() {
     }
 }
 
+#[tokio::test]
+async fn only_patroni_gets_the_code_of_a_stream_in_the_field_grpc_code_too() {
+    let ([server], _) = start_with_root(&[]).await;
+    for (agent, expected) in [("Patroni/3.2.2 Python/3.11.2 Linux", json!(3)), ("curl/8.0.0", Value::Null)] {
+        let (at, headers) = (server.address(), format!("User-Agent: {agent}\r\n"));
+        let lines = http::Lines::open(at, "/v3/lease/keepalive", &headers, br#"{"ID":7}"#).await;
+        let line = lines.unwrap().next().await.unwrap().unwrap();
+        let line: Value = serde_json::from_str(&line).unwrap();
+        assert_eq!((&line["error"]["code"], &line["error"]["grpc_code"]), (&json!(3), &expected));
+    }
+}
+
+#[tokio::test]
+async fn password_may_contain_a_zero_byte_unless_a_shorter_one_has_its_hash() {
+    let ([server], token) = start_with_root(&[]).await;
+    let user = |password: &str| json!({"name": "app", "password": password});
+    let refusal = call(&server, &token, "auth/user/add", user("ab\0ab")).await;
+    assert_eq!(refusal["code"], 3, "{refusal}");
+
+    call(&server, &token, "auth/user/add", user("ab\0cd")).await;
+    for (password, is_right) in [("ab\0cd", true), ("ab", false)] {
+        let login = call(&server, NO_TOKEN, "auth/authenticate", user(password)).await;
+        assert_eq!(login["token"].is_string(), is_right, "{login}");
+    }
+}
+
 /// The lagging member is a learner, so that the voter commits the login while all peer traffic is cut.
 #[tokio::test]
 async fn lagging_member_accepts_a_token_that_it_has_not_applied_yet() {

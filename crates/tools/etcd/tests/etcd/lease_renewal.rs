@@ -34,7 +34,7 @@ async fn renew(server: &Server, token: &str, id: i64) -> Value {
 async fn renewal_without_a_valid_token_is_refused_and_logged_by_default() {
     let ([server], token) = start_with_root(&[]).await;
     let id = lock(&server, &token, 600).await;
-    assert_eq!(renew(&server, "expired.1", id).await["error"]["grpc_code"], 16);
+    assert_eq!(renew(&server, "expired.1", id).await["error"]["code"], 16);
     for _ in 0..20 {
         assert_eq!(renew(&server, NO_TOKEN, id).await["error"]["message"], "etcdserver: user name is empty");
     }
