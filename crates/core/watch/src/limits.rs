@@ -14,7 +14,7 @@ pub(crate) const BURST_FRAMES: usize = 4096;
 pub(crate) const BURST_BYTES: usize = 16 << 20;
 
 /// No stream may have a burst while the queued new events of all streams take this much memory.
-const ALL_BURSTS_BYTES: usize = 64 << 20;
+const ALL_BURSTS_BYTES: usize = 32 << 20;
 
 /// The budget for the responses of watchers that are catching up, unless the memory limit is lower.
 const BUDGET_BYTES: usize = 512 << 20;

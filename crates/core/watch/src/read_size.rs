@@ -23,7 +23,9 @@ pub(crate) struct ReadSize {
 impl ReadSize {
     pub(crate) fn bytes(&self, limits: &Limits) -> usize {
         let smallest = limits.part_bytes.max(self.watchers * BYTES_PER_WATCHER);
-        smallest.saturating_add(self.growth).min(limits.catch_up_bytes)
+        let wanted = smallest.saturating_add(self.growth).max(1);
+        // The allocator reuses a buffer only for a similar size. With few sizes, reads cause few page faults.
+        (1 << wanted.ilog2()).max(limits.part_bytes).min(limits.catch_up_bytes)
     }
 
     /// Records a read for `watchers` watchers, of which `unfinished` could not take all of it.
