@@ -1,4 +1,4 @@
-//! Parses and formats times as people type and read them, and as `date`, Go, kubectl and logs print them. A
+//! Parses and formats times: ISO 8601, times of day, Unix timestamps and ages such as `10m ago`. A
 //! [`timeline`] maps revisions to times.
 //!
 //! A time without an offset is in this machine's time zone, or in the zone that `TZ` names. Ambiguous text is
@@ -7,13 +7,14 @@
 mod absolute;
 mod relative;
 pub mod timeline;
+mod unquoted;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::Timestamp;
 use jiff::tz::{Offset, TimeZone};
 
-use absolute::TimeParts;
+pub use unquoted::may_continue;
 
 const FORMS: &str = "write 2026-12-26T14:05:00Z, '2026-12-26 14:05', 14:05 or '10m ago'";
 const DAY_SECS: u64 = 24 * 3600;
@@ -39,11 +40,6 @@ pub fn age(secs: i64, now: i64) -> String {
     let units = [(DAY_SECS as i64, "day"), (3600, "hour"), (60, "minute")];
     let (length, unit) = units.into_iter().find(|(length, _)| age >= 2 * length).unwrap_or((1, "second"));
     format!("{} {unit}{} ago", age / length, if age == 1 { "" } else { "s" })
-}
-
-/// Whether `text` has the form of a time, even if [`parse`] would refuse it because of its zone.
-pub fn is_time(text: &str) -> bool {
-    relative::parse(text).is_some() || TimeParts::parse(text).is_some()
 }
 
 /// Parses a duration in Go's syntax, which may begin with days: `7d`, `1d12h`.
@@ -74,8 +70,8 @@ impl Zone {
         Some(Zone(Ok(TimeZone::fixed(Offset::from_seconds(secs).ok()?))))
     }
 
-    /// Parses a time into seconds since 1970. A time without a date or year means its most recent occurrence
-    /// before `now`.
+    /// Parses a time into seconds since 1970. A time without a date means its most recent occurrence before
+    /// `now`.
     pub fn parse(&self, text: &str, now: i64) -> Result<i64, String> {
         let secs = match relative::parse(text) {
             Some(ago) => Ok(now.saturating_sub_unsigned(ago.as_secs())),
@@ -130,23 +126,17 @@ mod tests {
             ("14:11", 86_340),
             ("13:05 UTC", 300),
             ("15:05+02:00", 300),
-            ("2:05 pm", 300),
-            ("2pm", 600),
-            ("12:10 AM", 50_400),
-            ("yesterday 14:10", DAY),
-            ("today 14:05", 300),
-            ("26.12.2026 14:05", 300),
             ("now", 0),
             ("10m", 600),
+            ("-10m", 600),
+            ("100s", 100),
             ("10m ago", 600),
             ("10 minutes ago", 600),
             ("3 Seconds Ago", 3),
-            ("an hour ago", 3600),
             ("1 hour 30 min ago", 5400),
             ("1.5h ago", 5400),
             ("1d1h ago", 90_000),
             ("1 week ago", 7 * DAY),
-            ("Dec 27 14:10:00", 364 * DAY),
         ] {
             assert_eq!(zone().parse(text, NOW), Ok(NOW - ago), "{text}");
         }
@@ -163,19 +153,8 @@ mod tests {
             "2026-12-26 13:05 UTC",
             "2026-12-26 08:05:00 -0500",
             "2026-12-26 14:05:00,123",
-            "2026-12-26 21:05:00.123456 +0800 CST m=+0.000012",
-            "2026-12-26 16:05:00 +0300 +03",
             "2026/12/26 14:05:00",
-            "Sat Dec 26 14:05:00 CET 2026",
-            "Sat Dec 26 01:05:00 PM UTC 2026",
-            "Sat 26 Dec 2026 02:05:00 PM CET",
-            "Sat, 26 Dec 2026 13:05:00 +0000",
-            "Sat, 26 Dec 2026 13:05:00 GMT",
-            "Sat Dec 26 2026 14:05:00 GMT+0100",
-            "Dec 26, 2026 14:05:00",
-            "Dec 26 14:05:00",
-            "I1226 14:05:00.123456",
-            "[26/Dec/2026:13:05:00 +0000]",
+            "2026-12-26T13:05:00.123456Z",
             "1798290300",
             "@1798290300",
             "1798290300.25",
@@ -184,8 +163,37 @@ mod tests {
             assert_eq!(zone().parse(text, NOW), Ok(NOW - 300), "{text}");
         }
         let [summer, winter] =
-            ["CEST", "CET"].map(|name| zone().parse(&format!("2026-10-25 02:30 {name}"), NOW));
+            ["+02:00", "+01:00"].map(|offset| zone().parse(&format!("2026-10-25 02:30{offset}"), NOW));
         assert_eq!(winter.unwrap() - summer.unwrap(), 3600);
+    }
+
+    #[test]
+    fn time_in_another_form_is_refused_with_the_forms_to_write() {
+        for text in [
+            "2:05 pm",
+            "2pm",
+            "12:10 AM",
+            "yesterday 14:10",
+            "26.12.2026 14:05",
+            "an hour ago",
+            "1.5d ago",
+            "1,500s",
+            "+10m",
+            "20261226",
+            "14:05 CET",
+            "14:05 UTC+8",
+            "14:05 Europe/Berlin",
+            "14:05:00 ago",
+            "2026-12-26 21:05:00.123456 +0800 CST m=+0.000012",
+            "2026-12-26 16:05:00 +0300 +03",
+            "Sat Dec 26 14:05:00 CET 2026",
+            "Sat, 26 Dec 2026 13:05:00 +0000",
+            "Dec 26 14:05:00",
+            "I1226 14:05:00.123456",
+            "[26/Dec/2026:13:05:00 +0000]",
+        ] {
+            assert_eq!(zone().parse(text, NOW), Err(format!("invalid time {text:?}: {FORMS}")));
+        }
     }
 
     #[test]
@@ -222,8 +230,15 @@ mod tests {
     fn time_in_an_unknown_zone_needs_its_offset() {
         let unknown = Zone(named("Asia/Taipeh"));
         assert!(unknown.parse("14:05", NOW).unwrap_err().contains("Asia/Taipeh"));
-        for text in ["5m ago", "21:05 +08:00", "2026-12-26T13:05:00Z"] {
+        for text in ["5m ago", "21:05+08:00", "21:05 +08:00", "13:05 UTC", "2026-12-26T13:05:00Z"] {
             assert_eq!(unknown.parse(text, NOW), Ok(NOW - 300), "{text}");
+        }
+    }
+
+    #[test]
+    fn age_is_parsed_as_it_is_printed() {
+        for ago in [0, 1, 119, 120, 7200, 3 * DAY] {
+            assert_eq!(zone().parse(&age(NOW - ago, NOW), NOW), Ok(NOW - ago));
         }
     }
 

@@ -46,7 +46,7 @@ impl SplitTime {
         words: &[OsString],
         needs_key: bool,
     ) -> Option<SplitTime> {
-        let continues = |rest: &&[OsString]| human_time::is_time(&format!("{time} {}", joined(rest)));
+        let continues = |rest: &&[OsString]| human_time::may_continue(time, &joined(rest));
 
         // Prefer the longest continuation that directly follows the time.
         let following = words_after_flag(line, flag, time)?;
@@ -105,6 +105,7 @@ mod tests {
             ("--at=2026-12-26 14:05 k", "2026-12-26", "14:05 k", Some("2026-12-26 14:05")),
             ("k 14:05 --at=2026-12-26", "2026-12-26", "k 14:05", Some("2026-12-26 14:05")),
             ("k --at 14:05 UTC", "14:05", "k UTC", Some("14:05 UTC")),
+            ("--at 2:05 pm k", "2:05", "pm k", Some("2:05 pm")),
             ("a --at 14:05 /b", "14:05", "a /b", None),
             ("k --at 10m ago", "10m", "k ago", Some("10m ago")),
             ("--at 10 minutes ago k", "10", "minutes ago k", Some("10 minutes ago")),
