@@ -28,7 +28,7 @@ pub fn dns_response(input: &[u8]) {
         query.read(
             &[
                 header,
-                &query.to_bytes()[HEADER_BYTES..][..question_bytes],
+                &query.as_bytes()[HEADER_BYTES..][..question_bytes],
                 records,
             ]
             .concat(),

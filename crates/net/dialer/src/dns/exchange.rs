@@ -42,7 +42,7 @@ pub(crate) async fn exchange(
 async fn by_udp(server: SocketAddr, query: &Query) -> io::Result<Response> {
     let socket = UdpSocket::bind((any_address(server.ip()), 0)).await?;
     socket.connect(server).await?;
-    socket.send(&query.to_bytes()).await?;
+    socket.send(query.as_bytes()).await?;
     let mut message = [0; UDP_BYTES_MAX];
     loop {
         let length = receive(&socket, &mut message).await?;
@@ -63,9 +63,9 @@ async fn receive(socket: &UdpSocket, message: &mut [u8]) -> io::Result<usize> {
 /// is marked as truncated.
 async fn by_tcp(server: SocketAddr, query: &Query) -> io::Result<Response> {
     let mut stream = TcpStream::connect(server).await?;
-    let message = query.to_bytes();
+    let message = query.as_bytes();
     let length = (message.len() as u16).to_be_bytes();
-    stream.write_all(&[&length[..], &message].concat()).await?;
+    stream.write_all(&[&length[..], message].concat()).await?;
     let mut message = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut message).await?;
     Ok(query

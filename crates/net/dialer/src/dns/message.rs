@@ -1,11 +1,5 @@
-//! DNS messages (RFC 1035, section 4): writes a query, and reads the records in its response.
-//!
-//! ```text
-//! query:     ID  flags  counts  question  OPT record
-//! response:  ID  flags  counts  question  answers  (authorities, additional records)
-//! question:  name  type  class
-//! record:    name  type  class  time to live  length  data
-//! ```
+//! DNS messages (RFC 1035, section 4): writes a query, and selects the records of its response. Crate
+//! `simple_dns` handles the wire format.
 //!
 //! A message is a response only if it has the ID and the question of the query. The OPT record says how long
 //! a response by UDP may be (RFC 6891).
@@ -24,8 +18,10 @@
 #[cfg(test)]
 mod tests;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use simple_dns::rdata::{OPT, RData};
+use simple_dns::{CLASS, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 use thiserror::Error;
 
 use super::Service;
@@ -34,31 +30,9 @@ use super::Service;
 /// truncates a longer response, and the query is then repeated over TCP.
 pub(crate) const UDP_BYTES_MAX: usize = 1232;
 
-/// The limits of names in RFC 1035, section 2.3.4. A longer name is invalid.
-const LABEL_BYTES_MAX: usize = 63;
-const NAME_BYTES_MAX: usize = 255;
-
-/// The maximum number of labels and pointers in a compressed name: 127 labels plus some pointers. The limit
-/// turns a pointer loop into an error.
-const NAME_PARTS_MAX: usize = 140;
-
-/// Masks for the flags field of the header. The field's lowest four bits are the response code.
-const IS_RESPONSE: u16 = 0x8000;
-const IS_AUTHORITATIVE: u16 = 0x0400;
-const IS_TRUNCATED: u16 = 0x0200;
-const RECURSION_DESIRED: u16 = 0x0100;
-const RECURSION_AVAILABLE: u16 = 0x0080;
-const RESPONSE_CODE: u16 = 0x000f;
-
-/// The response codes that are not treated as failures: success, and "the name does not exist".
-const NO_ERROR: u16 = 0;
-const NX_DOMAIN: u16 = 3;
-
-/// The DNS class of all queries and records: IN (Internet).
-const CLASS: u16 = 1;
-
-/// The type of the record with extensions (EDNS).
-const OPT: u16 = 41;
+/// The header has two bytes each for the ID, the flags, and the numbers of questions, answers, authorities
+/// and additional records. The question follows it.
+const HEADER_BYTES: usize = 12;
 
 /// The types of records that are looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,15 +52,17 @@ pub(crate) enum Record {
     Service(Service),
 }
 
-/// A name in wire format: each label prefixed with its length, and a final zero byte.
+/// A valid, fully qualified name.
 #[derive(Clone, Debug)]
-pub(crate) struct Name(Vec<u8>);
+pub(crate) struct Name(simple_dns::Name<'static>);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Query {
     id: u16,
-    record_type: RecordType,
-    question: Vec<u8>,
+    record_type: TYPE,
+    message: Vec<u8>,
+    /// The position in `message` at which the question ends.
+    question_end: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,147 +88,92 @@ pub(crate) enum ResponseError {
 impl Name {
     /// Parses a fully qualified name, which must end with a dot. Returns `None` if the name is invalid.
     pub(crate) fn parse(full: &str) -> Option<Self> {
-        let mut bytes = Vec::new();
-        for label in full.strip_suffix('.')?.split('.').map(str::as_bytes) {
-            if !is_label(label) {
-                return None;
-            }
-            bytes.push(label.len() as u8);
-            bytes.extend(label);
-        }
-        bytes.push(0);
-        (bytes.len() <= NAME_BYTES_MAX).then_some(Name(bytes))
+        let name = full.strip_suffix('.').filter(|name| name.split('.').map(str::as_bytes).all(is_label))?;
+        Some(Name(simple_dns::Name::new(name).ok()?.into_owned()))
     }
 }
 
 impl Query {
     /// The ID must be random, or responses could be forged.
     pub(crate) fn new(id: u16, name: &Name, record_type: RecordType) -> Self {
-        let [type_bytes, class] = [record_type as u16, CLASS].map(u16::to_be_bytes);
-        Query { id, record_type, question: [&name.0[..], &type_bytes, &class].concat() }
+        let record_type = TYPE::from(record_type as u16);
+        let encode = |packet: &Packet<'_>| packet.build_bytes_vec().expect("the name is valid");
+
+        let mut packet = Packet::new_query(id);
+        packet.set_flags(PacketFlag::RECURSION_DESIRED);
+        packet.questions.push(Question::new(name.0.clone(), record_type.into(), CLASS::IN.into(), false));
+        let question_end = encode(&packet).len();
+
+        let udp_packet_size = UDP_BYTES_MAX as u16;
+        *packet.opt_mut() = Some(OPT { udp_packet_size, opt_codes: vec![], version: 0, flags: 0 });
+        Query { id, record_type, message: encode(&packet), question_end }
     }
 
-    pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        // The counts: one question and one additional record.
-        let header = [self.id, RECURSION_DESIRED, 1, 0, 0, 1].map(u16::to_be_bytes);
-        // The OPT record has the empty name and no data. Its class field holds the maximum size of a UDP
-        // response.
-        let opt = [OPT, UDP_BYTES_MAX as u16, 0, 0, 0].map(u16::to_be_bytes);
-        [header.as_flattened(), &self.question, &[0], opt.as_flattened()].concat()
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        &self.message
     }
 
     /// Reads the response to this query. Returns `None` for any other message, which may be forged.
     pub(crate) fn read(&self, message: &[u8]) -> Option<Response> {
-        let mut reader = Reader { message, at: 0 };
-        let [id, flags, questions, answers, _, additional] = reader.numbers()?;
-        let question = reader.bytes(self.question.len())?;
-        // Names are case-insensitive. Comparing the whole question that way is safe, because the bytes of its
-        // type and class are never letters.
-        let is_same = id == self.id && questions == 1 && question.eq_ignore_ascii_case(&self.question);
-        let may_know = flags & (IS_AUTHORITATIVE | RECURSION_AVAILABLE) != 0 || answers > 0 || additional > 0;
-        (is_same && flags & IS_RESPONSE != 0).then(|| Response {
-            is_truncated: flags & IS_TRUNCATED != 0,
-            records: match flags & RESPONSE_CODE {
-                NO_ERROR if !may_know => Err(ResponseError::LameReferral),
-                NO_ERROR => reader.records(answers, self.record_type).ok_or(ResponseError::Malformed),
-                NX_DOMAIN => Ok(vec![]),
-                code => Err(ResponseError::Code(code)),
-            },
-        })
-    }
-}
-
-/// Reads a message from front to back. Each method returns `None` if the message is malformed.
-struct Reader<'a> {
-    message: &'a [u8],
-    at: usize,
-}
-
-impl<'a> Reader<'a> {
-    fn bytes(&mut self, length: usize) -> Option<&'a [u8]> {
-        let bytes = self.message.get(self.at..)?.get(..length)?;
-        self.at += length;
-        Some(bytes)
-    }
-
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        self.bytes(N)?.try_into().ok()
-    }
-
-    fn numbers<const N: usize>(&mut self) -> Option<[u16; N]> {
-        let bytes = self.bytes(2 * N)?;
-        Some(std::array::from_fn(|i| u16::from_be_bytes([bytes[2 * i], bytes[2 * i + 1]])))
-    }
-
-    /// Reads `count` records, and returns those of type `wanted`.
-    fn records(&mut self, count: u16, wanted: RecordType) -> Option<Vec<Record>> {
-        let mut records = Vec::new();
-        for _ in 0..count {
-            self.labels()?;
-            let [record_type, class, _, _, length] = self.numbers()?;
-            let at = self.at;
-            self.bytes(length.into())?;
-            if (record_type, class) == (wanted as u16, CLASS) {
-                // Give the nested reader the message from its start, because a compressed name in the
-                // record's data may point to an earlier name.
-                let message = &self.message[..self.at];
-                records.push(Reader { message, at }.data(wanted)?);
-            }
+        // A truncated response may end within a record, so it must be recognized without parsing it. Names
+        // are case-insensitive. Comparing the whole question that way is safe, because the bytes of its type
+        // and class are never letters.
+        let question = HEADER_BYTES..self.question_end;
+        let has_flag = |flag| header_buffer::has_flags(message, flag).is_ok_and(|is_set| is_set);
+        let is_response = has_flag(PacketFlag::RESPONSE)
+            && header_buffer::id(message).ok()? == self.id
+            && header_buffer::questions(message).ok()? == 1
+            && message.get(question.clone())?.eq_ignore_ascii_case(&self.message[question]);
+        if !is_response {
+            return None;
         }
-        Some(records)
-    }
 
-    /// Reads the data of a record. The data must end exactly where `self.message` ends.
-    fn data(&mut self, record_type: RecordType) -> Option<Record> {
-        let record = match record_type {
-            RecordType::A => Record::Address(self.array::<4>()?.into()),
-            RecordType::Aaaa => Record::Address(self.array::<16>()?.into()),
-            RecordType::Ptr => Record::Name(self.name()?),
-            RecordType::Srv => {
-                let [priority, weight, port] = self.numbers()?;
-                let host = self.name()?;
-                Record::Service(Service { priority, host, port, weight })
-            }
+        let may_know = has_flag(PacketFlag::AUTHORITATIVE_ANSWER)
+            || has_flag(PacketFlag::RECURSION_AVAILABLE)
+            || header_buffer::answers(message).ok()? > 0
+            || header_buffer::additional_records(message).ok()? > 0;
+        let records = match header_buffer::rcode(message).ok()? {
+            RCODE::NoError if !may_know => Err(ResponseError::LameReferral),
+            RCODE::NoError => self.answers(message).ok_or(ResponseError::Malformed),
+            RCODE::NameError => Ok(vec![]),
+            code => Err(ResponseError::Code(code.into())),
         };
-        (self.at == self.message.len()).then_some(record)
+        Some(Response { is_truncated: has_flag(PacketFlag::TRUNCATION), records })
     }
 
-    /// Reads a valid name, and returns it without the dot at its end.
-    fn name(&mut self) -> Option<String> {
-        let labels = self.labels()?;
-        let are_valid = labels.iter().all(|label| is_label(label));
-        let name = String::from_utf8(labels.join(&b'.')).ok()?;
-        // In wire format, the name is two bytes longer: the length of the first label, and the final zero.
-        (are_valid && name.len() + 2 <= NAME_BYTES_MAX).then_some(name)
-    }
-
-    /// Reads the labels of a name, following compression pointers to labels elsewhere in the message.
-    fn labels(&mut self) -> Option<Vec<&'a [u8]>> {
-        let mut labels = Vec::new();
-        let mut end = None;
-        for _ in 0..NAME_PARTS_MAX {
-            let [length] = self.array()?;
-            match length {
-                0 => {
-                    self.at = end.unwrap_or(self.at);
-                    return Some(labels);
-                }
-                1..=0x3f => labels.push(self.bytes(length.into())?),
-                0x40..=0xbf => return None,
-                0xc0.. => {
-                    let [low] = self.array()?;
-                    end = end.or(Some(self.at));
-                    self.at = u16::from_be_bytes([length & 0x3f, low]).into();
-                }
-            }
-        }
-        None
+    /// Returns the answers of the queried type, or `None` if the answers are malformed.
+    fn answers(&self, response: &[u8]) -> Option<Vec<Record>> {
+        // The library rejects a message with a reserved flag, or with damage after the answers, which Go's
+        // resolver accepts. So the header that it gets has only the numbers of questions and answers.
+        let message = [&[0; 4], &response[4..8], &[0; 4], &response[HEADER_BYTES..]].concat();
+        let answers = Packet::parse(&message).ok()?.answers.into_iter();
+        answers
+            .filter(|answer| answer.class == CLASS::IN && answer.rdata.type_code() == self.record_type)
+            .map(|answer| record(answer.rdata))
+            .collect()
     }
 }
 
+/// Returns `None` if the data is empty or has an invalid name.
+fn record(data: RData<'_>) -> Option<Record> {
+    let text = |name: &simple_dns::Name<'_>| name.as_bytes().all(is_label).then(|| name.to_string());
+    Some(match data {
+        RData::A(data) => Record::Address(Ipv4Addr::from(data.address).into()),
+        RData::AAAA(data) => Record::Address(Ipv6Addr::from(data.address).into()),
+        RData::PTR(data) => Record::Name(text(&data.0)?),
+        RData::SRV(data) => Record::Service(Service {
+            priority: data.priority,
+            host: text(&data.target)?,
+            port: data.port,
+            weight: data.weight,
+        }),
+        _ => return None,
+    })
+}
+
+/// Checks the characters of a label. The library allows any, and checks only the lengths.
 fn is_label(label: &[u8]) -> bool {
-    (1..=LABEL_BYTES_MAX).contains(&label.len())
-        && label.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte))
+    !label.is_empty() && label.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte))
 }
 
 fn code_text(code: u16) -> String {
