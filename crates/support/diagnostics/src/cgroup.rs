@@ -13,6 +13,9 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
 
+use procfs_core::process::MountInfo;
+use procfs_core::{FromRead, ProcessCGroups};
+
 /// A limit of at least this value means "no limit", which cgroup v1 reports as a number near 2^63.
 const UNLIMITED_MIN: u64 = 1 << 62;
 
@@ -102,23 +105,22 @@ struct Group {
 impl Group {
     fn find(controller: &str, read: ReadFile<'_>) -> Option<Self> {
         let groups = read(Path::new("/proc/self/cgroup"))?;
-        let has_controller = |list: &str| list.split(',').any(|name| name == controller);
-        // A line is `NUMBER:CONTROLLERS:PATH`. The line for cgroup v2 lists no controllers.
-        let lines = || groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-        let version_1 = lines().find(|(controllers, _)| has_controller(controllers));
-        let (_, path) = version_1.or_else(|| lines().find(|(controllers, _)| controllers.is_empty()))?;
-        let (is_version_1, path) = (version_1.is_some(), Path::new(path));
+        let groups = ProcessCGroups::from_read(groups.as_bytes()).ok()?.0;
+        let version_1 = groups.iter().find(|group| group.controllers.iter().any(|name| name == controller));
+        // The entry for cgroup v2 lists no controllers.
+        let group = version_1.or_else(|| groups.iter().find(|group| group.controllers.is_empty()))?;
+        let is_version_1 = version_1.is_some();
+
         let mounts = read(Path::new("/proc/self/mountinfo"))?;
         mounts.lines().find_map(|line| {
-            let (mount, system) = line.split_once(" - ")?;
-            let is_hierarchy = match system.split(' ').collect::<Vec<_>>()[..] {
-                ["cgroup", _, options] => is_version_1 && has_controller(options),
-                ["cgroup2", ..] => !is_version_1,
+            let mount = MountInfo::from_line(line).ok()?;
+            let is_hierarchy = match mount.fs_type.as_str() {
+                "cgroup" => is_version_1 && mount.super_options.contains_key(controller),
+                "cgroup2" => !is_version_1,
                 _ => false,
             };
-            let mut paths = mount.split(' ').skip(3).map(unescape);
-            let (root, mount_point) = (paths.next()?, paths.next()?);
-            let below = path.strip_prefix(root).ok()?;
+            let mount_point = unescape(mount.mount_point.to_str()?);
+            let below = Path::new(&group.pathname).strip_prefix(unescape(&mount.root)).ok()?;
             // The path of a group outside this process's namespace begins with `..`.
             let is_visible = below.components().all(|part| part != Component::ParentDir);
             (is_hierarchy && is_visible).then(|| Group {
@@ -136,7 +138,7 @@ impl Group {
 }
 
 /// Decodes the octal escapes that `mountinfo` uses for spaces and for backslashes, which occur in systemd's
-/// unit names.
+/// unit names. The library leaves them in the paths.
 fn unescape(path: &str) -> PathBuf {
     path.replace("\\040", " ").replace("\\134", "\\").into()
 }

@@ -2,6 +2,10 @@
 
 use std::fs;
 
+use procfs_core::net::InterfaceDeviceStatus;
+use procfs_core::process::Stat;
+use procfs_core::{ExplicitSystemInfo, FromRead, FromReadSI, KernelStats};
+use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
 
 /// A metric about this process, with the name that Prometheus' client libraries use.
@@ -38,20 +42,22 @@ pub fn metrics() -> impl Iterator<Item = Metric> {
 
 /// The current values. Metrics that can't be read are left out.
 pub fn values() -> Vec<(Metric, f64)> {
-    let stat = Stat::read();
-    let network = network_bytes();
+    let stat = read_stat();
+    let stat = stat.as_ref();
+    let secs = |ticks: u64| ticks as f64 / clock_ticks_per_second() as f64;
+    let network = InterfaceDeviceStatus::from_file("/proc/self/net/dev").ok().map(|it| network_bytes(&it));
     let open = open_files().map(|count| count as f64);
     let value = |metric: Metric| {
         let value = match metric.name {
             "os_fd_used" | "process_open_fds" => open?,
             "os_fd_limit" | "process_max_fds" => limit(Resource::Nofile),
             "process_virtual_memory_max_bytes" => limit(Resource::As),
-            "process_cpu_seconds_total" => stat?.cpu_secs,
-            "process_resident_memory_bytes" => stat?.resident_bytes,
-            "process_virtual_memory_bytes" => stat?.virtual_bytes,
-            "process_start_time_seconds" => stat?.start_secs,
-            "process_network_receive_bytes_total" => network?.0,
-            "process_network_transmit_bytes_total" => network?.1,
+            "process_cpu_seconds_total" => secs(stat?.utime + stat?.stime),
+            "process_resident_memory_bytes" => resident_bytes_of(stat?) as f64,
+            "process_virtual_memory_bytes" => stat?.vsize as f64,
+            "process_start_time_seconds" => boot_secs()? as f64 + secs(stat?.starttime),
+            "process_network_receive_bytes_total" => network?.0 as f64,
+            "process_network_transmit_bytes_total" => network?.1 as f64,
             _ => return None,
         };
         Some((metric, value))
@@ -61,7 +67,7 @@ pub fn values() -> Vec<(Metric, f64)> {
 
 /// Returns the resident set size of this process in bytes.
 pub fn resident_bytes() -> Option<u64> {
-    Some(Stat::read()?.resident_bytes as u64)
+    read_stat().as_ref().map(resident_bytes_of)
 }
 
 /// Returns the number of files that this process has open, and the limit on that number.
@@ -79,61 +85,30 @@ fn limit(resource: Resource) -> f64 {
     getrlimit(resource).current.unwrap_or(u64::MAX) as f64
 }
 
-/// Values from `/proc/self/stat`.
-#[derive(Clone, Copy)]
-struct Stat {
-    cpu_secs: f64,
-    virtual_bytes: f64,
-    resident_bytes: f64,
-    start_secs: f64,
+fn read_stat() -> Option<Stat> {
+    Stat::from_file("/proc/self/stat").ok()
 }
 
-impl Stat {
-    fn read() -> Option<Self> {
-        let boot_secs = fs::read_to_string("/proc/stat").ok()?;
-        let boot_secs =
-            boot_secs.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
-        let ticks = rustix::param::clock_ticks_per_second() as f64;
-        let page = rustix::param::page_size() as f64;
-        Stat::parse(&fs::read_to_string("/proc/self/stat").ok()?, ticks, page, boot_secs)
-    }
+fn resident_bytes_of(stat: &Stat) -> u64 {
+    stat.rss * page_size() as u64
+}
 
-    fn parse(stat: &str, ticks: f64, page: f64, boot_secs: f64) -> Option<Self> {
-        // The name of the binary may contain spaces and parentheses. The other fields follow the last
-        // parenthesis.
-        let (_, rest) = stat.rsplit_once(')')?;
-        let fields: Vec<f64> =
-            rest.split_whitespace().skip(1).map_while(|field| field.parse().ok()).collect();
-        // `number` is the field's number in proc(5), which counts from 1. `fields` starts at field 4.
-        let field = |number: usize| fields.get(number - 4).copied();
-        Some(Stat {
-            cpu_secs: (field(14)? + field(15)?) / ticks,
-            start_secs: boot_secs + field(22)? / ticks,
-            virtual_bytes: field(23)?,
-            resident_bytes: field(24)? * page,
-        })
-    }
+/// Returns the time at which the system started, in Unix time.
+fn boot_secs() -> Option<u64> {
+    // The parser needs this description only for the CPU times in the same file.
+    let system = ExplicitSystemInfo {
+        boot_time_secs: 0,
+        ticks_per_second: clock_ticks_per_second(),
+        page_size: page_size() as u64,
+        is_little_endian: cfg!(target_endian = "little"),
+    };
+    Some(KernelStats::from_file("/proc/stat", &system).ok()?.btime)
 }
 
 /// Bytes received and sent by all network interfaces except the loopback.
-fn network_bytes() -> Option<(f64, f64)> {
-    let table = fs::read_to_string("/proc/self/net/dev").ok()?;
-    Some(sum_interfaces(&table))
-}
-
-fn sum_interfaces(table: &str) -> (f64, f64) {
-    let mut sums = (0.0, 0.0);
-    for line in table.lines() {
-        let Some((name, columns)) = line.split_once(':') else {
-            continue;
-        };
-        let columns: Vec<f64> = columns.split_whitespace().map_while(|column| column.parse().ok()).collect();
-        if let (true, Some(received), Some(sent)) = (name.trim() != "lo", columns.first(), columns.get(8)) {
-            sums.0 += received;
-            sums.1 += sent;
-        }
-    }
-    sums
+fn network_bytes(interfaces: &InterfaceDeviceStatus) -> (u64, u64) {
+    let external = || interfaces.0.values().filter(|interface| interface.name != "lo");
+    (external().map(|it| it.recv_bytes).sum(), external().map(|it| it.sent_bytes).sum())
 }
 
 #[cfg(test)]
@@ -141,19 +116,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn process_stat_allows_parentheses_in_the_name() {
-        let stat = "7 (a (b) c) S 1 7 7 0 -1 4194304 100 0 0 0 250 50 0 0 20 0 9 0 1000 8192 2 0 0";
-        let stat = Stat::parse(stat, 100.0, 4096.0, 1e9).unwrap();
-        assert_eq!((stat.cpu_secs, stat.start_secs), (3.0, 1e9 + 10.0));
-        assert_eq!((stat.virtual_bytes, stat.resident_bytes), (8192.0, 8192.0));
-        assert!(Stat::parse("7 (x) S 1", 100.0, 4096.0, 0.0).is_none());
-    }
-
-    #[test]
     fn network_bytes_exclude_the_loopback() {
-        let table = "Inter-| Receive | Transmit\n face |bytes packets\n    lo: 5 0 0 0 0 0 0 0 5 0\n\
-                     eth0: 10 0 0 0 0 0 0 0 20 0\n eth1: 1 0 0 0 0 0 0 0 2 0\n";
-        assert_eq!(sum_interfaces(table), (11.0, 22.0));
+        let row = |name, received, sent| format!("{name}: {received} 0 0 0 0 0 0 0 {sent} 0 0 0 0 0 0 0\n");
+        let table = format!("two\nheadings\n{}{}{}", row("lo", 5, 5), row("eth0", 10, 20), row("eth1", 1, 2));
+        assert_eq!(network_bytes(&InterfaceDeviceStatus::from_read(table.as_bytes()).unwrap()), (11, 22));
     }
 
     #[test]
