@@ -6,6 +6,7 @@
 use clap::{Arg, Command};
 
 use crate::is_switch;
+use crate::terminal::wrap;
 
 const LINE_WIDTH: usize = 80;
 /// The column at which descriptions begin. A longer name gets a line of its own.
@@ -21,7 +22,7 @@ pub enum Detail {
 
 /// Renders the help of `command`, which must be built, without the options in `omitted`.
 pub fn render(command: &Command, detail: Detail, omitted: &[&Arg]) -> String {
-    let mut text = wrapped("", &command.get_about().map(ToString::to_string).unwrap_or_default(), 0);
+    let mut text = wrapped("", &command.get_about().map(ToString::to_string).unwrap_or_default());
     if detail == Detail::Full {
         text.push('\n');
     }
@@ -48,7 +49,7 @@ pub fn render(command: &Command, detail: Detail, omitted: &[&Arg]) -> String {
     }
     if !named.is_empty() {
         let names = named.iter().filter_map(|arg| arg.get_long()).map(|name| format!("--{name}"));
-        text += &wrapped("  Also: ", &Vec::from_iter(names).join(", "), "  Also: ".len());
+        text += &wrapped("  Also: ", &Vec::from_iter(names).join(", "));
     }
 
     if let Some(notes) = command.get_after_long_help().or(command.get_after_help()) {
@@ -70,7 +71,7 @@ fn render_notes(notes: &str, detail: Detail) -> String {
         if !text.is_empty() {
             text.push('\n');
         }
-        text += &if is_code { format!("{paragraph}\n") } else { wrapped("", paragraph, 0) };
+        text += &if is_code { format!("{paragraph}\n") } else { wrapped("", paragraph) };
     }
     text
 }
@@ -111,24 +112,15 @@ fn entry(name: &str, description: &str) -> String {
         start.clear();
     }
     for line in description.split('\n') {
-        text += &wrapped(&format!("{start:DESCRIPTION_COLUMN$}"), line, DESCRIPTION_COLUMN);
+        text += &wrapped(&format!("{start:DESCRIPTION_COLUMN$}"), line);
         start.clear();
     }
     text
 }
 
-/// Wraps `text` into lines, of which the first begins with `start`, and the others with `indent` spaces.
-fn wrapped(start: &str, text: &str, indent: usize) -> String {
-    let mut lines = String::new();
-    let mut line = start.to_owned();
-    for (number, word) in text.split_whitespace().enumerate() {
-        if number > 0 && line.len() + 1 + word.len() > LINE_WIDTH {
-            lines += &format!("{line}\n");
-            line = " ".repeat(indent);
-        } else if number > 0 {
-            line.push(' ');
-        }
-        line += word;
-    }
-    format!("{lines}{}\n", line.trim_end())
+/// Wraps `text` into lines, of which the first begins with `start`, and the others with as many spaces.
+fn wrapped(start: &str, text: &str) -> String {
+    let lines = wrap(&text.replace('\n', " "), LINE_WIDTH - start.len());
+    let text = start.to_owned() + &lines.join(&format!("\n{}", " ".repeat(start.len())));
+    format!("{}\n", text.trim_end())
 }

@@ -6,6 +6,7 @@
 mod keys;
 mod line;
 mod screen;
+mod wrap;
 
 use std::env;
 use std::io::{self, IsTerminal, stdin, stdout};
@@ -16,6 +17,7 @@ use rustix::termios::tcgetwinsize;
 pub use keys::{CTRL_C, CTRL_D, CTRL_Z, ESC, Key, read_key};
 pub use line::{Line, Style, display_width, escape, pad, pad_left};
 pub use screen::FullScreen;
+pub use wrap::{wrap, wrap_with_first_width};
 
 /// Columns and rows to assume if the terminal does not report its size.
 const SIZE_DEFAULT: (usize, usize) = (80, 24);

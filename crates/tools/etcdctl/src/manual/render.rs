@@ -5,13 +5,11 @@
 
 use std::mem;
 
-use cli::terminal::{display_width, pad};
+use cli::terminal::{display_width, pad, wrap_with_first_width};
 use pulldown_cmark::{CodeBlockKind, Event, HeadingLevel, Tag, TagEnd};
 
 use super::{Page, parser, resolve};
 
-/// Stands for a space at which a line must not be wrapped. A Markdown parser never returns this character.
-const UNBREAKABLE_SPACE: &str = "\0";
 const CODE_INDENT: usize = 4;
 const COLUMN_GAP: &str = "  ";
 
@@ -23,13 +21,13 @@ pub fn render(page: &Page, markdown: &str, width: usize) -> String {
             Event::Start(tag) => renderer.start(tag),
             Event::End(tag) => renderer.end(tag),
             Event::Text(text) => renderer.inline += &text,
-            Event::Code(code) => renderer.inline += &format!("`{}`", code.replace(' ', UNBREAKABLE_SPACE)),
+            Event::Code(code) => renderer.inline += &format!("`{code}`"),
             Event::SoftBreak | Event::HardBreak => renderer.inline.push(' '),
             Event::InlineHtml(html) if html.starts_with("<br") => renderer.inline.push(' '),
             _ => {}
         }
     }
-    renderer.output.trim_end().replace(UNBREAKABLE_SPACE, " ") + "\n"
+    renderer.output.trim_end().to_owned() + "\n"
 }
 
 #[derive(Default)]
@@ -124,7 +122,7 @@ impl Renderer {
             _ => ".",
         };
         self.line(0, &heading);
-        self.line(0, &rule.repeat(columns(&heading)));
+        self.line(0, &rule.repeat(display_width(&heading)));
         self.blank_line();
     }
 
@@ -144,7 +142,7 @@ impl Renderer {
     fn end_table(&mut self) {
         let table = mem::take(&mut self.table);
         let Some((header, rows)) = table.split_first() else { return };
-        let width_of = |column: usize| table.iter().map(|row| columns(&row[column])).max().unwrap_or(0);
+        let width_of = |column: usize| table.iter().map(|row| display_width(&row[column])).max().unwrap_or(0);
         let widths: Vec<usize> = (0..header.len()).map(width_of).collect();
         let table_width: usize = widths.iter().map(|width| width + COLUMN_GAP.len()).sum();
 
@@ -152,7 +150,7 @@ impl Renderer {
             let rule: Vec<String> = widths.iter().map(|width| "-".repeat(*width)).collect();
             for row in [header, &rule].into_iter().chain(rows) {
                 let cells = row.iter().zip(&widths);
-                let cells = cells.map(|(cell, width)| pad(&cell.replace(UNBREAKABLE_SPACE, " "), *width));
+                let cells = cells.map(|(cell, width)| pad(cell, *width));
                 self.line(0, &Vec::from_iter(cells).join(COLUMN_GAP));
             }
             self.blank_line();
@@ -172,19 +170,13 @@ impl Renderer {
     /// Prints and clears `inline`, with an additional indentation for its first line and for the others.
     fn wrap_inline(&mut self, first_indent: usize, other_indent: usize) {
         let text = mem::take(&mut self.inline);
-        let mut indent = first_indent;
-        let mut line = String::new();
-        for word in text.split_ascii_whitespace() {
-            let is_full = self.indent() + indent + columns(&line) + columns(word) > self.width;
-            if is_full && !line.is_empty() {
-                self.line(indent, &mem::take(&mut line));
-                indent = other_indent;
-            }
-            line += word;
-            line.push(' ');
+        if text.trim_ascii().is_empty() {
+            return;
         }
-        if !line.is_empty() {
-            self.line(indent, &line);
+        let width = |indent: usize| self.width.saturating_sub(self.indent() + indent);
+        let lines = wrap_with_first_width(&text, width(first_indent), width(other_indent));
+        for (number, line) in lines.iter().enumerate() {
+            self.line(if number == 0 { first_indent } else { other_indent }, line);
         }
     }
 
@@ -205,10 +197,6 @@ impl Renderer {
             self.output.push('\n');
         }
     }
-}
-
-fn columns(text: &str) -> usize {
-    display_width(&text.replace(UNBREAKABLE_SPACE, " "))
 }
 
 #[cfg(test)]

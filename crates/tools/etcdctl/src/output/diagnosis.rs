@@ -1,6 +1,6 @@
 //! Formats the findings of `doctor` as text or as a table.
 
-use cli::terminal::{self, Line, Style, display_width, escape};
+use cli::terminal::{self, Line, Style, escape};
 use doctor::{Finding, Language, Severity, Text};
 
 use super::rows::Table;
@@ -93,37 +93,7 @@ fn indented(text: &str, style: Style) -> Line {
     Line::plain(&" ".repeat(INDENT)).with(text, style)
 }
 
-/// A command in backticks stays on one line even if it is too long, so that it can be copied.
+/// Escapes the invisible characters of `text`, and breaks it into lines.
 pub fn wrap(text: &str, width: usize) -> Vec<String> {
-    let mut lines = vec![String::new()];
-    let mut is_in_command = false;
-    let is_break = |character: char| {
-        is_in_command ^= character == '`';
-        character == ' ' && !is_in_command
-    };
-    for word in escape(text).split(is_break) {
-        let line = lines.last_mut().expect("there is one");
-        if line.is_empty() {
-            line.push_str(word);
-        } else if display_width(line) + 1 + display_width(word) <= width {
-            line.push(' ');
-            line.push_str(word);
-        } else {
-            lines.push(word.to_owned());
-        }
-    }
-    lines
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn text_is_wrapped_between_words() {
-        assert_eq!(wrap("one two three", 7), ["one two", "three"]);
-        assert_eq!(wrap("a-very-long-word b", 5), ["a-very-long-word", "b"]);
-        assert_eq!(wrap("Run `etcdctl du`, or not", 12), ["Run", "`etcdctl du`,", "or not"]);
-        assert_eq!(wrap("", 5), [""]);
-    }
+    terminal::wrap(&escape(text), width)
 }
