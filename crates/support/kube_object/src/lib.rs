@@ -18,8 +18,7 @@ pub use edit::{differ_only_in_status, scheduled_until, with_finalizers_of, with_
 pub use fields::fields;
 pub use object::{Object, Owner, has_stored_encoding, is_encrypted, is_transformed};
 pub use secrets::Secrets;
-use yaml::Yaml;
-pub use yaml::{yaml_misreads_block, yaml_misreads_unquoted};
+use yaml::to_yaml;
 
 /// Formats the object as kubectl shows it, without `managedFields`. Returns `None` if the value is not a
 /// Kubernetes object.
@@ -36,7 +35,7 @@ pub fn both_as_yaml(key: &[u8], values: [&[u8]; 2], secrets: Secrets) -> [Option
         later.iter_mut().for_each(|later| secrets::mask(later, earlier.as_ref()));
         earlier.iter_mut().for_each(|earlier| secrets::mask(earlier, None));
     }
-    [earlier, later].map(|object| Some(Yaml::of(&object?).render()))
+    [earlier, later].map(|object| Some(to_yaml(&object?)))
 }
 
 fn shown_fields(key: &[u8], value: &[u8]) -> Option<Value> {

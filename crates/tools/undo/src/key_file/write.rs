@@ -1,10 +1,10 @@
 //! Writes a key file piece by piece: [`start`], each [`entry`] in the order of the keys, and [`end`].
 //!
 //! People keep these files in git, so a change of the chosen styles shows up as a difference in all of them.
+//! That is why no library chooses the styles.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use kube_object::{yaml_misreads_block, yaml_misreads_unquoted};
 use types::print::is_invisible;
 
 use super::{END_WITH_EXCLUSIONS, VERSION};
@@ -39,12 +39,13 @@ pub fn end(excluded: &[Vec<u8>]) -> String {
     format!("end: {}\n", if excluded.is_empty() { "true" } else { END_WITH_EXCLUSIONS })
 }
 
-/// Writes multi-line text as a literal block, unless a block would hide some of its characters. Trailing
-/// white space counts as hidden, and many editors remove it.
+/// Writes multi-line text as a literal block, unless a block would lose or hide some of its characters.
+/// Trailing white space counts as hidden, and many editors remove it.
 fn block(text: &str) -> Option<String> {
     let (indicator, lines) = text.strip_suffix('\n').map_or(("|-", text), |lines| ("|", lines));
     let fits = text.contains('\n')
-        && !yaml_misreads_block(text)
+        && !text.starts_with(char::is_whitespace)
+        && !text.ends_with("\n\n")
         && !lines.split('\n').any(|line| line.ends_with(char::is_whitespace))
         && !text.contains(|it| is_invisible(it) && !matches!(it, '\n' | '\t'));
     if !fits {
@@ -77,9 +78,13 @@ fn scalar(bytes: &[u8]) -> String {
 
 /// Whether every YAML reader takes `text` for that string, even without quotes.
 fn is_plain(text: &str) -> bool {
+    const KEYWORDS: [&str; 9] = ["true", "false", "yes", "no", "on", "off", "y", "n", "null"];
     text.starts_with(|it: char| it.is_ascii_alphabetic() || matches!(it, '/' | '_') || !it.is_ascii())
         && text.trim() == text
-        && !yaml_misreads_unquoted(text)
+        && !text.ends_with(':')
+        && !text.contains(": ")
+        && !text.contains(" #")
+        && !KEYWORDS.iter().any(|word| word.eq_ignore_ascii_case(text))
 }
 
 fn double_quoted(text: &str) -> String {
