@@ -2,6 +2,9 @@
 //!
 //! JSON is written as Go's `encoding/json` does: on one line, bytes in base64, and `<`, `>` and `&` escaped.
 //! YAML is for people. It has kubectl's layout, and shows bytes as text, or in base64 if they are not UTF-8.
+//!
+//! Crate `serde_saphyr` quotes the strings of YAML. It can't write the maps and lists, because its serializer
+//! takes a document in one call, and a list here grows while the responses of the cluster arrive.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -179,16 +182,15 @@ impl Encoder {
     }
 
     fn push_text(&mut self, text: &str) {
-        let is_simple = text.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-./".contains(&it));
+        let is_simple = || text.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-./".contains(&it));
         match self.syntax {
-            Syntax::Json if is_simple => {
+            Syntax::Json if is_simple() => {
                 self.out.push(b"\"");
                 self.out.push(text.as_bytes());
                 self.out.push(b"\"");
             }
             Syntax::Json => self.out.push(json_string(text).as_bytes()),
-            _ if is_simple && is_yaml_string(text) => self.out.push(text.as_bytes()),
-            _ => push_yaml_string(&mut self.out, text),
+            Syntax::Yaml | Syntax::HexYaml => push_yaml_string(&mut self.out, text),
         }
     }
 }
@@ -204,29 +206,13 @@ fn json_string(text: &str) -> String {
     json
 }
 
-/// Whether YAML reads `word`, which has no special characters, as a string even without quotes.
-fn is_yaml_string(word: &str) -> bool {
-    const KEYWORDS: [&str; 9] = ["true", "false", "yes", "no", "on", "off", "null", "y", "n"];
-    word.starts_with(|it: char| it.is_ascii_alphabetic() || matches!(it, '_' | '/'))
-        && !KEYWORDS.iter().any(|keyword| keyword.eq_ignore_ascii_case(word))
-}
-
+/// Writes `text` on one line, in quotes if a reader of YAML 1.1 or 1.2 needs them.
 fn push_yaml_string(out: &mut Sink, text: &str) {
-    out.push(b"\"");
-    for character in text.chars() {
-        match character {
-            '"' => out.push(b"\\\""),
-            '\\' => out.push(b"\\\\"),
-            '\n' => out.push(b"\\n"),
-            '\t' => out.push(b"\\t"),
-            ' '..='~' => out.buffer.push(character as u8),
-            _ if character.is_control() || matches!(character, '\u{2028}' | '\u{2029}' | '\u{feff}') => {
-                write!(out, "\\u{:04x}", u32::from(character));
-            }
-            _ => out.push(character.encode_utf8(&mut [0; 4]).as_bytes()),
-        }
-    }
-    out.push(b"\"");
+    let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
+    serde_saphyr::to_io_writer_with_options(&mut out.buffer, &text, options)
+        .expect("every text has a YAML form");
+    // The library has written a whole document, which ends with a newline.
+    out.buffer.pop();
 }
 
 #[cfg(test)]
@@ -264,7 +250,7 @@ mod tests {
         let expected = r#"---
 none: []
 map:
-  "on": "<a>\u2028\"\u0001é"
+  "on": "<a>\L\"\x01é"
   list:
   - a: "1"
     b: !!binary "/w=="
@@ -273,6 +259,21 @@ map:
     - null
 "#;
         assert_eq!(example(Syntax::Yaml), expected);
-        assert!(example(Syntax::HexYaml).contains(r#"b: "\\xff""#));
+        assert!(example(Syntax::HexYaml).contains(r"b: \xff"));
+    }
+
+    #[test]
+    fn yaml_strings_keep_their_type_and_stay_on_one_line() {
+        let yaml = |text: &str| {
+            let mut encoder = Encoder::new(Sink::in_memory(), Syntax::Yaml);
+            encoder.text(text);
+            String::from_utf8(encoder.finish().into_bytes()).unwrap()
+        };
+        for text in ["", "yes", "1:20", "0o7", "~", "<<", "2001-12-14", "a: b"] {
+            assert_eq!(yaml(text), format!("---\n\"{text}\"\n"));
+        }
+        assert_eq!(yaml("a\n\u{ffff}"), "---\n\"a\\n\\uFFFF\"\n");
+        let long = ["word"; 100].join(" ");
+        assert_eq!(yaml(&long), format!("---\n{long}\n"));
     }
 }

@@ -334,7 +334,7 @@ fn yaml_output_shows_keys_and_values_as_text() {
         shown(&Output::Get(output), style(Format::Yaml)),
         "---\nheader:\n  cluster_id: 14064829369057666914\n  member_id: 7234835788977491870\n  revision: \
          3\n  raft_term: 2\n\
-         kvs:\n- key: \"a b\"\n  create_revision: 2\n  mod_revision: 3\n  version: 2\n  value: !!binary \
+         kvs:\n- key: a b\n  create_revision: 2\n  mod_revision: 3\n  version: 2\n  value: !!binary \
          \"/w==\"\ncount: 1\n"
     );
 }

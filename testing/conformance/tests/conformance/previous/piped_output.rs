@@ -151,6 +151,10 @@ impl<'a> Release<'a> {
         for (pattern, replacement) in MASKS {
             text = Regex::new(pattern)?.replace_all(&text, replacement).into_owned();
         }
+        // Scripts read YAML with a parser, so its quotation marks may differ.
+        if words.ends_with(&["-w", "yaml"]) {
+            text = format!("{:#}\n", serde_saphyr::from_str::<serde_json::Value>(&text)?);
+        }
         Ok(format!("{text}{}", output.status))
     }
 }
