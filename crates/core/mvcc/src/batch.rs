@@ -34,6 +34,20 @@ impl Change {
     }
 }
 
+/// A [`Change`] whose bytes are borrowed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChangeRef<'a> {
+    pub rev: Revision,
+    pub tombstone: bool,
+    pub kv: &'a [u8],
+}
+
+impl<'a> From<&'a Change> for ChangeRef<'a> {
+    fn from(change: &'a Change) -> Self {
+        ChangeRef { rev: change.rev, tombstone: change.tombstone, kv: &change.kv }
+    }
+}
+
 /// Changes that are applied but not handed to the store yet.
 #[derive(Debug, Default)]
 pub struct Batch {

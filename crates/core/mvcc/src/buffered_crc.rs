@@ -1,9 +1,11 @@
 //! A CRC-32C over many short pieces.
 //!
 //! The processor's CRC instructions reach their full speed only on long inputs. Copying short keys and values
-//! into one buffer first is up to five times faster than a call for each.
+//! into one buffer first is faster than a call for each.
 
-use crc32c::crc32c_append;
+use crc_fast::{CrcAlgorithm, Digest};
+
+use crate::ChangeRef;
 
 /// The buffer is hashed once it has this size, at which it still fits into the processor's first cache.
 const BUFFER_BYTES: usize = 24 << 10;
@@ -11,18 +13,24 @@ const BUFFER_BYTES: usize = 24 << 10;
 /// A piece of this size is long enough to be hashed without a copy.
 const LONG_PIECE_BYTES: usize = 4 << 10;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct BufferedCrc {
     /// The CRC of all bytes before `pending`.
-    crc: u32,
+    crc: Digest,
     pending: Vec<u8>,
+}
+
+impl Default for BufferedCrc {
+    fn default() -> Self {
+        BufferedCrc { crc: Digest::new(CrcAlgorithm::Crc32Iscsi), pending: Vec::new() }
+    }
 }
 
 impl BufferedCrc {
     pub fn add(&mut self, piece: &[u8]) {
         if piece.len() >= LONG_PIECE_BYTES {
             self.flush();
-            self.crc = crc32c_append(self.crc, piece);
+            self.crc.update(piece);
             return;
         }
 
@@ -32,13 +40,24 @@ impl BufferedCrc {
         }
     }
 
+    /// Adds the key and the value that `change` has in etcd's bucket of keys.
+    pub fn add_change(&mut self, change: ChangeRef<'_>) {
+        self.pending.extend_from_slice(&change.rev.to_bolt_key());
+        if change.tombstone {
+            self.pending.push(b't');
+        }
+        self.add(change.kv);
+    }
+
     /// The CRC of all pieces so far.
     pub fn value(&self) -> u32 {
-        crc32c_append(self.crc, &self.pending)
+        let mut crc = self.crc;
+        crc.update(&self.pending);
+        crc.finalize() as u32
     }
 
     fn flush(&mut self) {
-        self.crc = self.value();
+        self.crc.update(&self.pending);
         self.pending.clear();
     }
 }

@@ -29,16 +29,13 @@ use parking_lot::Mutex;
 use types::{KeyRange, Revision};
 
 use crate::range::SLICE_KEYS;
-use crate::{BufferedCrc, Change, Cursor, KeyIndex, KvRef, Mvcc, RangeError, ReadError, Table};
+use crate::{BufferedCrc, ChangeRef, Cursor, KvFields, Mvcc, RangeError, ReadError, Table};
 
 /// The name of etcd's bucket of keys.
 const BUCKET: &[u8] = b"key";
 
 /// Bytes of history that are hashed between two pauses, which takes about 100 µs.
 const SLICE_BYTES: usize = 64 << 10;
-
-/// Number of changes that are looked up per acquisition of the index lock.
-const CHANGES_PER_LOCK: usize = 64;
 
 /// Number of compactions whose hash is stored, as in etcd.
 const COMPACTIONS_MAX: usize = 10;
@@ -100,17 +97,13 @@ impl Sums {
         Sums { bump_row, plain, after_bump_row: None }
     }
 
-    fn add(&mut self, change: &Change) {
+    fn add(&mut self, change: ChangeRef<'_>) {
         if self.after_bump_row.is_none() && self.bump_row.is_some_and(|row| row < change.rev) {
             self.after_bump_row = Some(self.plain_and_bump_row());
         }
 
         for crc in std::iter::once(&mut self.plain).chain(&mut self.after_bump_row) {
-            crc.add(&change.rev.to_bolt_key());
-            if change.tombstone {
-                crc.add(b"t");
-            }
-            crc.add(&change.kv);
+            crc.add_change(change);
         }
     }
 
@@ -255,38 +248,32 @@ impl Mvcc {
         bump_row: Option<Revision>,
         pause: &dyn Fn(),
     ) -> Result<Sums, RangeError> {
-        let counts = |index: &KeyIndex, change: &Change| -> Result<bool, ReadError> {
+        let counts = |change: ChangeRef<'_>| -> Result<bool, ReadError> {
             if change.rev.main > compacted {
                 return Ok(true);
             }
             if change.tombstone && (dead || change.rev.main == compacted) {
                 return Ok(false);
             }
-            let kv = KvRef::parse(&change.kv).map_err(|err| ReadError::Damaged(err.to_string()))?;
+            let kv = KvFields::parse(change.kv).map_err(|err| ReadError::Damaged(err.to_string()))?;
+            let index = self.index.read();
             Ok(if dead {
-                index.retains(kv.key(), change.rev, compacted)
+                index.retains(kv.key, change.rev, compacted)
             } else {
-                index.get(kv.key(), revision).is_some_and(|live| live.mod_rev == change.rev)
+                index.get(kv.key, revision).is_some_and(|live| live.mod_rev == change.rev)
             })
         };
 
         let mut sums = Sums::new(bump_row);
         let mut next = Some(Revision::default());
-        let mut changes = vec![];
         while let Some(from) = next {
             pause();
-            changes.clear();
-            next = self.values.scan(from, revision, SLICE_BYTES, &mut changes)?;
-
-            for run in changes.chunks(CHANGES_PER_LOCK) {
-                let counted = {
-                    let index = self.index.read();
-                    run.iter().map(|change| counts(&index, change)).collect::<Result<Vec<_>, _>>()?
-                };
-                for (change, _) in run.iter().zip(counted).filter(|(_, counts)| *counts) {
+            next = self.values.visit(from, revision, SLICE_BYTES, &mut |change| {
+                if counts(change)? {
                     sums.add(change);
                 }
-            }
+                Ok(())
+            })?;
         }
         Ok(sums)
     }
@@ -326,8 +313,8 @@ mod tests {
     use types::{KeyRange, LeaseId};
 
     use super::*;
-    use crate::Head;
     use crate::memory_values::MemoryValues;
+    use crate::{Head, KeyIndex};
 
     /// A store that drops compacted changes at once, or never if it is `lazy`.
     struct Store {

@@ -45,7 +45,7 @@ mod sizes;
 mod table;
 mod values;
 
-pub use batch::{Batch, Change, SealedBatch};
+pub use batch::{Batch, Change, ChangeRef, SealedBatch};
 pub use buffered_crc::BufferedCrc;
 pub use digest::Digest;
 pub use hash::{BUMP_ROW, HashKv, bump_row};

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use types::Revision;
 
-use crate::Change;
+use crate::{Change, ChangeRef};
 
 /// Whether a read may wait for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,4 +58,19 @@ pub trait Values: Send + Sync {
         max_bytes: usize,
         out: &mut Vec<Change>,
     ) -> Result<Option<Revision>, ReadError>;
+
+    /// Like [`scan`](Self::scan), for a caller that keeps no change. An implementation can then use one
+    /// buffer for all of them. It holds no lock while it calls `visit`.
+    fn visit(
+        &self,
+        from: Revision,
+        upto_main: i64,
+        max_bytes: usize,
+        visit: &mut dyn FnMut(ChangeRef<'_>) -> Result<(), ReadError>,
+    ) -> Result<Option<Revision>, ReadError> {
+        let mut changes = Vec::new();
+        let next = self.scan(from, upto_main, max_bytes, &mut changes)?;
+        changes.iter().try_for_each(|change| visit(change.into()))?;
+        Ok(next)
+    }
 }

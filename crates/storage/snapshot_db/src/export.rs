@@ -264,7 +264,7 @@ pub fn backup(
 pub fn hash(snapshot: &Snapshot, finished: i64) -> Result<u32, ReadError> {
     const OF_ONE_MEMBER: [&[u8]; 3] = [CONSISTENT_INDEX.as_bytes(), TERM.as_bytes(), b"storageVersion"];
     let buckets = Buckets::new(snapshot, finished, &rewrite::Change::Nothing, Revocation::default());
-    let (mut crc, mut key) = (BufferedCrc::default(), Vec::new());
+    let mut crc = BufferedCrc::default();
     for (name, rows) in &buckets.tables {
         crc.add(name.as_bytes());
         for (key, value) in rows {
@@ -275,13 +275,24 @@ pub fn hash(snapshot: &Snapshot, finished: i64) -> Result<u32, ReadError> {
             crc.add(value);
         }
         if *name == KEY_BUCKET {
-            for change in key_rows(snapshot) {
-                let change = change?;
-                write_bolt_key(&change, &mut key);
-                crc.add(&key);
-                crc.add(&change.kv);
-            }
+            hash_key_rows(snapshot, &mut crc)?;
         }
     }
     Ok(crc.value())
+}
+
+/// Adds the [`key_rows`] to `crc`.
+fn hash_key_rows(snapshot: &Snapshot, crc: &mut BufferedCrc) -> Result<(), ReadError> {
+    let mut bump_row = mvcc::bump_row(snapshot.tables());
+    snapshot.visit_changes(&mut |change| {
+        if let Some(row) = bump_row.take_if(|row| *row < change.rev) {
+            crc.add(&row.to_bolt_key());
+        }
+        crc.add_change(change);
+        Ok(())
+    })?;
+    if let Some(row) = bump_row {
+        crc.add(&row.to_bolt_key());
+    }
+    Ok(())
 }

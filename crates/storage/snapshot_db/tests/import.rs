@@ -449,6 +449,20 @@ fn imported(disk: &SimDisk) -> Member {
     opened(disk)
 }
 
+/// The result of etcd's call `Hash` for the file.
+fn hash_of_buckets(disk: &SimDisk) -> u32 {
+    const IGNORED: [&[u8]; 3] = [b"consistent_index", b"term", b"storageVersion"];
+    let mut crc = mvcc::BufferedCrc::default();
+    for (name, rows) in buckets_of(disk) {
+        crc.add(name.as_bytes());
+        for (key, value) in rows.iter().filter(|(key, _)| name != "meta" || !IGNORED.contains(&&key[..])) {
+            crc.add(key);
+            crc.add(value);
+        }
+    }
+    crc.value()
+}
+
 #[test]
 fn bump_revision_leaves_the_hashes_of_etcd_in_members_and_their_files() {
     // What etcd 3.7.1 returned for the same calls, and what a release returned that dropped the row.
@@ -461,6 +475,9 @@ fn bump_revision_leaves_the_hashes_of_etcd_in_members_and_their_files() {
         let buckets = buckets_of(&disk);
         assert_eq!(buckets["key"].values().filter(|value| value.is_empty()).count(), 1);
         assert!(!buckets["meta"].contains_key(mvcc::BUMP_ROW));
+        let snapshot = member.store.snapshot().unwrap();
+        let finished = snapshot.commit().compact_revision;
+        assert_eq!(snapshot_db::hash(&snapshot, finished), Ok(hash_of_buckets(&disk)));
         let restored = imported(&disk);
         assert_eq!(restored.mvcc.hash_kv(0).unwrap(), hash);
         assert_eq!(seen(&restored).ranges, expected.ranges);

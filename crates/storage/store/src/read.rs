@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mvcc::record::HEADER_LEN;
-use mvcc::{Change, ReadError, Values, Wait};
+use mvcc::{Change, ChangeRef, ReadError, Values, Wait};
 use types::Revision;
 
 use crate::Store;
-use crate::segment::{RecordLocation, Segment, read_records};
+use crate::segment::{RecordLocation, Segment, read_records, visit_records};
 use crate::state::segment_of;
 use crate::tail::next_revision;
 
@@ -60,17 +60,24 @@ impl Values for Store {
         max_bytes: usize,
         out: &mut Vec<Change>,
     ) -> Result<Option<Revision>, ReadError> {
-        let mut plan = Plan {
-            next: from,
-            upto_main,
-            max_bytes: max_bytes as u64,
-            bytes: 0,
-            full: false,
-            locations: vec![],
-        };
+        let mut plan = Plan::new(from, upto_main, max_bytes);
         let recent = self.plan_scan(&mut plan);
         read_records(&plan.locations, Wait::Yes, |i, record| out.push(plan.locations[i].change(record)))?;
         out.extend(recent);
+        Ok(plan.full.then_some(plan.next))
+    }
+
+    fn visit(
+        &self,
+        from: Revision,
+        upto_main: i64,
+        max_bytes: usize,
+        visit: &mut dyn FnMut(ChangeRef<'_>) -> Result<(), ReadError>,
+    ) -> Result<Option<Revision>, ReadError> {
+        let mut plan = Plan::new(from, upto_main, max_bytes);
+        let recent = self.plan_scan(&mut plan);
+        visit_records(&plan.locations, visit)?;
+        recent.iter().try_for_each(|change| visit(change.into()))?;
         Ok(plan.full.then_some(plan.next))
     }
 }
@@ -178,6 +185,10 @@ struct Plan {
 }
 
 impl Plan {
+    fn new(from: Revision, upto_main: i64, max_bytes: usize) -> Self {
+        Plan { next: from, upto_main, max_bytes: max_bytes as u64, bytes: 0, full: false, locations: vec![] }
+    }
+
     /// Adds the change at `rev` to the scan. Returns false instead if the change would exceed the revision or
     /// byte limit.
     fn take(&mut self, rev: Revision, len: u64) -> bool {

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use disk::{Disk, File};
 use mvcc::record::{DecodeError, Frame, HEADER_LEN, RecordKind, encode_dictionary};
-use mvcc::{Change, ReadError, Wait};
+use mvcc::{Change, ChangeRef, ReadError, Wait};
 use parking_lot::Mutex;
 use types::Revision;
 
-use crate::compression::{DICTIONARY_MAX, StoredRecord, decompress};
+use crate::compression::{DICTIONARY_MAX, StoredRecord, decompress, plain_body};
 use crate::error::{Damage, DiskError, OpenError};
 use crate::files::{
     COMPRESSED_VERSION, DeadChanges, ManifestSegment, PLAIN_VERSION, VERSION, exists, segment_name,
@@ -503,20 +503,48 @@ pub(crate) fn read_records(
 }
 
 /// Like [`read_records`], but appends the records to `out` as they are stored, with their checksums.
-pub(crate) fn copy_records(mut locations: &[RecordLocation], out: &mut BytesMut) -> Result<(), ReadError> {
+pub(crate) fn copy_records(locations: &[RecordLocation], out: &mut BytesMut) -> Result<(), ReadError> {
+    for_each_stored(locations, |location, record| {
+        if let Some(record) = record.filter(|record| location.verify(record).is_ok()) {
+            out.extend_from_slice(record);
+            return Ok(());
+        }
+        let kv = location.read_again()?;
+        StoredRecord { kv, plain: None }.encode(out, location.rev, location.tombstone, None);
+        Ok(())
+    })
+}
+
+/// Like [`read_records`], for a caller that keeps no change. All records are decompressed into one buffer,
+/// which stays in the processor's cache.
+pub(crate) fn visit_records(
+    locations: &[RecordLocation],
+    visit: &mut dyn FnMut(ChangeRef<'_>) -> Result<(), ReadError>,
+) -> Result<(), ReadError> {
+    let mut buffer = BytesMut::new();
+    for_each_stored(locations, |location, record| {
+        let RecordLocation { rev, tombstone, .. } = *location;
+        if let Some(frame) = record.and_then(|record| location.verify(record).ok())
+            && let Ok(kv) = plain_body(frame, &location.file.dictionary, &mut buffer)
+        {
+            return visit(ChangeRef { rev, tombstone, kv });
+        }
+        visit(ChangeRef { rev, tombstone, kv: &location.read_again()? })
+    })
+}
+
+/// Calls `take` with the unverified bytes of each record, or with `None` if their read has failed.
+fn for_each_stored(
+    mut locations: &[RecordLocation],
+    mut take: impl FnMut(&RecordLocation, Option<&[u8]>) -> Result<(), ReadError>,
+) -> Result<(), ReadError> {
     while !locations.is_empty() {
         let (run, rest) = locations.split_at(run_len(locations));
         let base = run[0].bytes.start;
         let buf = read_range(&run[0].file, base..run[run.len() - 1].bytes.end, Wait::Yes).ok();
         for location in run {
             let range = (location.bytes.start - base) as usize..(location.bytes.end - base) as usize;
-            match buf.as_ref().map(|buf| &buf[range]) {
-                Some(record) if location.verify(record).is_ok() => out.extend_from_slice(record),
-                // Reading the record by itself returns the error, or the copy that a repair has restored.
-                _ => read_records(std::slice::from_ref(location), Wait::Yes, |_, record| {
-                    record.encode(out, location.rev, location.tombstone, None);
-                })?,
-            }
+            take(location, buf.as_ref().map(|buf| &buf[range]))?;
         }
         locations = rest;
     }
@@ -568,6 +596,15 @@ impl RecordLocation {
 
     fn damaged(&self, what: impl Display) -> ReadError {
         self.file.damaged(self.bytes.start, what)
+    }
+
+    /// Reads a record by itself after a failure. Returns its `KeyValue`, which a repair may have restored, or
+    /// the error that names the damage.
+    #[cold]
+    fn read_again(&self) -> Result<Bytes, ReadError> {
+        let mut kv = Bytes::new();
+        read_records(std::slice::from_ref(self), Wait::Yes, |_, record| kv = record.kv)?;
+        Ok(kv)
     }
 
     /// After a failed read, returns the copy of this record that a repair has restored, or `error` if there

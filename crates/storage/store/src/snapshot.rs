@@ -8,14 +8,14 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use mvcc::{Change, ReadError, SealedBatch, Wait};
+use mvcc::{Change, ChangeRef, ReadError, SealedBatch, Wait};
 use parking_lot::MutexGuard;
 use proto::storepb::Commit;
 use types::Revision;
 
 use crate::error::SyncError;
 use crate::revision_index::BitSet;
-use crate::segment::{RecordLocation, Segment, read_records};
+use crate::segment::{RecordLocation, Segment, read_records, visit_records};
 use crate::state::has_lease;
 use crate::writer::{Writer, apply_table_change};
 use crate::{Store, Tables};
@@ -141,6 +141,18 @@ impl Snapshot {
         self.changes_from(Revision::default())
     }
 
+    /// Like [`changes`](Self::changes), but faster for a caller that keeps no change.
+    pub fn visit_changes(
+        &self,
+        visit: &mut dyn FnMut(ChangeRef<'_>) -> Result<(), ReadError>,
+    ) -> Result<(), ReadError> {
+        let mut changes = self.changes();
+        while let Some(locations) = changes.next_locations() {
+            visit_records(&locations, visit)?;
+        }
+        self.tail_changes(false).try_for_each(|change| visit(change.into()))
+    }
+
     /// Like [`changes`](Self::changes), but only the puts that attached a key to a lease. The others are not
     /// read.
     pub fn changes_with_lease(&self) -> Changes<'_> {
@@ -210,7 +222,7 @@ impl Iterator for Changes<'_> {
 
 impl Changes<'_> {
     fn read_more(&mut self) -> Result<(), ReadError> {
-        let Some(Frozen { segment, dead }) = self.snapshot.segments.get(self.segment) else {
+        let Some(locations) = self.next_locations() else {
             let tail = self.snapshot.tail_changes(self.with_dead);
             let tail = tail.filter(|change| change.rev >= self.tail_from);
             let selected = tail.filter(|change| !self.only_with_lease || has_lease(change));
@@ -218,7 +230,12 @@ impl Changes<'_> {
             self.segment += 1;
             return Ok(());
         };
+        read_records(&locations, Wait::Yes, |i, record| self.ready.push_back(locations[i].change(record)))
+    }
 
+    /// Moves past the records of one read, and returns their locations, or `None` after the last segment.
+    fn next_locations(&mut self) -> Option<Vec<RecordLocation>> {
+        let Frozen { segment, dead } = self.snapshot.segments.get(self.segment)?;
         (self.snapshot.pause)();
         let mut locations: Vec<RecordLocation> = vec![];
         let mut bytes = 0;
@@ -231,11 +248,10 @@ impl Changes<'_> {
             self.change += 1;
         }
 
-        read_records(&locations, Wait::Yes, |i, record| self.ready.push_back(locations[i].change(record)))?;
         if self.change == segment.revisions.len() {
             self.segment += 1;
             self.change = 0;
         }
-        Ok(())
+        Some(locations)
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::Disk;
-use mvcc::{Change, Cursor, Head, KvRef, Mvcc, RangeOptions, SealedBatch, Table, Values, Wait};
+use mvcc::{Change, ChangeRef, Cursor, Head, KvRef, Mvcc, RangeOptions, SealedBatch, Table, Values, Wait};
 use proto::raftpb::ConfState;
 use proto::storepb::Commit;
 use store::{Backlog, OpenError, Options, Recovered, Rewriting, Store, Tables};
@@ -131,6 +131,15 @@ impl Model {
         let from = Revision::new(commit.compact_revision + 1, 0);
         let scanned = scan(store, from, commit.revision, 150);
         assert!(scanned.iter().map(parts).eq(newer.map(|change| parts(change))), "the history from {from}");
+        let (mut next, mut expected) = (Some(from), scanned.iter().map(ChangeRef::from));
+        while let Some(from) = next {
+            let visited = store.visit(from, commit.revision, 150, &mut |change| {
+                assert_eq!(Some(change), expected.next());
+                Ok(())
+            });
+            next = visited.expect("no damage");
+        }
+        assert_eq!(expected.next(), None);
 
         let snapshot = store.snapshot().expect("a store that works");
         let changes = self.check_snapshot(&snapshot, commit);
@@ -151,6 +160,12 @@ impl Model {
         assert_eq!(snapshot.commit(), commit);
         assert_eq!(without_empty(snapshot.tables()), self.tables_at(commit));
         let changes: Vec<Change> = snapshot.changes().map(|change| change.expect("no damage")).collect();
+        let mut expected = changes.iter().map(ChangeRef::from);
+        let visited = snapshot.visit_changes(&mut |change| {
+            assert_eq!(Some(change), expected.next());
+            Ok(())
+        });
+        assert_eq!((visited, expected.next()), (Ok(()), None));
         let sizes = snapshot.sizes().map(|size| (size.rev, size.tombstone, size.kv_len));
         assert!(sizes.eq(changes.iter().map(|change| (change.rev, change.tombstone, change.kv.len()))));
         let with_lease = snapshot.changes_with_lease().map(|change| change.expect("no damage").rev);

@@ -108,6 +108,10 @@ fn repair_heals_a_flipped_bit_anywhere_in_a_segment() {
             let damaged = disk.contents(&path);
             verify(&fixture);
             assert_eq!(fixture.store.damaged_files(), std::slice::from_ref(&path), "byte {offset}");
+            let snapshot = fixture.store.snapshot().unwrap();
+            let read: Result<Vec<_>, _> = snapshot.changes().map(|change| change.map(|it| it.kv)).collect();
+            assert_eq!(visited_values(&snapshot), read, "byte {offset}");
+            drop(snapshot);
             fetched += fixture.store.begin_repair(&path).unwrap().missing().len();
             // The remains of the record prove the copy, so any member may provide it.
             let repair = restore(&fixture, &path, false);
@@ -131,9 +135,20 @@ fn repair_heals_a_truncated_segment_also_for_older_snapshots() {
         assert!(restore(&fixture, &path, true).finish(&fixture.store).unwrap());
         let retained = fixture.model.retained(&fixture.commit());
         let kvs = snapshot.changes().map(|change| change.unwrap().kv);
-        assert!(kvs.eq(retained.iter().map(|change| change.kv.clone())));
+        let expected: Vec<_> = retained.iter().map(|change| change.kv.clone()).collect();
+        assert!(kvs.eq(expected.clone()));
+        assert_eq!(visited_values(&snapshot), Ok(expected));
         check_intact(&disk, &fixture);
     }
+}
+
+fn visited_values(snapshot: &store::Snapshot) -> Result<Vec<bytes::Bytes>, mvcc::ReadError> {
+    let mut values = vec![];
+    snapshot.visit_changes(&mut |change| {
+        values.push(change.kv.to_vec().into());
+        Ok(())
+    })?;
+    Ok(values)
 }
 
 #[test]
