@@ -21,6 +21,7 @@ pub struct Mvcc {
     pub(crate) hashes: CompactionHashes,
     pub(crate) bump_row: Mutex<Option<Revision>>,
     pub(crate) wait_for_repair: OnceLock<fn(u32) -> bool>,
+    pub(crate) yield_core: OnceLock<fn()>,
     current: AtomicI64,
     compacted: AtomicI64,
     /// The compact revision that the last call of `replace` installed; -1 if it was never called.
@@ -47,6 +48,7 @@ impl Mvcc {
             hashes: CompactionHashes::default(),
             bump_row: Mutex::default(),
             wait_for_repair: OnceLock::new(),
+            yield_core: OnceLock::new(),
             current: AtomicI64::new(current),
             compacted: AtomicI64::new(compacted),
             replaced_at: AtomicI64::new(-1),
@@ -58,6 +60,12 @@ impl Mvcc {
     /// attempts, and returns whether to read the value again. Only the first call has an effect.
     pub fn set_wait_for_repair(&self, wait: fn(u32) -> bool) {
         let _ = self.wait_for_repair.set(wait);
+    }
+
+    /// Sets the function that a large range calls between its pieces, so that a thread that waits for a CPU
+    /// core is not delayed by the whole range. Only the first call has an effect.
+    pub fn set_yield_core(&self, yield_core: fn()) {
+        let _ = self.yield_core.set(yield_core);
     }
 
     /// The newest main revision that may be read.

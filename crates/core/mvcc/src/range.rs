@@ -332,10 +332,11 @@ impl Reader<'_> {
                 bytes += kv.len();
                 kvs[at] = kv;
             }
-            if bytes >= YIELD_BYTES {
+            if bytes >= YIELD_BYTES
+                && let Some(yield_core) = self.mvcc.yield_core.get()
+            {
                 bytes = 0;
-                // Yield, so that a thread that waits for a core is not delayed by the whole range.
-                std::thread::yield_now();
+                yield_core();
             }
         }
         Ok(kvs)

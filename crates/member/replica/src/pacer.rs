@@ -24,12 +24,6 @@ const QUIET_AFTER: Duration = Duration::from_millis(50);
 /// between two writes of one caller. A few writes per second then hardly delay a backup.
 const QUIET_AFTER_IF_AWAITED: Duration = Duration::from_millis(3);
 
-/// After a yield, the work runs this many times as long as the yield took before it yields again. On a busy
-/// host, each yield gives a whole time slice to another program, so constant yielding would starve the work.
-const WORK_PER_YIELD: u32 = 8;
-/// Limits the time between two yields, because a single one can take very long if the process is stopped.
-const WORK_AFTER_YIELD_MAX: Duration = Duration::from_millis(100);
-
 /// Paces the work of one thread.
 pub struct Pacer {
     status: Arc<SharedStatus>,
@@ -55,17 +49,13 @@ impl Pacer {
     /// requests need.
     pub fn pause(&self) {
         let mut pace = self.pace.lock();
-        let now = Instant::now();
-        match pace.next_step(now, WriteProgress::of(&self.status)) {
+        match pace.next_step(Instant::now(), WriteProgress::of(&self.status)) {
             Step::Work => {}
             Step::Sleep => {
                 std::thread::sleep(PAUSE);
                 pace.working_since = Instant::now();
             }
-            Step::Yield => {
-                std::thread::yield_now();
-                pace.record_yield(now, Instant::now());
-            }
+            Step::Yield => tasks::yield_core(),
         }
     }
 }
@@ -93,7 +83,6 @@ enum Step {
 struct Pace {
     quiet_after: Duration,
     working_since: Instant,
-    next_yield: Instant,
     progress: WriteProgress,
     /// The time at which `progress` was last seen to change. It is `None` while no client writes.
     last_write: Option<Instant>,
@@ -101,7 +90,7 @@ struct Pace {
 
 impl Pace {
     fn new(now: Instant, progress: WriteProgress, quiet_after: Duration) -> Self {
-        Pace { quiet_after, working_since: now, next_yield: now, progress, last_write: None }
+        Pace { quiet_after, working_since: now, progress, last_write: None }
     }
 
     fn next_step(&mut self, now: Instant, progress: WriteProgress) -> Step {
@@ -112,13 +101,9 @@ impl Pace {
 
         match self.last_write {
             Some(_) if now - self.working_since >= WORK => Step::Sleep,
-            None if now >= self.next_yield => Step::Yield,
-            _ => Step::Work,
+            Some(_) => Step::Work,
+            None => Step::Yield,
         }
-    }
-
-    fn record_yield(&mut self, began: Instant, ended: Instant) {
-        self.next_yield = ended + WORK_AFTER_YIELD_MAX.min((ended - began) * WORK_PER_YIELD);
     }
 }
 
@@ -151,21 +136,5 @@ mod tests {
         assert_eq!(pace.next_step(logged, LOGGED), Step::Sleep);
         assert_eq!(pace.next_step(logged + QUIET_AFTER_IF_AWAITED, LOGGED), Step::Yield);
         assert_eq!(pace.next_step(logged + QUIET_AFTER, APPLIED), Step::Sleep);
-    }
-
-    #[test]
-    fn pacer_yields_seldom_if_each_yield_costs_a_time_slice() {
-        let start = Instant::now();
-        let mut pace = Pace::new(start, IDLE, QUIET_AFTER);
-        let mut step_after_yield = |took: Duration, worked: Duration| {
-            pace.record_yield(start, start + took);
-            pace.next_step(start + took + worked, IDLE)
-        };
-
-        let slice = Duration::from_millis(3);
-        assert_eq!(step_after_yield(Duration::from_micros(1), WORK), Step::Yield, "the host is idle");
-        assert_eq!(step_after_yield(slice, slice), Step::Work);
-        assert_eq!(step_after_yield(slice, slice * WORK_PER_YIELD), Step::Yield);
-        assert_eq!(step_after_yield(Duration::from_secs(60), WORK_AFTER_YIELD_MAX), Step::Yield);
     }
 }

@@ -190,7 +190,7 @@ impl Http2Connection {
                 // A large response is sent in pieces. Between them, the thread serves its other connections.
                 if self.has_large_output {
                     // Also yield the core, so that other runnable threads don't wait for the whole response.
-                    std::thread::yield_now();
+                    tasks::yield_core();
                 }
                 let _ = pin!(yield_now()).poll(context);
                 return Poll::Pending;

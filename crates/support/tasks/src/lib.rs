@@ -8,6 +8,7 @@ mod eager;
 mod periodic;
 mod pool;
 mod supervision;
+mod yielding;
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -24,6 +25,7 @@ pub use pool::{THREAD_IDLE_MAX, is_panic_for_lack_of_threads, is_refused_thread}
 pub use supervision::{
     Panicked, guarded, has_panicked, supervise, supervised, supervised_task, wait_for_panic,
 };
+pub use yielding::yield_core;
 
 /// Runs a task on the current runtime.
 ///

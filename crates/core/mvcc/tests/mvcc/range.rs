@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use mvcc::{
@@ -422,6 +422,25 @@ fn blocking_range_reads_scattered_values_in_revision_order() {
     assert!(text(&found.kvs) == (0..KEYS).map(pair).collect::<Vec<_>>());
     let order = hooked.read_order.lock().unwrap();
     assert_eq!((order.len(), order.is_sorted()), (KEYS, true));
+}
+
+#[test]
+fn only_a_large_range_yields_its_core() {
+    static YIELDS: AtomicU32 = AtomicU32::new(0);
+    let mut store = Store::new();
+    store.mvcc.set_yield_core(|| {
+        YIELDS.fetch_add(1, Ordering::Relaxed);
+    });
+    for n in 0..640 {
+        store.put(&format!("{n:03}"), &"v".repeat(2000));
+    }
+
+    let yields = |limit| {
+        let options = RangeOptions { limit, max_bytes: 2 << 20, ..RangeOptions::new(KeyRange::All) };
+        store.mvcc.range(&options, Wait::Yes).unwrap();
+        YIELDS.swap(0, Ordering::Relaxed)
+    };
+    assert_eq!([yields(10), yields(0)], [0, 10]);
 }
 
 #[test]

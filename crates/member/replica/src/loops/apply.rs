@@ -55,6 +55,7 @@ pub(crate) struct ApplyLoop {
 impl ApplyLoop {
     /// Creates a loop that applies the entries in `queue`, and publishes the initial state.
     pub(crate) fn new(queue: Arc<Queue<Committed>>, applier: Applier) -> Self {
+        applier.head.mvcc().set_yield_core(tasks::yield_core);
         applier.head.mvcc().set_wait_for_repair(|pauses| {
             std::thread::sleep(REPAIR_PAUSE);
             pauses < REPAIR_PAUSES_MAX
