@@ -46,9 +46,13 @@ pub fn expects_callers(config: &Config) -> bool {
 
 /// Delays a member that bootstraps alone, so that a running cluster that lists this member can call before
 /// clients are served.
-pub async fn listen_for_callers(replica: &Replica) {
+///
+/// `time_without_calls` counts toward the delay. It is the time for which the peer port has just listened,
+/// while the member opened its data, if nobody has connected in that time.
+pub async fn listen_for_callers(replica: &Replica, time_without_calls: Duration) {
     if replica.lineages.is_bootstrapping_alone() {
-        tokio::time::sleep(replica.allow_for_slow_links(LONE_BOOTSTRAP_DELAY)).await;
+        let delay = replica.allow_for_slow_links(LONE_BOOTSTRAP_DELAY);
+        tokio::time::sleep(delay.saturating_sub(time_without_calls)).await;
         // A member that has to give up its cluster for a caller's must not serve. It waits here until
         // `wait_to_yield` stops it.
         while judge_callers(replica).await.is_some() {

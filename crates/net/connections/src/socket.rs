@@ -2,12 +2,14 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr};
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -114,6 +116,17 @@ impl BoundSocket {
         }
     }
 
+    /// Whether a connection waits in the kernel to be accepted, even one that its caller has closed again.
+    /// Also returns `true` if the kernel does not tell.
+    pub fn has_waiting_connection(&self) -> bool {
+        let socket = match self {
+            BoundSocket::Tcp(listener) => listener.as_fd(),
+            BoundSocket::Unix(socket) => socket.listener.as_fd(),
+        };
+        let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
+        poll(&mut [PollFd::new(&socket, PollFlags::IN)], Some(&no_wait)) != Ok(0)
+    }
+
     /// The bound address as text: `IP:port`, or the path of a Unix socket.
     pub fn address(&self) -> io::Result<String> {
         match self {
@@ -169,6 +182,21 @@ mod tests {
     use rustix::io::Errno;
 
     use super::*;
+
+    #[test]
+    fn connection_that_was_not_accepted_is_noticed_after_its_caller_has_left() {
+        let socket = BoundSocket::bind_tcp((Ipv4Addr::LOCALHOST, 0).into(), false).unwrap();
+        assert!(!socket.has_waiting_connection());
+
+        let BoundSocket::Tcp(listener) = &socket else { unreachable!() };
+        drop(std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap());
+        // The kernel may queue the connection only after `connect` has returned.
+        poll(&mut [PollFd::new(listener, PollFlags::IN)], None).unwrap();
+        assert!(socket.has_waiting_connection());
+
+        listener.accept().unwrap();
+        assert!(!socket.has_waiting_connection());
+    }
 
     #[test]
     fn wildcard_address_falls_back_to_ipv4_unless_the_port_is_taken() {

@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use connections::{BoundSocket, Security, SpareFiles, TlsAcceptor};
 use logging::fields::json;
@@ -91,6 +92,14 @@ impl Listeners {
                 listener.bound.socket.refuse();
             }
         }
+    }
+
+    /// Returns the time since `unserved_since` if nobody has connected to a peer port meanwhile, and zero
+    /// otherwise. The ports must not have accepted a connection in that time.
+    pub(crate) fn time_without_peer_calls(&self, unserved_since: Instant) -> Duration {
+        let elapsed = unserved_since.elapsed();
+        let was_called = self.peer.iter().any(|listener| listener.bound.socket.has_waiting_connection());
+        if was_called { Duration::ZERO } else { elapsed }
     }
 
     /// Drops this handle's references to the sockets. Each socket closes when its last clone is dropped.

@@ -4,7 +4,7 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use archiver::times;
 use call_middleware::admission::large_reads::{self, LargeReads};
@@ -152,6 +152,7 @@ async fn run_phases(
         () = &mut process.stop => return Ok(Next::Exit),
     };
     waiting_ports.stop().await;
+    let unserved_since = Instant::now();
     if let Some(own) = bootstrap.as_ref().and_then(Bootstrap::own_member) {
         Arc::make_mut(&mut process.config).listed_peer_urls = Some(initial_cluster::peer_urls(own));
     }
@@ -176,7 +177,7 @@ async fn run_phases(
     }
 
     // The loops stop before `conclude`, which must know about the last write and may move the files.
-    let end = serve(process, shell, &running, &parts, had_data).await;
+    let end = serve(process, shell, &running, &parts, had_data, unserved_since).await;
     running.stop();
     let config = &process.config;
     tracing::info!(name = %config.name, "data-dir" = %config.data_dir.display(), "closed etcd server");
@@ -283,13 +284,15 @@ fn open(
     Ok((running, parts))
 }
 
-/// Serves the ports until there is a reason to end, and closes them.
+/// Serves the ports until there is a reason to end, and closes them. The peer port has listened without
+/// accepting connections from `unserved_since` on.
 async fn serve(
     process: &mut Process<'_>,
     shell: &Shell,
     running: &Running,
     parts: &MemberParts,
     had_data: bool,
+    unserved_since: Instant,
 ) -> End {
     // Data from an earlier run is checked before the peer port or the client port serves it.
     if had_data && let Err(reason) = first_user::check(&parts.first_user) {
@@ -311,6 +314,7 @@ async fn serve(
         endpoints: parts.peer_endpoints.clone(),
     };
     let peer_ports = shell.ports(&shell.peer_runtimes);
+    let time_without_calls = listeners.time_without_peer_calls(unserved_since);
     peer_ports.serve_peers(&mut listeners, &Router::peers(endpoints(Port::Peer), peer_routes));
     shell.early.pass_to(endpoints(Port::Metrics));
     spawn_periodic_tasks(process, shell, parts);
@@ -364,7 +368,7 @@ async fn serve(
 
     // Getting ready may take forever without a quorum, so the member can end at any point of it.
     let end = tokio::select! {
-        never = get_ready(shell, parts, &is_ready, &mut process.ready) => match never {},
+        never = get_ready(shell, parts, time_without_calls, &is_ready, &mut process.ready) => match never {},
         never = startup_marker::maintain(&parts.replica, &shell.context.waiting) => match never {},
         never = serve_clients => never,
         () = stopped => End::Stopped,
@@ -425,13 +429,14 @@ async fn check_data(replica: &Arc<Replica>, id_check: Option<&mut IdCheck<'_>>) 
 async fn get_ready(
     shell: &Shell,
     parts: &MemberParts,
+    time_without_calls: Duration,
     is_ready: &SetOnce<()>,
     ready: &mut Option<Ready<'_>>,
 ) -> Infallible {
     // A member that bootstraps alone may really belong to a running cluster, and have lost its data. Give
     // that cluster time to call now: after the first write, the member could no longer give up its own.
     if meetings::expects_callers(&parts.replica.config) {
-        meetings::listen_for_callers(&parts.replica).await;
+        meetings::listen_for_callers(&parts.replica, time_without_calls).await;
     }
 
     // Publishing ends the bootstrap. Record before it that `root` is still to be created, or a crash between
