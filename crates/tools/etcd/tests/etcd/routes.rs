@@ -199,10 +199,10 @@ impl Member {
 
     /// Whether a response has one of [`SECRETS`], or the path of the data.
     fn has_secret(&self, response: &Response) -> bool {
-        // After a while, the report has the member's self-test, whose links have no addresses.
+        // After a while, each report has the member's self-test, whose links have no addresses.
         let mut text = text(response);
-        if let Some(probes) = text.find(r#""probes":{"#) {
-            text = format!("{}{}", &text[..probes], text[probes..].replacen(r#""links":"#, "", 1));
+        while let Some((before, probes)) = text.split_once(r#""probes":{"#) {
+            text = format!("{before}{}", probes.replacen(r#""links":"#, "", 1));
         }
         let directory = self.server.directory().to_str().unwrap();
         SECRETS.iter().any(|secret| text.contains(secret)) || text.contains(directory)
