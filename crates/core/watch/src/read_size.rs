@@ -21,11 +21,15 @@ pub(crate) struct ReadSize {
 }
 
 impl ReadSize {
+    /// The size of the next read. It is a power of two, because the allocator reuses a buffer only for a
+    /// similar size, and each new buffer causes page faults.
     pub(crate) fn bytes(&self, limits: &Limits) -> usize {
+        self.unrounded_bytes(limits).next_power_of_two().min(limits.catch_up_bytes)
+    }
+
+    fn unrounded_bytes(&self, limits: &Limits) -> usize {
         let smallest = limits.part_bytes.max(self.watchers * BYTES_PER_WATCHER);
-        let wanted = smallest.saturating_add(self.growth).max(1);
-        // The allocator reuses a buffer only for a similar size. With few sizes, reads cause few page faults.
-        (1 << wanted.ilog2()).max(limits.part_bytes).min(limits.catch_up_bytes)
+        smallest.saturating_add(self.growth).min(limits.catch_up_bytes)
     }
 
     /// Records a read for `watchers` watchers, of which `unfinished` could not take all of it.
@@ -34,7 +38,7 @@ impl ReadSize {
         if unfinished == watchers {
             self.shrink();
         } else {
-            self.growth = self.growth.saturating_add(self.bytes(limits) / GROWTH_DIVISOR);
+            self.growth = self.growth.saturating_add(self.unrounded_bytes(limits) / GROWTH_DIVISOR);
         }
     }
 
