@@ -168,8 +168,8 @@ fn tidy_and_save(keeper: &Timekeeper, compacted: i64, is_new_compaction: bool) {
     keeper.times.save();
 }
 
-/// At startup, adds a mark for the current second if [`Times::resume`] allows it. The member must have caught
-/// up.
+/// At startup, adds a mark for the current second, but only if the revision still equals the last mark's.
+/// Otherwise a revision may have been created within this second. The member must have caught up.
 pub fn mark_start(keeper: &Timekeeper) {
     let secs = human_time::secs(SystemTime::now());
     if keeper.times.resume(secs, keeper.replica.mvcc.current()) {
