@@ -44,6 +44,14 @@ use crate::responses::count_failure;
 /// stream that is opened beside this many others ends when it has no watchers and can get no more.
 const LASTING_STREAMS_MAX: usize = 1_000;
 
+/// Lowers [`LASTING_STREAMS_MAX`] to half of the value of `--max-concurrent-streams`, where 0 is no limit.
+fn lasting_streams_max(max_concurrent_streams: u32) -> usize {
+    match max_concurrent_streams {
+        0 => LASTING_STREAMS_MAX,
+        streams => LASTING_STREAMS_MAX.min(streams as usize / 2),
+    }
+}
+
 static WATCHERS: Limit = Limit::new("watchers of a stream", "cancel unused watchers, or use several streams");
 
 static UNREAD_REPLAYS: Limit = Limit::new(
@@ -89,7 +97,8 @@ impl watch_server::Watch for Watches {
             stream.outbox.set_disconnect(Arc::new(Disconnect(client.clone())).into());
         }
         let (counted_in_connection, other_streams) = client.map(|it| it.count_watch_stream()).unzip();
-        let ends_if_unused = other_streams.is_some_and(|others| others >= LASTING_STREAMS_MAX);
+        let lasting_max = lasting_streams_max(self.replica.config.max_concurrent_streams);
+        let ends_if_unused = other_streams.is_some_and(|others| others >= lasting_max);
         let (fail, failure) = oneshot::channel();
         let requested = Requested::default();
         let responses = ResponseStream {

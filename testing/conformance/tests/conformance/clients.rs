@@ -94,10 +94,12 @@ async fn gateway_watch_ends_with_an_error_when_the_member_stops(tools: &Tools) -
     Ok(())
 }
 
-/// jetcd 0.8.5 closes a watcher by cancelling it and ending its side of the stream.
+/// jetcd 0.8.5 closes a watcher by cancelling it and ending its side of the stream. Such streams stay open
+/// only until they take half of the connection's limit.
 async fn closed_watchers_free_their_streams(tools: &Tools) -> TrialResult {
     let server = Server::start(&tools.ours, &["--max-concurrent-streams=4"]).await?;
     let mut watches = WatchClient::new(channel(server.address()));
+    let mut lasting = Vec::new();
     for _ in 0..10 {
         let cancel = WatchRequest {
             request_union: Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 })),
@@ -105,7 +107,11 @@ async fn closed_watchers_free_their_streams(tools: &Tools) -> TrialResult {
         let mut responses = watches.watch(stream::iter([create(0), cancel])).await?.into_inner();
         assert!(responses.message().await?.is_some_and(|response| response.created));
         assert!(responses.message().await?.is_some_and(|response| response.canceled));
-        assert_eq!(responses.message().await?, None);
+        if lasting.len() < 2 {
+            lasting.push(responses);
+        } else {
+            assert_eq!(responses.message().await?, None);
+        }
     }
     assert!(!server.has_logged("streams of a connection"));
     Ok(())
