@@ -37,7 +37,7 @@ pub use durable::{
     IfTaken, create_dir, dropped_from_cache, publish, recreate_dir, rename, replace_file, write_again,
 };
 pub use pinned::Pinned;
-pub use real::{RealDisk, start_writeback};
+pub use real::{RealDisk, evict_from_cache, start_writeback};
 pub use removal::RemovedFiles;
 pub use sync_delay::set_sync_delay_ms;
 pub use temporary::{TempDir, TempFile, create_private_file};

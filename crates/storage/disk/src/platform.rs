@@ -30,6 +30,10 @@ mod calls {
         let _ = rustix::fs::fadvise(file, offset, NonZeroU64::new(len), Advice::DontNeed);
     }
 
+    pub(crate) fn evict_from_cache(file: &File) {
+        let _ = rustix::fs::fadvise(file, 0, None, Advice::DontNeed);
+    }
+
     pub(crate) fn sync_data(file: &File) -> io::Result<()> {
         Ok(retry_on_intr(|| rustix::fs::fdatasync(file))?)
     }
@@ -96,6 +100,8 @@ mod calls {
     }
 
     pub(crate) fn start_writeback(_: &File, _: u64, _: u64) {}
+
+    pub(crate) fn evict_from_cache(_: &File) {}
 
     /// Uses `F_FULLFSYNC`, because `fsync` on macOS leaves the data in the drive's cache.
     pub(crate) fn sync_data(file: &File) -> io::Result<()> {

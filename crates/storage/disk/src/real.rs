@@ -287,6 +287,11 @@ pub fn start_writeback(file: &fs::File, offset: u64, len: u64) {
     platform::start_writeback(file, offset, len);
 }
 
+/// Asks the system to drop the pages of a synced file from its cache. This is only a hint.
+pub fn evict_from_cache(file: &fs::File) {
+    platform::evict_from_cache(file);
+}
+
 /// Reserves space by writing zeros after the end, for file systems without `fallocate`.
 fn zero_fill(file: &dyn File, len: u64) -> io::Result<()> {
     let mut end = file.len()?;

@@ -208,6 +208,8 @@ impl BackgroundWriter {
             cli::pipe::Blocking(&*file).write_all(&buffer)?;
             if syncs && is_sync_due {
                 file.sync_data()?;
+                // Reusing these pages is cheaper than getting new ones, and leaves a member its cached data.
+                disk::evict_from_cache(&file);
             } else if syncs && len > 0 {
                 disk::start_writeback(&file, offset, len);
             }
