@@ -13,8 +13,9 @@ use super::reader::Reader;
 use super::{Change, History, Newest};
 use crate::Error;
 
-/// The number of revisions in the part that is read first.
-const FIRST_PART_REVISIONS: i64 = 4096;
+/// The number of revisions in the part that is read first. It is small, because each revision may be a large
+/// transaction.
+const FIRST_PART_REVISIONS: i64 = 64;
 /// Each further part is longer by this factor. For keys that seldom change, the member scans from the start
 /// of each part to the present, so a smaller factor would repeat more of that work.
 const GROWTH_FACTOR: i64 = 8;
