@@ -98,6 +98,8 @@ impl Watched {
         let first = next;
         let next = self.next.unwrap_or(next);
         match self.missing(model, next, header.revision) {
+            // A deletion that a compaction may have removed is not missing, but it can still follow.
+            None if self.revisions(model, first, header.revision) >= REPLAY_REVISIONS => {}
             None => self.next = Some(next.max(header.revision + 1)),
             Some(missing) => assert!(
                 self.revisions(model, first, missing) >= REPLAY_REVISIONS,
