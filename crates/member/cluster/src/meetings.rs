@@ -48,7 +48,7 @@ pub fn expects_callers(config: &Config) -> bool {
 /// clients are served.
 ///
 /// `time_without_calls` counts toward the delay. It is the time for which the peer port has just listened,
-/// while the member opened its data, if nobody has connected in that time.
+/// while the member opened its data, if no connection has arrived in that time.
 pub async fn listen_for_callers(replica: &Replica, time_without_calls: Duration) {
     if replica.lineages.is_bootstrapping_alone() {
         let delay = replica.allow_for_slow_links(LONE_BOOTSTRAP_DELAY);

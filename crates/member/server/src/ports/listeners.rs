@@ -94,7 +94,7 @@ impl Listeners {
         }
     }
 
-    /// Returns the time since `unserved_since` if nobody has connected to a peer port meanwhile, and zero
+    /// Returns the time since `unserved_since` if no connection has reached a peer port since, and zero
     /// otherwise. The ports must not have accepted a connection in that time.
     pub(crate) fn time_without_peer_calls(&self, unserved_since: Instant) -> Duration {
         let elapsed = unserved_since.elapsed();

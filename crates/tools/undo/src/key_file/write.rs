@@ -1,7 +1,7 @@
 //! Writes a key file piece by piece: [`start`], each [`entry`] in the order of the keys, and [`end`].
 //!
-//! People keep these files in git, so a change of the chosen styles shows up as a difference in all of them.
-//! That is why no library chooses the styles.
+//! People keep these files in git, so a change in quoting would show up as a difference in all of them.
+//! This module therefore has its own rules for quoting, which no update of a YAML library can change.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

@@ -144,7 +144,7 @@ pub(crate) async fn on_a_member(tools: &Tools, browser: Browser) -> TrialResult 
     as_reader(&browser).await?;
     as_temporary_root(tools, &server, &browser).await?;
 
-    // What ann may no longer read leaves the page.
+    // The page removes a value when ann loses the permission to read it.
     go(&browser, "#keys?key=/app/config/1", &["permitted-value", "1 key"]).await?;
     run_as(tools, &server, ROOT, &["user revoke-role ann reader"]).await?;
     for text in ["Your roles do not permit this.", "There is no key that you may read."] {
