@@ -19,9 +19,10 @@ use serde_json::value::RawValue;
 use crate::values::escaped;
 use crate::{ErrorResponse, Method};
 
-/// Maximum depth of nested messages, such as transactions, which is also that of the protobuf decoder. The
-/// limit bounds the work for one request, because each level parses the text of its inner levels again.
-const DEPTH_MAX: usize = 100;
+/// Maximum depth of nested messages. Only transactions nest deeply. Each of them takes two levels, and the
+/// request in the innermost operation takes one more. The limit bounds the work for one request, because each
+/// level parses the text of its inner levels again.
+const DEPTH_MAX: usize = 2 * proto::TXN_DEPTH_MAX + 1;
 
 /// Maximum number of commas and opening brackets in a request. The limit bounds memory: each of them may
 /// stand for a value that takes two or three bytes of JSON, but a hundred bytes in memory. A request of the
@@ -391,10 +392,10 @@ mod tests {
 
     use super::*;
 
-    fn read<T: Message + Default>(path: &str, json: &str) -> Result<T, String> {
+    fn read<T: Message + Default + 'static>(path: &str, json: &str) -> Result<T, String> {
         let method = Method::at(path).unwrap();
         let message = method.read(json.as_bytes()).map_err(|refusal| refusal.message)?;
-        Ok(T::decode(message).unwrap())
+        Ok(proto::decode(message).unwrap())
     }
 
     fn range(json: &str) -> Result<RangeRequest, String> {
@@ -566,7 +567,7 @@ mod tests {
             let close = "}]}".repeat(depth);
             read::<TxnRequest>("/v3/kv/txn", &format!("{open}{{}}{close}"))
         };
-        assert!(nested(47).is_ok());
-        assert_eq!(nested(50), Err("proto: exceeded max recursion depth".into()));
+        assert!(nested(proto::TXN_DEPTH_MAX - 1).is_ok());
+        assert_eq!(nested(5000), Err("etcdserver: too many operations in txn request".into()));
     }
 }

@@ -17,7 +17,8 @@ fn is_zero(code: &i32) -> bool {
 }
 
 impl ErrorResponse {
-    pub(crate) const TOO_DEEP: &str = "proto: exceeded max recursion depth";
+    /// etcd counts nested transactions as operations.
+    pub(crate) const TOO_DEEP: &str = "etcdserver: too many operations in txn request";
 
     /// Whether a request could not be read because it is too large or too deep.
     pub fn is_over_limit(&self) -> bool {

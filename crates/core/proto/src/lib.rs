@@ -7,6 +7,11 @@
 
 #![allow(missing_docs, clippy::all, rustdoc::all)]
 
+#[warn(missing_docs, clippy::all, rustdoc::all)]
+mod nested;
+
+pub use nested::{DecodeError, TXN_DEPTH_MAX, decode};
+
 include!("generated/messages.rs");
 include!("generated/rpcs.rs");
 

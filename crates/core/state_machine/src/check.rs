@@ -17,11 +17,6 @@ use proto::etcdserverpb::{
 };
 use types::ErrorKind;
 
-/// Maximum depth of nested transactions, chosen so that apply can decode every accepted transaction. Protobuf
-/// decoders reject more than 100 levels of messages. Each nested transaction takes two levels, and the log
-/// entry adds one more.
-pub const TXN_DEPTH_MAX: usize = 48;
-
 /// The maximum length of the name of a user or role. It is the limit for a key in bbolt, etcd's database.
 pub const NAME_BYTES_MAX: usize = 32_768;
 
@@ -93,7 +88,6 @@ pub fn alarm(request: &AlarmRequest) -> Check {
 /// and a nested transaction that deletes what another nested transaction has put. A later compaction to that
 /// revision then loses the key, or watchers miss the put.
 pub fn txn(request: &TxnRequest, ops_max: usize) -> Check {
-    refuse_if(depth(request, TXN_DEPTH_MAX) > TXN_DEPTH_MAX, ErrorKind::TooManyOps)?;
     fields(request, ops_max)?;
     for branch in [&request.success, &request.failure] {
         if !has_only_few_distinct_puts(branch) {
@@ -139,10 +133,10 @@ pub fn put_cost(request: &PutRequest) -> u64 {
 /// an empty operation a hundred times larger.
 pub fn encoded_txn(message: &[u8], ops_max: usize) -> Check {
     const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
-    // The decoder refuses deeper messages.
-    const LEVELS_MAX: usize = 100;
+    // The decoder refuses deeper transactions.
+    let levels = proto::TXN_DEPTH_MAX;
     let has_too_many =
-        message.len() > UNCOUNTED_BYTES_MAX && crate::wire::has_too_many_ops(message, ops_max, LEVELS_MAX);
+        message.len() > UNCOUNTED_BYTES_MAX && crate::wire::has_too_many_ops(message, ops_max, levels);
     refuse_if(has_too_many, ErrorKind::TooManyOps)
 }
 
@@ -164,15 +158,6 @@ fn op_cost(op: &RequestOp) -> u64 {
 /// The operations of both branches.
 pub(crate) fn ops(request: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
     request.success.iter().chain(&request.failure)
-}
-
-/// Returns the nesting depth of `request`: 1 if it has no nested transactions. Counting stops at `max + 1`.
-fn depth(request: &TxnRequest, max: usize) -> usize {
-    let nested = ops(request).filter_map(|op| match &op.request {
-        Some(Op::RequestTxn(nested)) if max > 0 => Some(depth(nested, max - 1)),
-        _ => None,
-    });
-    1 + nested.max().unwrap_or(0)
 }
 
 /// Checks the number of operations and their fields. A nested transaction's limit is `ops_max` minus the

@@ -17,7 +17,6 @@ use proto::raw::{self, response_op::Response};
 use types::{ErrorKind, Index, LeaseId, MemberId};
 
 use crate::authorize::Caller;
-use crate::check::TXN_DEPTH_MAX;
 use crate::request::{DecodedRequest, Request};
 use crate::wire::{read_role, read_user, txn_depth};
 use crate::{Alarms, ClusterVersion, Fatal, MemberChange, Membership, RestoreError, Stop, leases, txn};
@@ -212,12 +211,13 @@ impl Machine {
         is_awaited: &(dyn Fn(u64) -> bool + Sync),
     ) -> Result<Applied, Fatal> {
         let depth = entry.data.as_deref().map_or(0, txn_depth);
-        if depth <= TXN_DEPTH_MAX + 1 {
+        // The proposing member may have wrapped the client's transaction in one more.
+        if depth <= proto::TXN_DEPTH_MAX + 1 {
             return self.apply_here(head, lessor, entry, now_ms, is_awaited);
         }
 
-        // Apply a deeply nested transaction on a thread with a larger stack. etcd members accept deeper
-        // nesting than Keelson does, and each level needs stack space.
+        // Apply a deeply nested transaction on a thread with a larger stack. etcd members with a raised
+        // `--max-txn-ops` accept deeper nesting than Keelson does, and each level needs stack space.
         let applied = with_stack(depth * STACK_BYTES_PER_LEVEL, || {
             let mut applied = self.apply_here(head, lessor, entry, now_ms, is_awaited)?;
             // Drop the equally deep response here, on the large stack. No caller on this member waits for it:

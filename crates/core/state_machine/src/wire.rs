@@ -7,7 +7,7 @@
 //! * A known field with another wire type. etcd 3.7 treats it as unknown.
 //! * An unknown field whose number is too large, or a group whose end tag has another group's number. etcd up
 //!   to 3.6 skips them.
-//! * Transactions nested more than [`TXN_DEPTH_MAX`](crate::check::TXN_DEPTH_MAX) levels deep.
+//! * Transactions nested more than 50 levels deep.
 //!
 //! So prost decodes first: a message that it accepts has the same meaning for Go. Only a message that prost
 //! rejects is read field by field.
@@ -299,7 +299,7 @@ mod tests {
     use proptest::strategy::ValueTree;
     use proptest::test_runner::TestRunner;
     use proto::entry::{RoleGrantPermission, UserAdd};
-    use proto::etcdserverpb::{Compare, PutRequest};
+    use proto::etcdserverpb::{Compare, PutRequest, TxnResponse};
 
     use super::*;
 
@@ -368,6 +368,30 @@ mod tests {
             assert_eq!(decode_by_fields(data), decoded, "{data:?}");
         }
         decoded.is_some()
+    }
+
+    /// Whether the message has a nested transaction. In any case, `proto::decode` must agree with prost.
+    fn is_nested<M: Message + Default + PartialEq + Debug + 'static>(data: &Bytes) -> bool {
+        let decoded = M::decode(data.clone()).ok();
+        assert_eq!(proto::decode(data.clone()).ok(), decoded, "{data:?}");
+        decoded.is_some_and(|txn| format!("{txn:?}").contains("Txn(Txn"))
+    }
+
+    #[test]
+    fn decoder_for_deep_transactions_agrees_with_prost() {
+        let (mut runner, messages) = (TestRunner::deterministic(), messages());
+        let mut generate = || messages.new_tree(&mut runner).unwrap().current();
+        let short = |content: Vec<u8>| sized(content.into_iter().take(40).collect());
+        let (mut requests, mut responses) = (0, 0);
+        for _ in 0..10_000 {
+            // An operation in which a nested transaction occurs twice, around arbitrary other fields.
+            let [first, second] = [(); 2].map(|()| message(vec![(4, short(generate()))]));
+            let op = [first, generate().into_iter().take(40).collect(), second].concat();
+            let data = Bytes::from([generate(), message(vec![(3, sized(op))])].concat());
+            requests += usize::from(is_nested::<TxnRequest>(&data));
+            responses += usize::from(is_nested::<TxnResponse>(&data));
+        }
+        assert!(requests > 100 && responses > 100, "{requests} and {responses}");
     }
 
     #[test]

@@ -61,7 +61,7 @@ where
 }
 
 /// Adapts a tonic handler to a direct call. The response is encoded in one piece, so it should be small.
-async fn call_tonic<M: prost::Message + Default, R: UnaryResponse, F>(
+async fn call_tonic<M: prost::Message + Default + 'static, R: UnaryResponse, F>(
     head: CallHead,
     message: Bytes,
     handler: impl FnOnce(Request<M>) -> F,

@@ -121,7 +121,7 @@ impl Client {
     pub(crate) async fn call<Q, A>(&self, path: &'static str, request: Q, retry: Retry) -> Result<A, Error>
     where
         Q: Message + 'static,
-        A: Message + Default,
+        A: Message + Default + 'static,
     {
         let (size, max) = (request.encoded_len(), self.core.config.max_send_bytes);
         if size > max {
@@ -412,8 +412,8 @@ fn deadline_first(error: Error, now: Instant, deadline: Instant) -> Error {
     if is_due && error.may_have_taken_effect() { Error::Deadline(None) } else { error }
 }
 
-pub(crate) fn decode<A: Message + Default>(response: Bytes) -> Result<A, Error> {
-    A::decode(response).map_err(|error| Status::internal(error.to_string()).into())
+pub(crate) fn decode<A: Message + Default + 'static>(response: Bytes) -> Result<A, Error> {
+    proto::decode(response).map_err(|error| Status::internal(error.to_string()).into())
 }
 
 /// The steps to take before a failed stream is reopened: a wait, and possibly a renewal of the token.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use grpc_encoding::EncodedCodec;
 use prost::Message;
+use proto::DecodeError;
 use tonic::codec::{Codec, EnabledCompressionEncodings, EncodeBuf, Encoder};
 use tonic::codegen::{Body, BoxFuture, StdError, http};
 use tonic::server::{ClientStreamingService, Grpc, UnaryService};
@@ -39,13 +40,11 @@ pub struct Precheck(pub Arc<dyn Fn(&[u8]) -> Check + Send + Sync>);
 
 type Check = Result<(), Status>;
 
-/// Decodes a request. Exceeding the decoder's recursion limit is reported as etcd's "too many operations"
-/// error: only nested transactions can be that deep, and etcd counts nested operations toward its limit.
-pub fn decode_request<M: Message + Default>(message: Bytes) -> Result<M, Status> {
-    M::decode(message).map_err(|error| match error.to_string() {
-        cause if cause.ends_with("recursion limit reached") => {
-            Status::invalid_argument("etcdserver: too many operations in txn request")
-        }
+/// Decodes a request. A transaction that is too deep gets etcd's "too many operations" error, because etcd
+/// counts nested transactions toward that limit.
+pub fn decode_request<M: Message + Default + 'static>(message: Bytes) -> Result<M, Status> {
+    proto::decode(message).map_err(|error| match error {
+        DecodeError::TooDeep => Status::invalid_argument("etcdserver: too many operations in txn request"),
         cause => Status::internal(format!("grpc: error unmarshalling request: {cause}")),
     })
 }
@@ -57,7 +56,7 @@ impl AnyMethod {
     pub fn new<S, M>(mut method: S) -> Self
     where
         S: UnaryService<M, Response: Message + 'static, Future: Send + 'static> + Send + 'static,
-        M: Message + Default,
+        M: Message + Default + 'static,
     {
         AnyMethod(Box::new(move |request| {
             let (metadata, extensions, message) = request.into_parts();

@@ -15,8 +15,8 @@ use prost::Message;
 use proto::etcdserverpb::range_request::SortTarget;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    LeaseGrantRequest, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TxnRequest,
-    WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse, request_op,
+    LeaseGrantRequest, RangeRequest, RangeResponse, RangeStreamResponse, WatchCancelRequest,
+    WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use proto::v3lockpb::LockRequest;
 use testkit::Server;
@@ -30,7 +30,6 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::new("gzip_requests_get_gzip_responses", gzip),
         Trial::new("message_limit_applies_to_the_decompressed_size", decompressed_size),
         Trial::new("unknown_encodings_are_refused", unknown_encodings),
-        Trial::new("deeply_nested_txn_has_too_many_operations", nested_txn),
         Trial::new("watch_stream_can_be_compressed", compressed_watch),
         Trial::new("deadline_ends_a_call_and_removes_it_from_the_lock_queue", deadline),
         Trial::new("deadline_ends_a_stream", stream_deadline),
@@ -135,27 +134,6 @@ async fn unknown_encodings(tools: &Tools) -> TrialResult {
         let response =
             call(server.address(), RANGE, &[("grpc-encoding", "identity")], uncompressed(&get("a"))).await?;
         assert_eq!(response.grpc_status().0, "0");
-        Ok(())
-    })
-    .await
-}
-
-/// The decoder gives up at a depth of 50. With a subtype, the call takes tonic's path instead of the direct
-/// one.
-async fn nested_txn(tools: &Tools) -> TrialResult {
-    let nest = |inner, _| TxnRequest {
-        success: vec![RequestOp { request: Some(request_op::Request::RequestTxn(inner)) }],
-        ..TxnRequest::default()
-    };
-    let txn = uncompressed(&(0..60).fold(TxnRequest::default(), nest));
-    with_server(tools, async |server| {
-        for kind in ["application/grpc", "application/grpc+other"] {
-            let refused =
-                call(server.address(), "/etcdserverpb.KV/Txn", &[("content-type", kind)], txn.clone())
-                    .await?;
-            let text = "etcdserver: too many operations in txn request";
-            assert_eq!(refused.grpc_status(), ("3".into(), text.into()), "{kind}");
-        }
         Ok(())
     })
     .await

@@ -29,6 +29,7 @@ mod lost_files;
 mod memory_limit;
 mod metrics;
 mod mistakes;
+mod nested_txns;
 mod ok_to_stop;
 mod omitted_flags;
 mod our_tools;
@@ -71,6 +72,7 @@ fn main() -> ExitCode {
         ("archive", archive::trials()),
         ("audit", audit::trials()),
         ("calls", calls::trials()),
+        ("nested_txns", nested_txns::trials()),
         ("clients", clients::trials()),
         ("cluster", cluster::trials()),
         ("config_file", config_file::trials()),

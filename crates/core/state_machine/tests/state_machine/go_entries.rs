@@ -8,7 +8,7 @@ use proto::etcdserverpb::*;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use state_machine::{Applied, check};
+use state_machine::Applied;
 use testkit::messages::{SIZED, field, message};
 
 use crate::common::*;
@@ -115,7 +115,7 @@ fn nested(depth: usize) -> Bytes {
 
 #[test]
 fn txn_from_a_go_member_is_applied_at_any_depth() {
-    for depth in [check::TXN_DEPTH_MAX, 60, 129, 20_000] {
+    for depth in [48, 60, proto::TXN_DEPTH_MAX + 1, proto::TXN_DEPTH_MAX + 2, 20_000] {
         let mut replica = Replica::new();
         let applied = replica.apply_entry(&normal(1, nested(depth))).unwrap();
         applied.outcome.unwrap();

@@ -1,12 +1,9 @@
 //! Checks of the form of requests.
 
 use proptest::prelude::*;
-use prost::Message;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use proto::etcdserverpb::{
-    AlarmRequest, Compare, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
+use proto::etcdserverpb::{AlarmRequest, Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use state_machine::check;
 use types::ErrorKind;
 
@@ -249,14 +246,4 @@ proptest! {
         let expected = if refused { Err(ErrorKind::DuplicateKey) } else { Ok(()) };
         prop_assert_eq!(txn(&all(ops)), expected);
     }
-}
-
-#[test]
-fn deepest_accepted_txn_can_be_decoded_from_the_log() {
-    let nest = |depth| (1..depth).fold(all([op(put("a", ""))]), |child, _| all([op(child)]));
-    let deepest = nest(check::TXN_DEPTH_MAX);
-    assert_eq!(txn(&deepest), Ok(()));
-    let in_log = InternalRaftRequest { txn: Some(deepest), ..Default::default() }.encode_to_vec();
-    assert!(InternalRaftRequest::decode(&in_log[..]).is_ok());
-    assert_eq!(txn(&nest(check::TXN_DEPTH_MAX + 1)), Err(ErrorKind::TooManyOps));
 }

@@ -17,6 +17,7 @@ use lease::Lessor;
 use metrics::Metrics;
 use parking_lot::Mutex;
 use prost::Message;
+use proto::entry::{self, request::Kind};
 use proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, RequestHeader, alarm_request::AlarmAction,
 };
@@ -415,10 +416,10 @@ fn log_slow_request(
 
 /// Returns the user who has sent an entry, or who logs in with it.
 fn user_of(data: &Bytes) -> Option<String> {
-    let request = InternalRaftRequest::decode(data.clone()).ok()?;
-    let name = match request.authenticate {
-        Some(login) => login.name,
-        None => request.header?.username,
+    let request = entry::Request::decode(data.clone()).ok()?;
+    let name = match request.kind? {
+        Kind::Authenticate(login) => entry::Name::decode(login).ok()?.name,
+        _ => request.header?.username,
     };
     (!name.is_empty()).then(|| String::from_utf8_lossy(&name).into_owned())
 }
@@ -488,5 +489,5 @@ fn is_login(payload: &Payload) -> bool {
     let Payload::Request(data) = payload else {
         return false;
     };
-    InternalRaftRequest::decode(data.clone()).is_ok_and(|request| request.authenticate.is_some())
+    entry::Request::decode(data.clone()).is_ok_and(|it| matches!(it.kind, Some(Kind::Authenticate(_))))
 }

@@ -56,6 +56,18 @@ pub(crate) async fn start(config: grpc_proxy::Config) -> Client {
     Client::connect(Config::new([listen])).await.unwrap()
 }
 
+#[tokio::test]
+async fn deeply_nested_txn_passes_through_the_proxy() {
+    let server = Server::start(ours(), &[]).await.unwrap();
+    let client = start(config(&server)).await;
+    let around = |op| TxnRequest { success: vec![RequestOp { request: Some(op) }], ..TxnRequest::default() };
+    let innermost = around(request_op::Request::RequestPut(put("a", "1")));
+    let txn = (1..128).fold(innermost, |inner, _| around(request_op::Request::RequestTxn(inner)));
+    let response = client.txn(txn).await.unwrap();
+    assert_eq!(format!("{response:?}").matches("TxnResponse").count(), 128);
+    assert_eq!(client.range(get("a")).await.unwrap().kvs[0].value, "1");
+}
+
 fn get(key: &str) -> RangeRequest {
     RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() }
 }
