@@ -114,8 +114,12 @@ impl Upkeep {
         let is_requested = self.repair != Repair::None;
         let stands_in = !(member.is_connected)(end.position.uploader);
 
+        // Until this member has seen a section, the history is only a name that was free when it was chosen.
+        // A copy of the cluster may have that name by now, or on a volume that was not mounted then.
+        let is_own = end.position.sequence > 0;
+
         // Remove before writing anything, so that a full bucket can regain space.
-        if end.position.uploader == member.id || stands_in {
+        if is_own && (end.position.uploader == member.id || stands_in) {
             self.remove(member, &end)?;
         } else {
             end.findings.lock().removal_error = None;

@@ -30,6 +30,9 @@ use testkit::seeds;
 use crate::common::{Node, RETENTION, START_SECS, State, TestArchive, load, names, noise, remove_all};
 
 const SEEDS: std::ops::Range<u64> = 0..16;
+/// A member that is cut off chooses a name for a new history while the volume is not mounted. On the volume,
+/// a copy of the cluster has a history of that name.
+const SEED_WITH_TAKEN_NAME: u64 = 10_411_740;
 const STEPS: usize = 50;
 const CLUSTERS_MAX: usize = 3;
 const RETENTION_SECS: i64 = RETENTION.as_secs() as i64;
@@ -39,7 +42,7 @@ const NO_KEY: usize = 2;
 #[test]
 fn generated_faults_never_let_a_wrong_archive_pass() {
     let (mut passes, mut restores) = (0, 0);
-    for seed in seeds::each(SEEDS) {
+    for seed in seeds::each(SEEDS.chain([SEED_WITH_TAKEN_NAME])) {
         let mut world = World::new(seed);
         for _ in 0..STEPS {
             world.step();
