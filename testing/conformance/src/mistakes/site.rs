@@ -21,6 +21,7 @@ use testkit::tools::Tools;
 use tokio::time::sleep;
 use tonic::transport::Channel;
 
+use super::advice::CHOOSE_A_HISTORY;
 use super::habits::RestoreHabits;
 use super::ledger::{Data, Ledger, MEETING_TIME};
 use super::machine::{DATA, JWT_KEY, Machine, Settings, VOLUME, WRONG_DATA};
@@ -79,6 +80,8 @@ pub(crate) struct Site {
     pub merged: BTreeMap<Member, Data>,
     /// The members that a [`Step::Run`] has removed, and that none has added since.
     removed: BTreeSet<Member>,
+    /// Whether etcd members were restored from different backups.
+    has_mixed_backups: bool,
     epoch: Instant,
     /// It has the disks, the backup and the old copies, and is removed after the processes have ended.
     pub directory: TempDir,
@@ -129,6 +132,7 @@ impl Site {
             journal: Vec::new(),
             faults: Vec::new(),
             client_checks: 0,
+            has_mixed_backups: false,
             restore_habits: RestoreHabits::default(),
             restore_flags: &[],
             is_go_only,
@@ -251,6 +255,7 @@ impl Site {
                 etcdctl(&self.tools, ports.at(ports.client), &["snapshot", "save", &path]).await?;
             }
             Step::RestoreLater(member) => {
+                self.has_mixed_backups = true;
                 disks::remove(&self[member].data_dir())?;
                 let command = ["snapshot", "restore", &(self.backup_path() + LATER)];
                 self.create_data(true, &command, member, &self.members()).await?;
@@ -401,13 +406,19 @@ impl Site {
 
     pub(crate) async fn wait_until_serving(&mut self, members: &[Member]) -> Result<(), String> {
         let began = Instant::now();
-        while !members.iter().all(|member| self[*member].serving_since(began).is_some()) {
+        while !members.iter().all(|it| self[*it].serving_since(began).is_some() || self.has_halted(*it)) {
             if began.elapsed() > TIMEOUT || members.iter().any(|member| !self[*member].is_running()) {
                 return Err(format!("not all of {} begin to serve", names(members)));
             }
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
+    }
+
+    /// Whether the member has rightly halted, because it lags behind a leader that etcd has restored from
+    /// another backup. An etcd member would overwrite its data with the leader's instead.
+    pub(crate) fn has_halted(&self, member: Member) -> bool {
+        self.has_mixed_backups && self[member].log().iter().any(|line| line.contains(CHOOSE_A_HISTORY))
     }
 
     /// Adds a member without data to the cluster of another one, starts it, and waits until it serves.

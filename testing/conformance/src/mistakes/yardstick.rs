@@ -110,7 +110,8 @@ impl Yardstick {
         };
         // A member whose contents differ from those of a quorum refuses clients on purpose.
         let is_outvoted = |member: Member| site[member].log().iter().any(|line| line.contains(OUTVOTED));
-        let fails = |member: &Member| !is_correct(*member) && !is_outvoted(*member);
+        let fails =
+            |member: &Member| !is_correct(*member) && !is_outvoted(*member) && !site.has_halted(*member);
         while on_etcd.members.iter().any(fails) && began.elapsed() < TIMEOUT / 2 {
             sleep(POLL_INTERVAL).await;
         }
