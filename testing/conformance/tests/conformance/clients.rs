@@ -156,7 +156,7 @@ async fn limits_of_size_are_logged(tools: &Tools) -> TrialResult {
         assert!(kv.put(put("k".into(), value_bytes)).await.is_err());
         wait_for_limit(&server, limit).await?;
     }
-    let deep = r#"{"success": [{"request_txn": "#.repeat(60) + "{}" + &"}]}".repeat(60);
+    let deep = r#"{"success": [{"request_txn": "#.repeat(200) + "{}" + &"}]}".repeat(200);
     let _refused = http::Lines::open(server.address(), "/v3/kv/txn", "", deep.as_bytes()).await?;
     wait_for_limit(&server, "JSON request").await
 }
