@@ -6,13 +6,12 @@
 //! that lacks the change then begins a new history. The exception is a copy that was forced at other peer
 //! URLs: it is marked as one, and has no tie to the histories of its original.
 
-use types::Revision;
-
 use crate::catalog::Catalog;
 use crate::descent::{Descent, FORK_ROW, ORIGIN_ROW, URL_ROW, copy_id, meta_row};
-use crate::format::{LastChange, SectionEnd};
+use crate::fit::Fit;
+use crate::format::SectionEnd;
 use crate::history_directory::{LastSection, if_readable};
-use crate::{Archive, ArchivingMember, Error, Fork, HistoryDirectory, HistoryName, Recorded};
+use crate::{Archive, Archived, ArchivingMember, Error, Fork, HistoryDirectory, HistoryName, Loss, Recorded};
 
 /// The evidence that a history belongs to this cluster, from the weakest to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,17 +22,6 @@ enum Tie {
     Lineage,
     /// This member or a peer has recorded on its disk that it continues the history.
     Recorded,
-}
-
-/// Whether a member's store can continue a history from its last section.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fit {
-    /// The store has the history's last change, or the history has no changes.
-    Continues,
-    /// There is no proof either way: the store has compacted the last change, it has that change but other
-    /// keys differ, or the last section can't be read.
-    Unknown,
-    Contradicts,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -96,12 +84,14 @@ impl HistoryFacts {
 
     /// Reads the end of each history that may belong to the cluster, and compares that end with the member's
     /// store. Histories in `left` contradicted the store earlier and are not compared again: they could seem
-    /// to fit once the store has compacted their last change.
+    /// to fit once the store has compacted their last change. `last_seen` is the end that this process last
+    /// found to fit.
     pub(crate) fn gather(
         member: &ArchivingMember<'_>,
         records: &[Recorded],
         (url, descent): (&str, &Descent),
         left: &[HistoryName],
+        last_seen: Option<&Archived>,
     ) -> Result<HistoryFacts, Error> {
         let snapshot = member.snapshot()?;
         let is_listed = |name: &HistoryName| descent.catalog(*name).is_some();
@@ -125,12 +115,19 @@ impl HistoryFacts {
             } else {
                 match history.head_of(catalog) {
                     Ok(head) => {
-                        let head = head.unwrap_or_default();
+                        let mut head = head.unwrap_or_default();
                         let SectionEnd { revision, secs, .. } = head.position;
-                        let mut fit = head.fit(member)?;
+                        let agreed = match last_seen.filter(|it| it.history.name == name) {
+                            Some(seen) => Some(seen.last_section()),
+                            None => recorded_head(history, catalog, records)?,
+                        };
 
-                        // Compare all keys, not just the last change. After a restore under etcd, the last
-                        // change can be equal by chance, for example if it is a heartbeat.
+                        // After a restore under etcd, earlier changes may differ although the cluster is the
+                        // same. So compare all keys instead, and begin a new history if they differ.
+                        if tie == Tie::ClusterId {
+                            head.checksum = None;
+                        }
+                        let mut fit = head.fit(member, agreed)?;
                         if tie == Tie::ClusterId
                             && fit != Fit::Contradicts
                             && let Some(base) = catalog.newest_base()
@@ -180,6 +177,16 @@ impl HistoryFacts {
     }
 }
 
+/// Reads the newest section of `history` that a member of this cluster has recorded, if it can be read.
+fn recorded_head(
+    history: &HistoryDirectory,
+    catalog: &Catalog,
+    records: &[Recorded],
+) -> Result<Option<LastSection>, Error> {
+    let sequence = Loss::of(history.name, records).sequence;
+    Ok(if_readable(history.earlier_head(catalog, sequence))?.flatten())
+}
+
 /// Compares the store of a member that has a key with an unencrypted last section, so that an old copy of the
 /// cluster does not continue the history. Plain text may be forged, so it never proves that the store fits.
 fn fit_of_plain_text(
@@ -191,7 +198,7 @@ fn fit_of_plain_text(
     let head = HistoryDirectory::new(without_key, history.name).head_of(catalog);
 
     match if_readable(head)?.flatten() {
-        Some(head) if head.fit(member)? == Fit::Contradicts => Ok(Fit::Contradicts),
+        Some(head) if head.fit(member, None)? == Fit::Contradicts => Ok(Fit::Contradicts),
         _ => Ok(Fit::Unknown),
     }
 }
@@ -213,39 +220,6 @@ fn tie(
         Tie::ClusterId
     } else {
         Tie::None
-    }
-}
-
-impl LastSection {
-    pub(crate) fn fit(&self, member: &ArchivingMember<'_>) -> Result<Fit, Error> {
-        let SectionEnd { index, last, .. } = self.position;
-        let has_reached = || {
-            let commit = member.store.appended();
-            commit.applied_index >= index && Revision::new(commit.revision + 1, 0) >= self.position.next()
-        };
-        if !has_reached() && !(member.catch_up)() {
-            return Err(Error::Lagging);
-        }
-
-        let has_same_rows = || member.store.rows_after(index).is_some_and(|rows| rows.is_empty());
-        if !has_reached() || self.has_other_tables(member)? && has_same_rows() {
-            return Ok(Fit::Contradicts);
-        }
-
-        let Some(last) = last else {
-            let is_empty = self.position.revision <= Revision::FIRST;
-            return Ok(if is_empty { Fit::Continues } else { Fit::Unknown });
-        };
-
-        // A different change is a contradiction only if the store has compacted nothing from there on.
-        let snapshot = member.snapshot()?;
-        let revision = Revision::new(last.main, last.sub);
-        let (mut changes, otherwise) = match snapshot.all_changes_from(revision) {
-            Some(all) => (all, Fit::Contradicts),
-            None => (snapshot.changes_from(revision), Fit::Unknown),
-        };
-        let own = changes.next().transpose()?;
-        Ok(if own.as_ref().map(LastChange::from) == Some(last) { Fit::Continues } else { otherwise })
     }
 }
 

@@ -45,6 +45,22 @@ pub(crate) struct Section {
     /// The name and peer address of the member that wrote the section. Empty before release 0.6.0.
     #[prost(string, tag = "10")]
     pub writer: String,
+    /// Missing before release 0.12.0.
+    #[prost(message, optional, tag = "11")]
+    pub checksum: Option<RunningChecksum>,
+}
+
+/// A checksum of all changes from one revision to the end of a section. Each section continues the checksum
+/// of the section before it, so a member can compare its store with many sections by reading only the last.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct RunningChecksum {
+    /// The revision at which the checksum begins.
+    #[prost(int64, tag = "1")]
+    main: i64,
+    #[prost(uint32, tag = "2")]
+    sub: u32,
+    #[prost(fixed32, tag = "3")]
+    crc: u32,
 }
 
 /// A position in a history: the boundary between two sections.
@@ -140,6 +156,22 @@ impl SectionEnd {
             Some(last) => Revision::new(last.main, last.sub.saturating_add(1)),
             None => Revision::new(self.revision.saturating_add(1), 0),
         }
+    }
+}
+
+impl RunningChecksum {
+    /// Returns the checksum of no changes.
+    pub(crate) fn beginning_at(first: Revision) -> Self {
+        RunningChecksum { main: first.main, sub: first.sub, crc: 0 }
+    }
+
+    pub(crate) fn first(self) -> Revision {
+        Revision::new(self.main, self.sub)
+    }
+
+    pub(crate) fn add(&mut self, change: LastChange) {
+        self.crc = crc32c::crc32c_append(self.crc, &change.main.to_le_bytes());
+        self.crc = crc32c::crc32c_append(self.crc, &change.crc.to_le_bytes());
     }
 }
 

@@ -5,8 +5,8 @@ use prost::Message;
 use proto::keelson::v1::ArchiveCheck;
 
 use crate::catalog::{Base, Catalog, Changes, LEVEL_MAX};
-use crate::format::{Object, RepeatedTimes, Section, SectionEnd};
-use crate::{Archive, ArchivingMember, Error, Fork, HistoryName, Keys, Listed};
+use crate::format::{Object, RepeatedTimes, RunningChecksum, Section, SectionEnd};
+use crate::{Archive, Error, Fork, HistoryName, Keys, Listed};
 
 /// The number of recent bases whose key a summary tests. That covers the default retention, and keeps a
 /// status fast however many bases there are.
@@ -33,6 +33,7 @@ pub(crate) struct LastSection {
     pub position: SectionEnd,
     pub run: u64,
     pub tables: Option<u64>,
+    pub checksum: Option<RunningChecksum>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -230,11 +231,19 @@ impl HistoryDirectory {
         let Some(changes) = catalog.needed().last() else {
             return Ok(None);
         };
-        Ok(self.read_changes(changes)?.last().map(|section| LastSection {
-            position: section.to,
-            run: section.run,
-            tables: section.tables,
-        }))
+        Ok(self.read_changes(changes)?.last().map(LastSection::from))
+    }
+
+    /// Reads the section that was the last one when the history had `sequence` sections.
+    pub(crate) fn earlier_head(
+        &self,
+        catalog: &Catalog,
+        sequence: u64,
+    ) -> Result<Option<LastSection>, Error> {
+        let Some(changes) = catalog.needed().find(|it| (it.first..=it.last).contains(&sequence)) else {
+            return Ok(None);
+        };
+        Ok(self.read_changes(changes)?.iter().find(|it| it.to.sequence == sequence).map(LastSection::from))
     }
 
     /// Returns the position in the history at which `base` was taken. Reads only the last part, which has no
@@ -385,12 +394,10 @@ impl Span {
     }
 }
 
-impl LastSection {
-    /// Whether the member's current tables (leases, users and so on) differ from those at the end of this
-    /// section. Returns false if the section has no digest of them.
-    pub(crate) fn has_other_tables(&self, member: &ArchivingMember<'_>) -> Result<bool, Error> {
-        let own = state_transfer::digest_tables(member.snapshot()?.tables());
-        Ok(self.tables.is_some_and(|digest| digest != own))
+impl From<&Section> for LastSection {
+    fn from(section: &Section) -> Self {
+        let &Section { to, run, tables, checksum, .. } = section;
+        LastSection { position: to, run, tables, checksum }
     }
 }
 

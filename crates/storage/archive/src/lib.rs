@@ -31,6 +31,7 @@ mod descent;
 mod envelope;
 mod error;
 mod findings;
+mod fit;
 mod format;
 mod history_directory;
 mod history_name;

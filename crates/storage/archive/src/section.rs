@@ -5,7 +5,10 @@ use proto::keelson::v1::Mark;
 use store::{Changes, Snapshot};
 use types::{Index, Revision};
 
-use crate::format::{Event, LastChange, ObjectKind, RepeatedTimes, Section, SectionEnd, all_rows, rows_of};
+use crate::format::{
+    Event, LastChange, ObjectKind, RepeatedTimes, RunningChecksum, Section, SectionEnd, all_rows, rows_of,
+};
+use crate::history_directory::LastSection;
 use crate::{ArchivingMember, Error};
 
 /// If an archived time is further in the future than this, a clock must have been wrong.
@@ -40,18 +43,25 @@ pub(crate) fn unmarked_secs(member: &ArchivingMember<'_>, head: &SectionEnd) -> 
         .then(|| last.secs.saturating_sub(head.secs))
 }
 
-/// Builds the section that follows `head`. `snapshot` must be at least as new as `head`. The result is a gap
+/// Builds the section that follows `last`. `snapshot` must be at least as new as `last`. The result is a gap
 /// (a section without events) if the history is new, if the store no longer has the next changes, or if a
-/// forced start has bumped the revision since `head`.
+/// forced start has bumped the revision since `last`.
 pub(crate) fn next_section(
     member: &ArchivingMember<'_>,
     snapshot: &Snapshot,
-    head: &SectionEnd,
+    last: &LastSection,
     bytes_max: usize,
 ) -> Result<Section, Error> {
+    let head = &last.position;
     let to = SectionEnd { sequence: head.sequence + 1, uploader: member.id, ..*head };
-    let mut section =
-        Section { from: *head, to, run: member.run, writer: member.writer.to_owned(), ..Section::default() };
+    let mut section = Section {
+        from: *head,
+        to,
+        run: member.run,
+        writer: member.writer.to_owned(),
+        checksum: last.checksum,
+        ..Section::default()
+    };
     let is_bumped = mvcc::bump_row(snapshot.tables()).is_some_and(|it| it.main > head.revision);
     match snapshot.all_changes_from(head.next()).filter(|_| head.gap > 0 && !is_bumped) {
         Some(changes) => section.fill(member, snapshot, changes, bytes_max)?,
@@ -77,6 +87,7 @@ impl Section {
             is_timed: false,
             ..self.to
         };
+        self.checksum = Some(RunningChecksum::beginning_at(self.to.next()));
         self.set_time(secs);
         Ok(())
     }
@@ -103,6 +114,7 @@ impl Section {
         let commit = snapshot.commit();
         let (placed, has_each_row) = rows_and_marks(member, snapshot, &self.from);
         self.has_each_row = Some(has_each_row);
+        self.checksum.get_or_insert(RunningChecksum::beginning_at(self.from.next()));
         let mut placed = placed.into_iter().peekable();
         let mut bytes = 0;
         for change in changes {
@@ -120,7 +132,11 @@ impl Section {
                 return Ok(());
             }
             bytes += size_of::<Event>() + change.kv.len();
-            self.to.last = Some(LastChange::from(&change));
+            let last = LastChange::from(&change);
+            self.to.last = Some(last);
+            if let Some(checksum) = &mut self.checksum {
+                checksum.add(last);
+            }
             self.push(change.into());
         }
         placed.for_each(|event| self.push(event.kind));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::catalog::Catalog;
-use crate::choice::Fit;
+use crate::fit::Fit;
 use crate::format::SectionEnd;
 use crate::history_directory::LastSection;
 use crate::{Archived, ArchivingMember, Error, HistorySummary, KeptHistory, Repair, Settings, Span, Target};
@@ -91,7 +91,7 @@ impl Archived {
                 return Err(Error::Lagging);
             }
             let head = summary.head.as_ref().ok_or(history.missing_section(end.sequence))?;
-            if head.fit(member)? == Fit::Contradicts {
+            if head.fit(member, Some(self.last_section()))? == Fit::Contradicts {
                 return Err(Error::Diverged(history.name.to_string()));
             }
             match descent.default() {
@@ -110,7 +110,7 @@ impl Archived {
             self.findings.lock().objects.check_unchanged()?;
 
             // Only a copy of this member writes under its ID. `fit` can't judge the tables of that section if
-            // this member has changed its own since; the check after its next upload does.
+            // this member no longer has its own changes since then; the check after its next upload does.
             let is_of_copy = head.position.uploader == member.id
                 && head.run != member.run
                 && self.findings.lock().checked != Some(head.position.sequence);

@@ -15,11 +15,12 @@ use parking_lot::Mutex;
 use store::Snapshot;
 
 use crate::catalog::{Catalog, Changes};
-use crate::choice::{Choice, Fit, HistoryFacts};
+use crate::choice::{Choice, HistoryFacts};
 use crate::confirmation::CHOSEN_ROW;
 use crate::descent::{Descent, ParentName, copy_id, meta_row};
 use crate::findings::Findings;
-use crate::format::{Section, SectionEnd};
+use crate::fit::Fit;
+use crate::format::{RunningChecksum, Section, SectionEnd};
 use crate::history_directory::{LastSection, if_readable};
 use crate::key_check::check_keys;
 use crate::loss::{self, UNSEEN_SECTIONS_MAX};
@@ -62,6 +63,7 @@ pub struct Archived {
     pub(crate) findings: Arc<Mutex<Findings>>,
     /// The process that wrote the last section.
     run: u64,
+    checksum: Option<RunningChecksum>,
     /// The uptime at which this member wrote or read that section.
     seen_at: Duration,
 }
@@ -230,7 +232,7 @@ impl Uploader {
         let snapshot = member.snapshot()?;
         let secs = member.now().secs;
         loop {
-            let section = next_section(member, &snapshot, &end.position, self.settings.section_bytes)?;
+            let section = next_section(member, &snapshot, &end.last_section(), self.settings.section_bytes)?;
             let Section { from, to, .. } = section;
             let is_gap = to.gap == to.sequence;
 
@@ -259,13 +261,14 @@ impl Uploader {
 
             let changes = Changes::single(to.sequence);
             let began_secs = member.now().secs;
+            let written = LastSection::from(&section);
             if !end.create_trusted(changes, vec![section])? {
                 self.follow_other_writer(member, &end, &changes.to_string())?;
                 return Ok(None);
             }
             log_upload(end.history.name, &from, &to);
             self.findings.lock().note_upload(to.sequence, [began_secs, member.now().secs]);
-            end = self.remember(member, end.history, to, member.run);
+            end = self.remember(member, end.history, written);
 
             let commit = snapshot.commit();
             if to.revision == commit.revision && to.index == commit.applied_index {
@@ -298,15 +301,16 @@ impl Uploader {
         &mut self,
         member: &ArchivingMember<'_>,
         history: HistoryDirectory,
-        position: SectionEnd,
-        run: u64,
+        last: LastSection,
     ) -> Archived {
+        let LastSection { position, run, checksum, .. } = last;
         member.store.hold(position.revision, position.index);
         let end = Archived {
             history,
             position,
             findings: self.findings.clone(),
             run,
+            checksum,
             seen_at: member.now().uptime,
         };
         self.last_seen = Some(end.clone());
@@ -329,17 +333,16 @@ impl Uploader {
         let catalog = end.history.catalog_from(end.position.sequence)?;
         let is_last = catalog.last_sequence() == end.position.sequence;
 
-        let (position, run) = match end.history.head_of(&catalog) {
+        let seen = end.last_section();
+        let last = match end.history.head_of(&catalog) {
             // Compare the positions too, because another section may have reused the number of a lost
             // section.
-            Ok(head) if is_last && head.is_none_or(|it| it.position == end.position) => {
-                (end.position, end.run)
-            }
+            Ok(head) if is_last && head.is_none_or(|it| it.position == end.position) => seen,
             // Another member has written more, and this store agrees with it.
-            Ok(Some(head)) if !is_last && head.fit(member)? != Fit::Contradicts => (head.position, head.run),
+            Ok(Some(head)) if !is_last && head.fit(member, Some(seen))? != Fit::Contradicts => head,
             // The section can't be read now, but this member has read or written it before.
-            Err(Error::Missing(_) | Error::WrongKey { .. }) if is_last => (end.position, end.run),
-            Err(Error::Damaged { .. }) if is_last && if_damaged == IfDamaged::Keep => (end.position, end.run),
+            Err(Error::Missing(_) | Error::WrongKey { .. }) if is_last => seen,
+            Err(Error::Damaged { .. }) if is_last && if_damaged == IfDamaged::Keep => seen,
             Err(error) if !error.is_unreadable() => return Err(error),
             // Sections were lost or can't be read, or a copy of the cluster has written here.
             _ => {
@@ -349,10 +352,10 @@ impl Uploader {
         };
 
         // This process has written the next section, but the response was lost.
-        if position.sequence == end.position.sequence + 1 && run == member.run {
-            self.findings.lock().objects.trust(Changes::single(position.sequence));
+        if last.position.sequence == end.position.sequence + 1 && last.run == member.run {
+            self.findings.lock().objects.trust(Changes::single(last.position.sequence));
         }
-        Ok(self.remember(member, end.history, position, run))
+        Ok(self.remember(member, end.history, last))
     }
 
     /// Finds the history that this member continues, or begins a new one.
@@ -405,7 +408,8 @@ impl Uploader {
             self.findings = Arc::default();
         }
         let position = self.skip_lost(name, catalog, head.position);
-        Ok(self.remember(member, history, position, head.run))
+        let checksum = head.checksum.filter(|_| position == head.position);
+        Ok(self.remember(member, history, LastSection { position, checksum, ..head }))
     }
 
     /// Forgets the end if the encryption key has changed, as a restart would. The member must continue only a
@@ -438,7 +442,9 @@ impl Uploader {
             id: copy_id.or(member.history_id).unwrap_or(0),
         };
         let restored = descent.restored_from(snapshot.tables());
-        let facts = HistoryFacts::gather(member, records, (&self.archive.bucket.url(), descent), &self.left)?;
+        let url = self.archive.bucket.url();
+        let facts =
+            HistoryFacts::gather(member, records, (&url, descent), &self.left, self.last_seen.as_ref())?;
 
         match facts.choose() {
             Choice::Continue(name) => Ok((name, restored)),
@@ -519,6 +525,11 @@ impl Archived {
     /// until the next one is written.
     pub fn has_begun(&self) -> bool {
         self.position.gap > 0
+    }
+
+    /// Returns the section that ends here, without the digest of its tables.
+    pub(crate) fn last_section(&self) -> LastSection {
+        LastSection { position: self.position, run: self.run, checksum: self.checksum, tables: None }
     }
 
     /// Whether `member` is the uploader and has not yet compared the archive that it continues with its

@@ -123,18 +123,23 @@ pub fn digest_tables(tables: &Tables) -> u64 {
     let mut sum = 0u64;
     for (table, rows) in tables {
         for (key, value) in rows {
-            let value: &[u8] = match table {
-                // Skip these tables: their form can differ between members with the same state.
-                Table::Members | Table::MembersRemoved | Table::Cluster | Table::Meta => break,
-                Table::Auth if DEFAULT_AUTH_SETTINGS.contains(&&value[..]) => continue,
-                Table::Auth | Table::AuthUsers | Table::AuthRoles => value,
-                // Hash only the rows' keys, because the times of a lease depend on a member's settings.
-                Table::Lease | Table::Alarm => &[],
-            };
-            sum = sum.wrapping_add(mix([*table as u64, word(key), word(value)]));
+            sum = sum.wrapping_add(digest_row(*table, key, value));
         }
     }
     sum
+}
+
+/// The amount that one row adds to [`digest_tables`], which is a wrapping sum.
+pub fn digest_row(table: Table, key: &[u8], value: &[u8]) -> u64 {
+    let value = match table {
+        // Skip these tables: their form can differ between members with the same state.
+        Table::Members | Table::MembersRemoved | Table::Cluster | Table::Meta => return 0,
+        Table::Auth if DEFAULT_AUTH_SETTINGS.contains(&value) => return 0,
+        Table::Auth | Table::AuthUsers | Table::AuthRoles => value,
+        // Hash only the rows' keys, because the times of a lease depend on a member's settings.
+        Table::Lease | Table::Alarm => &[],
+    };
+    mix([table as u64, word(key), word(value)])
 }
 
 /// The row of table `meta` in which a restore from an archive stores the result of [`digest_current`].

@@ -4,17 +4,20 @@
 //! *hold* postpones the rewriting, and so retains the changes without copying them, even across restarts.
 //! `Manifest::complete_after` records the revision after which no change has been dropped.
 //!
-//! The segments have no index of table changes, so the latest ones are kept in memory.
+//! The segments have no index of table changes, so the latest ones are kept in memory, together with the
+//! tables as they were before those changes.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use mvcc::record::{Content, Frame};
 use mvcc::{SealedBatch, TableChange};
 use types::Index;
 
-use crate::Store;
 use crate::segment::Segment;
+use crate::writer::apply_table_change;
+use crate::{Store, Tables};
 
 /// Memory limit for retained table changes. Above the limit, the oldest changes are discarded.
 const ROW_BYTES_MAX: usize = 16 << 20;
@@ -33,6 +36,8 @@ pub(crate) struct Hold {
     revision: i64,
     /// All table changes after this raft index are in `rows`.
     index: Index,
+    /// The tables before the changes in `rows`.
+    tables: Arc<Tables>,
     rows: VecDeque<HeldRow>,
     row_bytes: usize,
 }
@@ -43,15 +48,14 @@ impl Store {
     /// [`append`](Self::append).
     pub fn hold(&self, revision: i64, index: Index) {
         let appended = self.state.read().appended.applied_index;
-        let mut hold = self.hold.lock();
-        let hold = hold.get_or_insert_with(|| Hold {
-            revision,
-            index: appended,
-            rows: VecDeque::new(),
-            row_bytes: 0,
-        });
-        hold.revision = revision;
-        hold.forget_rows(index.min(appended));
+        if let Some(hold) = &mut *self.hold.lock() {
+            hold.revision = revision;
+            return hold.forget_rows(index.min(appended));
+        }
+
+        let tables = Arc::new(self.rescue_snapshot().tables().clone());
+        let first = Hold { revision, index: appended, tables, rows: VecDeque::new(), row_bytes: 0 };
+        *self.hold.lock() = Some(first);
     }
 
     /// Returns the table changes after the raft entry at `index`, or `None` if some of them are no longer
@@ -61,6 +65,22 @@ impl Store {
         let hold = hold.as_ref().filter(|hold| hold.index <= index)?;
         let start = hold.rows.partition_point(|row| row.index <= index);
         Some(hold.rows.range(start..).cloned().collect())
+    }
+
+    /// Like [`rows_after`](Self::rows_after), but also returns the tables as they were before those changes.
+    pub fn tables_and_rows_after(&self, index: Index) -> Option<(Tables, Vec<HeldRow>)> {
+        let (tables, mut rows) = {
+            let hold = self.hold.lock();
+            let hold = hold.as_ref().filter(|hold| hold.index <= index)?;
+            (Arc::clone(&hold.tables), Vec::from_iter(hold.rows.iter().cloned()))
+        };
+
+        let mut tables = Arc::unwrap_or_clone(tables);
+        let earlier = rows.partition_point(|row| row.index <= index);
+        for row in rows.drain(..earlier) {
+            apply_table_change(&mut tables, &row.change);
+        }
+        Some((tables, rows))
     }
 
     /// Bytes of compacted records that rewriting cannot free yet, because the archive still needs their
@@ -111,10 +131,18 @@ impl Hold {
     }
 
     /// Forgets the table changes up to the entry at `index`.
-    pub(crate) fn forget_rows(&mut self, index: Index) {
+    fn forget_rows(&mut self, index: Index) {
         self.index = self.index.max(index);
         let count = self.rows.partition_point(|row| row.index <= index);
-        self.row_bytes -= self.rows.drain(..count).map(|row| row.bytes()).sum::<usize>();
+        for row in self.rows.drain(..count) {
+            self.row_bytes -= row.bytes();
+            apply_table_change(Arc::make_mut(&mut self.tables), &row.change);
+        }
+    }
+
+    /// Forgets all table changes, because the store's content is replaced by the state at `index`.
+    pub(crate) fn restart_at(&mut self, index: Index, tables: Arc<Tables>) {
+        *self = Hold { revision: self.revision, index, tables, rows: VecDeque::new(), row_bytes: 0 };
     }
 }
 

@@ -10,6 +10,7 @@
 //! space and quota as on the other member.
 
 use std::io::IoSlice;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use mvcc::{Batch, Mvcc, SealedBatch};
@@ -313,9 +314,6 @@ impl Loaded<'_> {
         let tables = store.write(|writer| {
             manifest.next_id = writer.manifest.next_id;
             manifest.complete_after = Some(commit.compact_revision);
-            if let Some(hold) = &mut *store.hold.lock() {
-                hold.forget_rows(commit.applied_index);
-            }
 
             let (disk, dir) = (&*store.disk, &store.dir);
             let staged = manifest.stage(disk, dir).map_err(SyncError::retryable)?;
@@ -326,6 +324,9 @@ impl Loaded<'_> {
             Manifest::publish(disk, dir, &*staged).map_err(SyncError::Disk)?;
 
             let StoreParts { state, writer: next, index, size, live } = found.into_parts(manifest);
+            if let Some(hold) = &mut *store.hold.lock() {
+                hold.restart_at(commit.applied_index, Arc::clone(&next.tables));
+            }
             mvcc.replace(index, commit.revision, commit.compact_revision, || {
                 mvcc.set_bump_row(mvcc::bump_row(&next.tables));
                 let mut old = store.state.write();

@@ -62,7 +62,8 @@ pub(crate) struct Node {
     /// Two reads of a clock never have the same result.
     clock_reads: Cell<u32>,
     disk: SimDisk,
-    index: u64,
+    /// The last applied log entry.
+    pub index: u64,
     timeline: Mutex<Timeline>,
     uploader: Mutex<Uploader>,
     upkeep: Mutex<Upkeep>,

@@ -2,8 +2,11 @@
 
 use archive::{Error, Target};
 use mvcc::Table;
+use types::Revision;
 
-use crate::common::{Node, TestArchive, load, names, new_archive, restore, restore_default};
+use crate::common::{
+    Node, SETTINGS, TestArchive, load, names, new_archive, noise, remove_all, restore, restore_default,
+};
 
 /// Member 1 uploads.
 fn cluster(archive: &TestArchive) -> [Node; 3] {
@@ -97,21 +100,93 @@ fn copy_never_writes_into_a_history_in_which_its_origin_has_gone_on() {
 
 #[test]
 fn restore_warns_if_it_has_rows_of_a_copy_and_a_new_base_follows() {
-    let (_, archive) = new_archive();
+    let (bucket, archive) = new_archive();
     let mut origin = Node::start(&archive);
     let mut copy = Node::new(&archive, 1);
     copy.copy_record_of(&origin);
-    copy.set_row(Table::AuthUsers, b"of the copy", true);
-    copy.wait(1);
-    // Its own later row keeps the origin from comparing its tables with those of the last section.
-    origin.commit();
-    origin.set_row(Table::AuthUsers, b"of the origin", true);
-    assert_eq!(origin.problem(), Some(Error::NotCompared));
+    for (node, user) in [(&mut copy, "of the copy"), (&mut origin, "of the origin")] {
+        node.set_row(Table::AuthUsers, user.as_bytes(), true);
+        (0..2).for_each(|seed| node.put("large", &noise(seed, SETTINGS.section_bytes)));
+    }
+    // Only the last section of an upload has a digest of the tables, which the origin could compare.
+    copy.flush().unwrap();
+    remove_all(&bucket, &names(&bucket, "changes/").pop().unwrap());
     (0..3).for_each(|_| origin.flush().unwrap());
     assert!(!load(&origin.history(), Target::Latest).unwrap().has_tables);
     assert_eq!(origin.problem(), Some(Error::NotCompared));
     assert!(origin.check().failure.contains("users"));
     assert_eq!(restore_default(&archive, Target::Latest), Ok(origin.state()));
+}
+
+#[test]
+fn copies_part_although_their_last_changes_are_equal() {
+    let differences: [fn(&mut [Node], &str); 2] = [add_user, put];
+    for (differ, restarts) in differences.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        let (_, archive) = new_archive();
+        let mut origin = cluster(&archive);
+        let mut copy = origin.each_ref().map(copy_of);
+        wait(&mut copy, 1);
+        differ(&mut origin, "of the origin");
+        differ(&mut copy, "of the copy");
+        for _ in 0..3 {
+            put(&mut origin, "heartbeat");
+            wait(&mut origin, 1);
+            put(&mut copy, "heartbeat");
+        }
+        if restarts {
+            copy = copy.map(Node::restart);
+        } else {
+            // The copy ends with the keys and users of its origin, but it had others before.
+            put(&mut copy, "later");
+            add_user(&mut copy, "of the origin");
+            copy.iter_mut().for_each(|node| node.set_row(Table::AuthUsers, b"of the copy", false));
+        }
+
+        wait(&mut copy, 100);
+        assert_apart(&origin, &copy);
+    }
+}
+
+#[test]
+fn copies_part_after_they_have_dropped_the_changes_before_their_record() {
+    let (_, archive) = new_archive();
+    let mut origin = [Node::start(&archive)];
+    let mut copy = [Node::new(&archive, 1)];
+    for _ in 0..20 {
+        put(&mut origin, "shared");
+        put(&mut copy, "shared");
+    }
+    copy[0].store.hold(i64::MAX, 0);
+    copy[0].compact();
+    origin[0].compact();
+    wait(&mut origin, 2);
+    copy[0].copy_record_of(&origin[0]);
+    assert!(copy[0].store.snapshot().unwrap().all_changes_from(Revision::new(2, 0)).is_none());
+
+    for (nodes, value) in [(&mut origin, "of the origin"), (&mut copy, "of the copy")] {
+        put(nodes, value);
+        put(nodes, "heartbeat");
+        wait(nodes, 100);
+    }
+    assert_apart(&origin, &copy);
+}
+
+#[test]
+fn standby_whose_batch_spans_the_last_section_continues_the_history() {
+    let (_, archive) = new_archive();
+    let mut nodes = cluster(&archive);
+    add_user(&mut nodes[..1], "archived");
+    wait(&mut nodes[..1], 2);
+
+    let [_, standby, _] = &mut nodes;
+    standby.head.table_put(Table::AuthUsers, b"archived", b"");
+    standby.head.table_put(Table::AuthUsers, b"later", b"");
+    standby.index += 1;
+    standby.commit();
+    standby.has_peers = false;
+    standby.wait(100);
+    assert_eq!(restore_default(&archive, Target::Latest), Ok(standby.state()));
+    assert_eq!(archive.inner.histories().unwrap().len(), 1);
 }
 
 #[test]

@@ -33,6 +33,8 @@ const SEEDS: std::ops::Range<u64> = 0..16;
 /// A member that is cut off chooses a name for a new history while the volume is not mounted. On the volume,
 /// a copy of the cluster has a history of that name.
 const SEED_WITH_TAKEN_NAME: u64 = 10_411_740;
+/// Two copies with different users make the same change at the same revision.
+const SEED_WITH_EQUAL_CHANGES: u64 = 10_411_857;
 const STEPS: usize = 50;
 const CLUSTERS_MAX: usize = 3;
 const RETENTION_SECS: i64 = RETENTION.as_secs() as i64;
@@ -42,7 +44,7 @@ const NO_KEY: usize = 2;
 #[test]
 fn generated_faults_never_let_a_wrong_archive_pass() {
     let (mut passes, mut restores) = (0, 0);
-    for seed in seeds::each(SEEDS.chain([SEED_WITH_TAKEN_NAME])) {
+    for seed in seeds::each(SEEDS.chain([SEED_WITH_TAKEN_NAME, SEED_WITH_EQUAL_CHANGES])) {
         let mut world = World::new(seed);
         for _ in 0..STEPS {
             world.step();
@@ -365,6 +367,8 @@ impl World {
             1 => Write::Compact,
             2 | 3 => Write::Row(Table::AuthUsers, key, value.is_multiple_of(2)),
             4 => Write::Row(Table::Lease, 10 + key, value.is_multiple_of(2)),
+            // Heartbeats, which two copies of a cluster often write at the same revision.
+            5.. if self.seed.is_multiple_of(11) && key > 0 => Write::Put(0, 0),
             5 => Write::Large(value, [400, 3000, 9000][self.below(3)]),
             _ => Write::Put(key, value),
         };

@@ -90,8 +90,11 @@ fn check_names_a_missing_or_damaged_object_and_a_base_follows() {
 fn check_finds_that_the_archive_differs_from_the_store() {
     let (_, archive) = new_archive();
     let (mut uploader, mut other) = (Node::start(&archive), Node::new(&archive, 2));
+    // A member that has dropped its earlier changes can compare only the last one before it continues.
+    other.store.hold(i64::MAX, 0);
     for (node, name) in [(&mut uploader, "a"), (&mut other, "b")] {
-        node.put(name, "");
+        (0..20).for_each(|_| node.put(name, "value"));
+        node.compact();
         node.put("last", "");
         node.wait(1);
     }
