@@ -50,7 +50,7 @@ impl LastSection {
         };
 
         let snapshot = member.snapshot()?;
-        if self.has_other_changes(&snapshot, agreed)? {
+        if self.has_other_changes(&snapshot, agreed) {
             return Ok(Fit::Contradicts);
         }
 
@@ -65,10 +65,10 @@ impl LastSection {
     }
 
     /// Whether the store's changes between `agreed` and the end of this section give another checksum than
-    /// this section has. Returns false if it has none, or if the store has dropped some of those changes.
-    fn has_other_changes(&self, snapshot: &Snapshot, agreed: Option<LastSection>) -> Result<bool, Error> {
+    /// this section has. Returns false if it has none, or if the store lacks some of those changes.
+    fn has_other_changes(&self, snapshot: &Snapshot, agreed: Option<LastSection>) -> bool {
         let Some(archived) = self.checksum else {
-            return Ok(false);
+            return false;
         };
 
         let (first, end) = (archived.first(), self.position.next());
@@ -77,17 +77,18 @@ impl LastSection {
             .filter(|(start, checksum)| checksum.first() == first && *start <= end)
             .unwrap_or((first, RunningChecksum::beginning_at(first)));
         let Some(changes) = snapshot.all_changes_from(start) else {
-            return Ok(false);
+            return false;
         };
 
         for change in changes {
-            let change = change?;
+            // A damaged change that was compacted is never repaired, so an error here would not go away.
+            let Ok(change) = change else { return false };
             if change.rev >= end {
                 break;
             }
             own.add(LastChange::from(&change));
         }
-        Ok(own != archived)
+        own != archived
     }
 
     /// Whether the member had other tables (leases, users and so on) at the end of this section than the

@@ -237,6 +237,16 @@ impl Node {
         while self.store.rewrite_step(u64::MAX, &|| {}).unwrap() != Rewriting::Idle {}
     }
 
+    /// Flips a bit in the stored record that has `value`.
+    pub(crate) fn damage(&self, value: &str) {
+        self.store.sync_step().unwrap();
+        let find = |(path, content): (PathBuf, Vec<u8>)| {
+            Some((path, content.windows(value.len()).position(|it| it == value.as_bytes())?))
+        };
+        let (path, offset) = self.disk.files().into_iter().find_map(find).unwrap();
+        self.disk.flip_bit(&path, offset, 0);
+    }
+
     /// Begins the next second.
     pub(crate) fn mark(&mut self) {
         self.secs += 1;

@@ -190,6 +190,30 @@ fn standby_whose_batch_spans_the_last_section_continues_the_history() {
 }
 
 #[test]
+fn standby_with_a_damaged_change_that_is_archived_continues_the_history() {
+    let (_, archive) = new_archive();
+    let [uploader, standby, _] = cluster(&archive);
+    let mut nodes = [uploader, standby];
+    put(&mut nodes, "damaged");
+    for value in 0..50 {
+        put(&mut nodes, &value.to_string());
+        nodes[1].store.sync_step().unwrap();
+    }
+    let [mut uploader, mut standby] = nodes;
+    uploader.wait(1);
+    standby.damage("damaged");
+
+    standby.has_peers = false;
+    standby.put("key", "later");
+    standby.mark();
+    (0..2).for_each(|_| standby.upload().unwrap());
+    assert!(standby.store.has_known_damage());
+
+    uploader.put("key", "later");
+    assert_eq!(restore_default(&archive, Target::Latest), Ok(uploader.state()));
+}
+
+#[test]
 fn members_that_are_killed_before_they_record_their_history_stay_in_it() {
     for killed in [&[0][..], &[1], &[1, 2], &[0, 1, 2]] {
         let (_, archive) = new_archive();
