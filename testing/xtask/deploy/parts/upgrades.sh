@@ -65,6 +65,10 @@ chart_first() {
     CHART=$(chart_of 0.11.0) upgrade --set "image.tag=$version"
     check_cluster 3
     runs_version "$version"
+    # Today's chart gives the pods other variables, so it restarts them.
+    refuses 'during a rollout' begin_upgrade --set replicaCount=1
+    upgrade
+    check_cluster 3
     upgrade --set replicaCount=1
     wait_for_deletion etcd-{1,2}
     stop_writer
