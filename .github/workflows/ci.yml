@@ -17,7 +17,7 @@ jobs:
     timeout-minutes: 180
     # The script expects root on Debian, and its tests make namespaces.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init
     defaults:
       run:

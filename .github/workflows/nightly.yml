@@ -27,7 +27,7 @@ jobs:
     timeout-minutes: 350
     # The tests expect root on Debian, and make namespaces and loop devices.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init --volume=/dev:/dev
     defaults:
       run:

@@ -3,7 +3,7 @@
 #
 #   docker build -f deploy/docker/Dockerfile --build-arg KEELSON_GIT_SHA=$(git rev-parse --short HEAD) -t keelson .
 
-FROM rust:1.95.0-bookworm AS build
+FROM rust:1.100.1-bookworm AS build
 WORKDIR /src
 COPY . .
 ARG KEELSON_GIT_SHA=unknown

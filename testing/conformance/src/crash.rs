@@ -21,7 +21,7 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::*;
 use proto::mvccpb::event::EventType;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use testkit::Server;
 use tokio::sync::Notify;
 use tonic::transport::{Channel, Endpoint};
@@ -160,7 +160,7 @@ struct Progress {
 impl Progress {
     fn one_more(&self) {
         let before =
-            self.missing.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |missing| missing.checked_sub(1));
+            self.missing.try_update(Ordering::Relaxed, Ordering::Relaxed, |missing| missing.checked_sub(1));
         if before == Ok(1) {
             self.enough.notify_one();
         }

@@ -34,7 +34,7 @@ use proto::etcdserverpb::*;
 use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use testkit::grpc::channel;
 use testkit::login::User;
 use tokio::sync::watch;

@@ -3,7 +3,7 @@
 
 use prost::encode_length_delimiter;
 use prost_reflect::{Kind, MessageDescriptor};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

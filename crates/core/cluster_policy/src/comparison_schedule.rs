@@ -5,8 +5,8 @@ use std::time::Duration;
 
 /// The time from the start to the first comparison, and between two comparisons. Each member adds a random
 /// delay of up to [`SPREAD`], so that usually only one member sends the request.
-const FIRST_AFTER: Duration = Duration::from_secs(3600);
-const INTERVAL: Duration = Duration::from_secs(23 * 3600);
+const FIRST_AFTER: Duration = Duration::from_hours(1);
+const INTERVAL: Duration = Duration::from_hours(23);
 const SPREAD: Duration = Duration::from_secs(600);
 
 /// The delay before a comparison without a result is repeated. The delay doubles each time, up to
@@ -62,7 +62,7 @@ fn spread(random: u64) -> Duration {
 mod tests {
     use super::*;
 
-    const DAY: Duration = Duration::from_secs(24 * 3600);
+    const DAY: Duration = Duration::from_hours(24);
 
     /// Lets the comparison that is due end without a result. Returns the seconds until the next one.
     fn fail(schedule: &mut Schedule, random: u64) -> u64 {

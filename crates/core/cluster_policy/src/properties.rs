@@ -467,7 +467,7 @@ fn replacement_changes_members_exactly_when_that_is_safe() {
         let limits = Limits {
             delay: Duration::from_secs(30),
             learners_max: 1,
-            interval: choices.one_of(&[None, Some(Duration::from_secs(3600))]),
+            interval: choices.one_of(&[None, Some(Duration::from_hours(1))]),
             connection_timeout: Duration::from_secs(15),
         };
 

@@ -32,7 +32,7 @@ use state_machine::membership::member_id;
 use state_machine::{Member, MemberChange};
 
 /// The assumed maximum clock difference between two successive processes of one member.
-const CLOCK_TOLERANCE: Duration = Duration::from_secs(3600);
+const CLOCK_TOLERANCE: Duration = Duration::from_hours(1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replacement {
@@ -281,7 +281,7 @@ impl Observation {
 mod tests {
     use super::*;
 
-    const INTERVAL: Duration = Duration::from_secs(3600);
+    const INTERVAL: Duration = Duration::from_hours(1);
     const LIMITS: Limits = Limits {
         delay: Duration::from_secs(30),
         learners_max: 1,

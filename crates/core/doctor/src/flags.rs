@@ -79,7 +79,7 @@ fn retention(text: &str, mode: Option<&str>) -> Option<String> {
         _ if text.is_empty() => Duration::ZERO,
         (Ok(0), _) => Duration::ZERO,
         (_, Some("revision")) => return Some(text.to_owned()),
-        (Ok(hours), mode) => mode.map(|_| Duration::from_secs(3600) * hours)?,
+        (Ok(hours), mode) => mode.map(|_| Duration::from_hours(1) * hours)?,
         (Err(_), _) => go::parse_duration(text).ok()?,
     };
     Some(match period {

@@ -39,7 +39,7 @@ mod tests {
     fn grpc_timeout_needs_a_number_and_a_unit() {
         for (text, time) in [
             ("250m", Some(Duration::from_millis(250))),
-            ("1H", Some(Duration::from_secs(3600))),
+            ("1H", Some(Duration::from_hours(1))),
             ("-1S", Some(Duration::ZERO)),
             ("0S", None),
             ("", None),

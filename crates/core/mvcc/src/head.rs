@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::RwLockWriteGuard;
 use proto::raftpb::ConfState;
 use proto::storepb::Commit;
 use types::{ErrorKind, Index, Key, KeyRange, LeaseId, Revision, Term};
@@ -188,7 +189,8 @@ impl WriteTxn<'_> {
                 for (nth, (key, _)) in keys.iter().enumerate() {
                     index.tombstone(key, rev(nth));
                 }
-                drop(index);
+                // The next keys follow at once, so let the waiting readers go first.
+                RwLockWriteGuard::unlock_fair(index);
 
                 for (nth, (key, _)) in keys.iter().enumerate() {
                     self.head.batch.tombstone(rev(nth), key);

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use types::{ErrorKind, KeyRange, Revision};
 
 use crate::cost::Slices;
@@ -201,7 +201,10 @@ impl Mvcc {
     /// done.
     pub fn compact_step(&self, cursor: &mut Cursor, budget: usize) -> CompactStep {
         let mut dropped = vec![];
-        let passed = self.index.write().compact(self.compacted(), cursor, budget, &mut dropped);
+        let mut index = self.index.write();
+        let passed = index.compact(self.compacted(), cursor, budget, &mut dropped);
+        // The next step may follow at once, so let the waiting requests go first.
+        RwLockWriteGuard::unlock_fair(index);
         CompactStep { dropped, passed, done: cursor.is_done() }
     }
 }

@@ -25,7 +25,7 @@ pub(crate) struct Index {
 }
 
 /// The watchers of one range. Most ranges have only one watcher.
-type Group = SmallVec<[usize; 2]>;
+type Group = SmallVec<usize, 2>;
 
 /// The position of a watcher in an index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

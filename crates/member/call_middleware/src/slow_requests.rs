@@ -10,7 +10,7 @@ use crate::printable;
 /// Number of requests that are kept.
 const KEPT_MAX: usize = 50;
 /// Requests that are older than this are dropped.
-const AGE_MAX: Duration = Duration::from_secs(3600);
+const AGE_MAX: Duration = Duration::from_hours(1);
 
 fn rfc3339(time: SystemTime) -> String {
     let time = jiff::Timestamp::try_from(time).unwrap_or_default();

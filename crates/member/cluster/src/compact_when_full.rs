@@ -28,7 +28,7 @@ const PEER_INTERVALS: u32 = 5;
 /// The pause after a count of the live keys is its duration times this factor.
 const COUNT_PAUSE_FACTOR: u32 = 10;
 /// Each obstacle is logged at most once in this time.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const WARNING_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Returns the last revision in the archive, if there is an archive that works.
 pub type ArchivedRevision = Box<dyn Fn() -> Option<i64> + Send + Sync>;

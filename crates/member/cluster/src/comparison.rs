@@ -37,7 +37,7 @@ pub const CONTENTS_PATH: &str = "/keelson/contents";
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(100);
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A member that still has no digests after this time counts as unavailable.
-const POLL_TIMEOUT: Duration = Duration::from_secs(3600);
+const POLL_TIMEOUT: Duration = Duration::from_hours(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pause after each step of reading limits a comparison to about 50 MB/s, even while no client writes.

@@ -50,7 +50,7 @@ pub const HASH_KV_PATH: &str = "/members/hashkv";
 const ROLLING_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum time between two reports of the rolling check. Members that differ once will differ at most
 /// later entries too.
-const REPORT_INTERVAL: Duration = Duration::from_secs(3600);
+const REPORT_INTERVAL: Duration = Duration::from_hours(1);
 /// The number of times that a check is repeated before the alarm is raised, if no quorum agrees on a hash.
 /// Members that did not respond or that lag may still complete a quorum.
 const UNDECIDED_ROUNDS_MAX: u32 = 3;

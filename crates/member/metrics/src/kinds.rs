@@ -205,7 +205,7 @@ impl Histogram {
         let bucket = self.bounds.partition_point(|bound| *bound < value);
         shard.counts[bucket].fetch_add(times.into(), Relaxed);
         let add = |bits| Some((f64::from_bits(bits) + value * f64::from(times)).to_bits());
-        let _ = shard.sum.fetch_update(Relaxed, Relaxed, add);
+        let _ = shard.sum.try_update(Relaxed, Relaxed, add);
     }
 
     /// Records `took` in seconds.

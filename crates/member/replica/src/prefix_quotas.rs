@@ -33,7 +33,7 @@ const RECOUNT_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The pause after a survey is its duration times this factor, within the limits below.
 const SURVEY_PAUSE_FACTOR: u32 = 100;
 const SURVEY_PAUSE_MIN: Duration = Duration::from_secs(2);
-const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
+const SURVEY_PAUSE_MAX: Duration = Duration::from_mins(5);
 
 pub struct PrefixQuotas {
     rules: Rules,

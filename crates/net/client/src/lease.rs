@@ -39,7 +39,7 @@ const COMMANDS_MAX: usize = 64;
 /// The wait before a failed stream is reopened, and before the next refused lease is tried again.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The longest time between two renewals, for leases with a very long time to live.
-const RENEWAL_MAX: Duration = Duration::from_secs(24 * 3600);
+const RENEWAL_MAX: Duration = Duration::from_hours(24);
 /// Added to the dial timeout to get the timeout for a lease's first confirmation.
 const FIRST_CONFIRMATION_EXTRA: Duration = Duration::from_secs(1);
 /// The timeout for a lease's first confirmation if there is no dial timeout, as in etcd's Go client.

@@ -16,7 +16,7 @@ use crate::config::KEEP_ALIVE_INTERVAL;
 pub(crate) struct PingInterval(Arc<Mutex<Duration>>);
 
 /// The interval is not raised beyond this, so that no server can make it overflow.
-const RAISED_MAX: Duration = Duration::from_secs(24 * 3600);
+const RAISED_MAX: Duration = Duration::from_hours(24);
 
 impl PingInterval {
     pub(crate) fn new(configured: Duration) -> Self {

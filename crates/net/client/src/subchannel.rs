@@ -306,7 +306,7 @@ mod tests {
         }
 
         async fn accept(self: Arc<Self>, listener: TcpListener) {
-            for connection in 0.. {
+            for connection in 0..usize::MAX {
                 let (socket, _) = listener.accept().await.unwrap();
                 socket.set_nodelay(true).unwrap();
                 self.calls.lock().push(0);

@@ -58,7 +58,7 @@ impl HttpProxy {
     fn exceptions_at(&self, port: u16) -> String {
         let exceptions = self.exceptions.split(',').map(str::trim).filter_map(|exception| {
             let host = match dialer::split_host_port(exception) {
-                Some((host, only)) => Some(host).filter(|_| only == port),
+                Some((host, only)) => (only == port).then_some(host),
                 None => Some(exception),
             };
             host.map(|host| host.strip_prefix("*.").unwrap_or(host))

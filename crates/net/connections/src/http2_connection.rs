@@ -47,7 +47,7 @@ const ROUNDS_MAX: usize = 4;
 const SHRINK_DELAY: Duration = Duration::from_secs(2);
 
 /// A delay that stands for "never": longer than any connection lives.
-const FAR_FUTURE: Duration = Duration::from_secs(365 * 24 * 3600);
+const FAR_FUTURE: Duration = Duration::from_hours(365 * 24);
 
 thread_local! {
     static READ_BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };

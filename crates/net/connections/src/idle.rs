@@ -77,7 +77,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn idle_timeout_waits_until_half_of_the_connections_are_in_use() {
-        const DAY: Duration = Duration::from_secs(24 * 3600);
+        const DAY: Duration = Duration::from_hours(24);
         let limit = ConnectionLimit::new(4);
         let mut idle = IdleTimer(Some(limit.crowding())).at(Instant::now());
         let _half = [limit.acquire().await, limit.acquire().await];

@@ -124,7 +124,7 @@ impl Limits {
             allows_unused_connections: false,
             keeps_idle_connections: false,
             handshake_timeout: Duration::from_secs(10),
-            request_head_timeout: Duration::from_secs(5 * 60),
+            request_head_timeout: Duration::from_mins(5),
             // Twice etcd's default. Members reuse a connection for up to 5 s, and their request must still
             // arrive in time over a slow link.
             peer_idle_timeout: Duration::from_secs(10),

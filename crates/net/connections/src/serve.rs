@@ -90,7 +90,7 @@ async fn serve(
     if is_http2 {
         // If `may_stay_unused` is set, the first request has no deadline, because gRPC clients connect before
         // they have a call, and may keep spare connections.
-        let deadline = Some(deadline).filter(|_| !may_stay_unused);
+        let deadline = (!may_stay_unused).then_some(deadline);
         let (address, has_request) = (client.address, Arc::default());
         let mut connection =
             Http2Connection::new(socket, read, limits, service, client, uploads, Arc::clone(&has_request));

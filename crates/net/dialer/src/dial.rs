@@ -126,7 +126,7 @@ mod tests {
 
     #[tokio::test]
     async fn race_starts_the_next_attempt_after_a_failure() {
-        let long = Duration::from_secs(3600);
+        let long = Duration::from_hours(1);
         let race =
             async |attempts: &[Result<i32, i32>]| race(attempts.iter().copied().map(ready), long).await;
         assert_eq!(race(&[Err(1), Ok(2), Ok(3)]).await, Some(Ok(2)));

@@ -20,9 +20,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// A response message of any type. It is encoded only when the HTTP body is polled, which may happen on
 /// another thread.
-pub type AnyResponse = Box<dyn Encode>;
+pub(crate) type AnyResponse = Box<dyn Encode>;
 
-pub trait Encode: Send + Sync {
+pub(crate) trait Encode: Send + Sync {
     fn encode(&self, buffer: &mut EncodeBuf<'_>) -> Result<(), Status>;
 }
 
@@ -50,10 +50,10 @@ pub fn decode_request<M: Message + Default + 'static>(message: Bytes) -> Result<
 }
 
 /// A unary method with its message types erased.
-pub struct AnyMethod(Box<dyn FnMut(Request<Bytes>) -> AnyFuture + Send>);
+pub(crate) struct AnyMethod(Box<dyn FnMut(Request<Bytes>) -> AnyFuture + Send>);
 
 impl AnyMethod {
-    pub fn new<S, M>(mut method: S) -> Self
+    pub(crate) fn new<S, M>(mut method: S) -> Self
     where
         S: UnaryService<M, Response: Message + 'static, Future: Send + 'static> + Send + 'static,
         M: Message + Default + 'static,
@@ -100,7 +100,7 @@ impl ClientStreamingService<Bytes> for FirstMessage {
 
 /// Serves a unary call. The last four arguments are the compression settings and size limits of the method's
 /// service.
-pub fn serve<B>(
+pub(crate) fn serve<B>(
     method: AnyMethod,
     request: http::Request<B>,
     accepted: EnabledCompressionEncodings,
@@ -119,7 +119,7 @@ where
 }
 
 /// The codec for [`AnyMethod`].
-pub struct AnyCodec;
+pub(crate) struct AnyCodec;
 
 impl Codec for AnyCodec {
     type Encode = AnyResponse;

@@ -512,9 +512,11 @@ impl Connection {
         if head.has(flag::ACK) {
             return check_length(payload.is_empty());
         }
-        check_length(payload.len().is_multiple_of(6))?;
+        let (settings, rest) = payload.as_chunks::<6>();
+        check_length(rest.is_empty())?;
         let mut window = self.client_window;
-        for mut setting in payload.chunks_exact(6) {
+        for setting in settings {
+            let mut setting = &setting[..];
             let (name, value) = (setting.get_u16(), setting.get_u32());
             match (name, value) {
                 (1, size) => self.encoder.set_table_size(size as usize),

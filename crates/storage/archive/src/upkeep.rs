@@ -15,7 +15,7 @@ use crate::format::Section;
 use crate::uploader::Aligned;
 use crate::{Archived, ArchivingMember, Error, HistoryName, Settings, Uploader};
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 const CHECK_PERIOD_SECS: u64 = 24 * 3600;
 /// The number of upkeep periods between rounds on a member that is not the uploader or has uploaded nothing
 /// new. A failed removal is retried at the same rate.

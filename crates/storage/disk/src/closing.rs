@@ -5,7 +5,7 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
-use std::os::fd::{AsFd, IntoRawFd};
+use std::os::fd::AsFd;
 use std::path::Path;
 
 use rustix::fs::{FileType, fstat};
@@ -19,7 +19,7 @@ use crate::descriptors::with_descriptor;
 /// failure only once, so no other duplicate may be closed between the first write and this call.
 pub fn check_close(file: impl AsFd) -> io::Result<()> {
     let duplicate = with_descriptor(|| file.as_fd().try_clone_to_owned())?;
-    Ok(nix::unistd::close(duplicate.into_raw_fd())?)
+    Ok(nix::unistd::close(duplicate)?)
 }
 
 /// Flushes standard output, and calls [`check_close`] if it is redirected to a file. A command calls this

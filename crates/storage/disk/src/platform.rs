@@ -7,7 +7,6 @@ mod calls {
     use std::fs::File;
     use std::io::{self, IoSlice, IoSliceMut};
     use std::num::NonZeroU64;
-    use std::os::fd::AsRawFd;
 
     use nix::fcntl::{FcntlArg, fcntl};
     use nix::libc;
@@ -76,7 +75,7 @@ mod calls {
             l_len: 0,
             l_pid: 0,
         };
-        fcntl(file.as_raw_fd(), FcntlArg::F_OFD_SETLK(&lock))
+        fcntl(file, FcntlArg::F_OFD_SETLK(&lock))
             .map(drop)
             .map_err(|error| Errno::from_raw_os_error(error as i32))
     }

@@ -38,7 +38,7 @@ const DIR_SUFFIX: &str = ".d";
 
 /// If a temporary file's lock may be invisible to this process, or is not safe to test, the file counts as in
 /// use until it has not changed for this long.
-const ABANDONED_AFTER: Duration = Duration::from_secs(60 * 60);
+const ABANDONED_AFTER: Duration = Duration::from_hours(1);
 
 /// The most attempts to create a file. An attempt fails if another command removes the file before it is
 /// locked.

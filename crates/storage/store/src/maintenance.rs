@@ -40,7 +40,7 @@ impl Default for Intervals {
         Intervals {
             rewriting: Duration::from_secs(30),
             soon: Duration::from_secs(1),
-            verification: Duration::from_secs(24 * 3600),
+            verification: Duration::from_hours(24),
         }
     }
 }

@@ -23,7 +23,7 @@ use std::sync::{Arc, OnceLock};
 
 use disk::{Disk, File, RemovedFiles};
 use mvcc::{KeyIndex, Mvcc, Values};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{FairMutex, Mutex, RwLock};
 use prost::Message;
 use proto::storepb::Commit;
 use types::Revision;
@@ -449,7 +449,7 @@ impl StoreFiles {
             dir,
             options,
             state: RwLock::new(state),
-            writer: Mutex::new(writer),
+            writer: FairMutex::new(writer),
             verification: Mutex::new(verification),
             hold: Mutex::default(),
             size: AtomicU64::new(size),

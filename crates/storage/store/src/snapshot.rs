@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use mvcc::{Change, ChangeRef, ReadError, SealedBatch, Wait};
-use parking_lot::MutexGuard;
+use parking_lot::FairMutexGuard;
 use proto::storepb::Commit;
 use types::Revision;
 
@@ -72,7 +72,7 @@ impl Store {
         self.snapshot_with(self.writer.lock())
     }
 
-    fn snapshot_with(&self, writer: MutexGuard<'_, Writer>) -> Snapshot {
+    fn snapshot_with(&self, writer: FairMutexGuard<'_, Writer>) -> Snapshot {
         // While the writer is locked, no batch becomes synced, so the writer's tables match the unsynced
         // batches.
         let mut tables = Arc::clone(&writer.tables);

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use disk::{Disk, File, RemovedFiles};
 use mvcc::{SealedBatch, Table};
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{FairMutex, FairMutexGuard, Mutex, RwLock};
 use proto::storepb::Commit;
 use types::Revision;
 
@@ -94,7 +94,9 @@ pub struct Store {
     pub(crate) dir: PathBuf,
     pub(crate) options: Options,
     pub(crate) state: RwLock<StoreState>,
-    pub(crate) writer: Mutex<Writer>,
+    /// The lock is fair, because a defragmentation takes it again right after each step, and would otherwise
+    /// keep the syncs waiting until its end.
+    pub(crate) writer: FairMutex<Writer>,
     pub(crate) verification: Mutex<Verification>,
     /// Tracks the changes that are retained for the archive. No other lock may be taken while this one is
     /// held.
@@ -272,7 +274,7 @@ impl Store {
     }
 
     /// Locks the writer. Returns an error if a disk error occurred before.
-    pub(crate) fn writer(&self) -> Result<MutexGuard<'_, Writer>, SyncError> {
+    pub(crate) fn writer(&self) -> Result<FairMutexGuard<'_, Writer>, SyncError> {
         let writer = self.writer.lock();
         if writer.poisoned { Err(SyncError::Poisoned) } else { Ok(writer) }
     }

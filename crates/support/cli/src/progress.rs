@@ -210,7 +210,7 @@ mod tests {
             progress.update(1, Some(2));
             progress.bar.is_some()
         };
-        assert!(!has_bar(Instant::now() + Duration::from_secs(3600)));
+        assert!(!has_bar(Instant::now() + Duration::from_hours(1)));
         assert!(has_bar(Instant::now().checked_sub(BAR_DELAY).unwrap()));
     }
 

@@ -86,7 +86,7 @@ impl Zone {
     pub fn format(&self, secs: i64) -> String {
         match Timestamp::from_second(secs) {
             Ok(time) => time
-                .to_zoned(self.0.clone().unwrap_or(TimeZone::UTC))
+                .to_zoned_datetime(self.0.clone().unwrap_or(TimeZone::UTC))
                 .strftime("%Y-%m-%dT%H:%M:%S%:z")
                 .to_string(),
             Err(_) => format!("{secs} s after 1970"),

@@ -178,7 +178,7 @@ fn timestamp_in(zone: &TimeZone, since_epoch: Duration) -> String {
     if zone.to_offset(time).seconds() == 0 {
         return format!("{time:.6}");
     }
-    time.to_zoned(zone.clone()).strftime("%Y-%m-%dT%H:%M:%S%.6f%z").to_string()
+    time.to_zoned_datetime(zone.clone()).strftime("%Y-%m-%dT%H:%M:%S%.6f%z").to_string()
 }
 
 #[cfg(test)]

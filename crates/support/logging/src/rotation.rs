@@ -182,7 +182,7 @@ impl Rotated {
     fn free_name(&self, now: Timestamp) -> io::Result<PathBuf> {
         let name = |later| {
             let time = now + SignedDuration::from_millis(later);
-            let time = time.to_zoned(self.zone.clone()).strftime(TIME).to_string();
+            let time = time.to_zoned_datetime(self.zone.clone()).strftime(TIME).to_string();
             let (before, after) = name_parts(&self.path);
             directory(&self.path).join(format!("{before}{time}{after}"))
         };
@@ -373,7 +373,7 @@ mod tests {
         fs::write(dir.path().join(day(8) + COMPRESSED), "half").unwrap();
         let now: Timestamp = "2026-11-10T00:00:00Z".parse().unwrap();
         let tidied = |rotation: &str, names_left: &[u32]| {
-            clean_up(&path, &Rotation::parse(rotation).unwrap(), now.into()).unwrap();
+            clean_up(&path, &Rotation::parse(rotation).unwrap(), now.try_into().unwrap()).unwrap();
             let mut expected: Vec<_> = names_left.iter().map(|number| day(*number)).collect();
             if rotation.contains("compress") {
                 expected.iter_mut().for_each(|name| name.push_str(COMPRESSED));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use testkit::command::etcdctl;
 use testkit::tools::Tools;
 use testkit::{Cluster, Network, eventually};

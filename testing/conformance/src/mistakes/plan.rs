@@ -12,7 +12,7 @@
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::step::{Arrival, ClusterState, Member, Restore, Step};
 

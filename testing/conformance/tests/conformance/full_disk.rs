@@ -9,7 +9,7 @@ use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::*;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use testkit::grpc::{channel, with_timeout};
 use testkit::tools::Tools;
 use testkit::{Cluster, Server, ensure, eventually, http, text};

@@ -21,7 +21,7 @@ use proto::etcdserverpb::{
 use proto::v3electionpb::{CampaignRequest, LeaderKey, ResignRequest};
 use proto::v3lockpb::{LockRequest, UnlockRequest};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use testkit::grpc::channel;
 use testkit::login::User;
 use testkit::tools::Tools;

@@ -17,7 +17,7 @@ use proto::authpb::permission::Type;
 use proto::etcdserverpb::*;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use testkit::grpc::{channel, with_timeout};
 use testkit::login::User;
 use testkit::slow_disk::AdjustableDisk;

@@ -19,7 +19,7 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{CompactionRequest, LeaseLeasesResponse, RequestOp, TxnRequest};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use testkit::messages::message;
 use testkit::raw_grpc::{call, framed};
 use testkit::tools::Tools;

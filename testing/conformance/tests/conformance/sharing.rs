@@ -12,7 +12,7 @@ use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use prefix_quota::*;
 use proto::etcdserverpb::{PutRequest, StatusRequest};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use testkit::command::etcdctl;
 use testkit::grpc::channel;
 use testkit::login::User;

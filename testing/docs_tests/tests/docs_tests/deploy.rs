@@ -110,7 +110,7 @@ fn the_image() -> Told {
         let found = instructions.iter().filter(|(found, _)| found == word);
         found.map(|(_, rest)| rest.as_str()).collect()
     };
-    assert_eq!(all("FROM"), ["rust:1.95.0-bookworm AS build", "scratch"]);
+    assert_eq!(all("FROM"), ["rust:1.100.1-bookworm AS build", "scratch"]);
     assert_eq!(all("EXPOSE"), ["2379 2380 2381"]);
     assert_eq!(all("CMD"), [r#"["/usr/local/bin/etcd"]"#]);
     assert_eq!(all("WORKDIR"), ["/src", "/var/lib/etcd/"]);

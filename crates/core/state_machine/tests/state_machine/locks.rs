@@ -6,7 +6,7 @@ use lock_queue::{Contender, LockStep, Queue, resign};
 use mvcc::{KvRef, RangeOptions, Wait};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use types::{ErrorKind, KeyRange};
 
 use crate::common::Replica;

@@ -166,7 +166,7 @@ mod tests {
         state.run(|| panic!("in an upload"));
         state.end_upload(Ok(()), true);
         assert_eq!(state.lock().error(), Some(Error::Panicked));
-        assert!(!state.wait(Duration::from_secs(3600)));
+        assert!(!state.wait(Duration::from_hours(1)));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use tracing::warn;
 use super::Insight;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
+const WARNING_INTERVAL: Duration = Duration::from_hours(1);
 
 /// The parts of a member that have loaded certificates. Each is `None` if no URL needs it.
 pub struct CertificateUsers {

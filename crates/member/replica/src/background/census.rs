@@ -14,7 +14,7 @@ const CENSUS_PAUSE_MIN: Duration = Duration::from_secs(5);
 const CENSUS_PAUSE_FACTOR: u32 = 200;
 
 /// Even a store without changes is counted this often, because the reported growth is that of the last hour.
-const CENSUS_PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
+const CENSUS_PAUSE_MAX: Duration = Duration::from_mins(5);
 
 /// Counts the keys and watchers of each prefix from time to time. Returns only if a census panics, or if
 /// the runtime shuts down.

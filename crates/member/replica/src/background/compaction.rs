@@ -12,9 +12,9 @@ use types::ErrorKind;
 use crate::replica::Replica;
 
 /// With `--auto-compaction-mode=revision`, the leader compacts at this interval.
-const REVISION_COMPACTION_INTERVAL: Duration = Duration::from_secs(5 * 60);
+const REVISION_COMPACTION_INTERVAL: Duration = Duration::from_mins(5);
 /// The maximum time between two periodic compactions, after the first one.
-const PERIODIC_COMPACTION_MAX: Duration = Duration::from_secs(60 * 60);
+const PERIODIC_COMPACTION_MAX: Duration = Duration::from_hours(1);
 /// The revision is sampled this many times between two compactions.
 const SAMPLES_PER_COMPACTION: u32 = 10;
 

@@ -20,7 +20,7 @@ const REVOKES_IN_FLIGHT: usize = 16;
 /// Under a memory limit, a group of expired leases with more keys than this in total is revoked one lease at
 /// a time.
 const KEYS_IN_FLIGHT: usize = 3000;
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_mins(5);
 /// The maximum number of lease checkpoints in one log entry.
 const CHECKPOINTS_PER_ENTRY: usize = 1000;
 

@@ -14,7 +14,7 @@ async fn timeout_follows_the_clock_of_tokio() {
     let (_server, client) = start(ours()).await;
     client.reached().await.unwrap();
     time::pause();
-    time::advance(Duration::from_secs(3600)).await;
+    time::advance(Duration::from_hours(1)).await;
     time::resume();
     client.with_timeout(Duration::from_secs(600)).put(put("a", "1")).await.unwrap();
 }

@@ -169,6 +169,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::single_range_in_vec_init, reason = "each range stands for one group")]
     fn groups_are_merged_when_they_are_long_or_cannot_grow() {
         let merged_among = [objects(0, 1..=4), objects(1, [5]), objects(0, 6..=8)].concat();
         for (case, objects, bases, level, expected) in [

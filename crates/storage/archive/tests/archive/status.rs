@@ -182,7 +182,7 @@ fn member_with_a_fetched_store_replaces_the_base_of_the_wrong_one() {
 
 #[test]
 fn long_interval_does_not_stretch_the_upkeep() {
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     assert_eq!(Settings::new(hour).upkeep_period(), Duration::from_secs(60));
 }
 

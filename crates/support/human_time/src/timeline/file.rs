@@ -32,7 +32,8 @@ pub fn decode(bytes: &[u8]) -> Vec<Mark> {
         (record.get_u32_le() == crc && mark.secs > std::mem::replace(&mut last_secs, mark.secs))
             .then_some(mark)
     };
-    bytes.chunks_exact(RECORD_BYTES).map_while(mark).collect()
+    let (records, _) = bytes.as_chunks::<RECORD_BYTES>();
+    records.iter().map(|record| &record[..]).map_while(mark).collect()
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use settings::ArchiveConfig;
 use super::Invalid;
 use crate::flags::Flags;
 
-const INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(3600);
+const INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_hours(1);
 
 /// Stands in for a secret key that was passed to `--archive-key-file` instead of a path. The placeholder
 /// still looks like a key, so the archive recognizes the mistake and refuses to use it.

@@ -9,7 +9,7 @@ use super::{Invalid, positive, warn_adjusted};
 use crate::flags::Flags;
 
 /// The timeout that stands in for "no timeout", which a `--discovery-*` timeout flag expresses as 0.
-pub(super) const DISCOVERY_TIME_MAX: Duration = Duration::from_secs(3600);
+pub(super) const DISCOVERY_TIME_MAX: Duration = Duration::from_hours(1);
 
 /// The source of the member list: DNS records or a discovery service. `None` if neither is configured.
 pub(super) fn discovery(flags: &Flags) -> Result<Option<Discovery>, Invalid> {

@@ -45,7 +45,7 @@ fn slow_leader_handover_does_not_depend_on_the_flag_for_disks() {
 #[test]
 fn only_the_interval_lifts_the_limit_on_replacements() {
     let interval = |args: &[&str]| config(args).auto_replace_interval;
-    assert_eq!(interval(&["--auto-replace-delay=5s"]), Some(Duration::from_secs(3600)));
+    assert_eq!(interval(&["--auto-replace-delay=5s"]), Some(Duration::from_hours(1)));
     assert_eq!(interval(&["--auto-replace-interval=0s"]), None);
 }
 

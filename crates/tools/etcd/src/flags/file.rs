@@ -284,8 +284,8 @@ struct Open {
 /// Whether `event` begins a value other than null, which is what an empty document has.
 fn begins_value(event: &Event<'_>) -> bool {
     match event {
-        Event::Scalar(text, ..) => !is_null(text),
-        _ => matches!(event, Event::MappingStart(..) | Event::SequenceStart(..)),
+        Event::Scalar { value, .. } => !is_null(value),
+        _ => matches!(event, Event::MappingStart { .. } | Event::SequenceStart { .. }),
     }
 }
 
@@ -324,17 +324,17 @@ impl Loader {
 
     fn take(&mut self, event: Event<'_>, line: usize) -> Result<(), Problem> {
         match event {
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar { value: text, style, anchor_id, tag, .. } => {
                 let is_text = tag.is_some_and(|tag| tag.is_yaml_core_schema_tag("str"));
                 let value = match style {
-                    ScalarStyle::Plain if !is_text => Value::Unquoted(text.into_owned()),
+                    ScalarStyle::Plain { .. } if !is_text => Value::Unquoted(text.into_owned()),
                     _ => Value::Text(text.into_owned()),
                 };
-                self.complete(anchor, value, line)
+                self.complete(anchor_id, value, line)
             }
-            Event::SequenceStart(_, anchor, _) => self.begin(anchor, Value::List(Vec::new()), line),
-            Event::MappingStart(_, anchor, _) => self.begin(anchor, Value::Group(Vec::new()), line),
-            Event::SequenceEnd | Event::MappingEnd => match self.open.pop() {
+            Event::SequenceStart { anchor_id, .. } => self.begin(anchor_id, Value::List(Vec::new()), line),
+            Event::MappingStart { anchor_id, .. } => self.begin(anchor_id, Value::Group(Vec::new()), line),
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => match self.open.pop() {
                 Some(open) => {
                     let value = match open.value {
                         Value::Group(members) => Value::Group(self.resolve(members)),
@@ -344,7 +344,7 @@ impl Loader {
                 }
                 None => Ok(()),
             },
-            Event::Alias(anchor) => match self.anchors.get(&anchor).cloned() {
+            Event::Alias { anchor_id, .. } => match self.anchors.get(&anchor_id).cloned() {
                 Some(value) => self.complete(0, value, line),
                 None => Err(problem(line, "the alias refers to a value that contains it".into())),
             },
@@ -564,7 +564,7 @@ mod tests {
              experimental-max-learners: many\nexperimental-enable-lease-checkpoint: maybe\n",
         )
         .flags;
-        assert_eq!(flags.corrupt_check_time, Duration::from_secs(3600));
+        assert_eq!(flags.corrupt_check_time, Duration::from_hours(1));
         assert!(!flags.feature_gates.enabled(Gate::InitialCorruptCheck));
     }
 
@@ -690,7 +690,7 @@ mod tests {
                     proxy: 'on'\nenable-v2: true\nproxy-failure-wait: 5000\n";
         let settings = settings(text);
         assert!(settings.flags.feature_gates.enabled(Gate::InitialCorruptCheck));
-        assert_eq!(settings.flags.corrupt_check_time, Duration::from_secs(3600));
+        assert_eq!(settings.flags.corrupt_check_time, Duration::from_hours(1));
         let count = |is: fn(&Note) -> bool| settings.notes.iter().filter(|note| is(note)).count();
         assert_eq!(count(|note| matches!(note, Note::Renamed { .. })), 2);
         assert_eq!(count(|note| matches!(note, Note::Dropped { .. })), 3);

@@ -189,7 +189,7 @@ impl<'a> Reader<'a> {
     /// Returns the fields of the file. Its entries are not yet sorted or checked.
     fn document(mut self) -> Result<KeyFile, Problem> {
         self.event()?;
-        if let (Event::StreamEnd, _) = self.event()? {
+        if let (Event::StreamEnd { .. }, _) = self.event()? {
             let advice = "If it comes from a pipe, the command before it has probably failed.";
             return Err(Problem { line: None, text: "it is empty".into(), advice });
         }
@@ -342,8 +342,8 @@ impl<'a> Reader<'a> {
     fn expect_nothing_after(&mut self, line: usize) -> Result<(), Problem> {
         loop {
             match self.event().map_err(|problem| self.or_continued(line, problem))? {
-                (Event::MappingEnd | Event::DocumentEnd, _) => {}
-                (Event::StreamEnd, _) => return Ok(()),
+                (Event::MappingEnd { .. } | Event::DocumentEnd { .. }, _) => {}
+                (Event::StreamEnd { .. }, _) => return Ok(()),
                 (_, span) => return Err(continued(span.start.line())),
             }
         }
@@ -380,35 +380,32 @@ impl<'a> Reader<'a> {
         let line = span.start.line();
         let column = span.start.col();
         let key_column = std::mem::replace(&mut self.previous_column, column);
-        self.was_plain = matches!(event, Event::Scalar(_, ScalarStyle::Plain, _, None));
+        self.was_plain = matches!(event, Event::Scalar { style: ScalarStyle::Plain { .. }, tag: None, .. });
         // Aliases could make a small file huge, and an anchor would swallow the start of `&a b`.
         if event.is_alias() || event.anchor_id().is_some() {
             return Err(Problem::at(line, "anchors and aliases (& and *) are not supported", QUOTE));
         }
-        if let Event::Scalar(_, style, _, tag) = &event
-            && !matches!(style, ScalarStyle::Literal | ScalarStyle::Folded)
+        if let Event::Scalar { style, tag, .. } = &event
+            && !matches!(style, ScalarStyle::Literal { .. } | ScalarStyle::Folded { .. })
             // A line of Base64 may begin like a key, but a key with its colon is not Base64.
             && tag.as_ref().is_none_or(|it| it.suffix_in_namespace(YAML_TAGS).as_deref() != Some("binary"))
             && let Some(written) = span.slice(self.text).filter(|it| it.contains(['\n', '\r']))
         {
-            let is_quoted = !matches!(style, ScalarStyle::Plain);
+            let is_quoted = !matches!(style, ScalarStyle::Plain { .. });
             self.folded.push(MultiLineScalar { line, column, key_column, is_quoted, source: written });
         }
         let node = match event {
-            // The parser gives a missing node the text `~`.
-            Event::Scalar(text, ScalarStyle::Plain, _, None)
-                if text == "~" && span.slice(self.text) != Some("~") =>
-            {
-                Node::Nothing
+            Event::Scalar { style, tag: None, .. } if style.is_omitted() => Node::Nothing,
+            Event::Scalar { value: text, tag: None, .. } => Node::Scalar(text.into_owned().into_bytes()),
+            Event::Scalar { value: text, tag: Some(tag), .. } => {
+                match tag.suffix_in_namespace(YAML_TAGS).as_deref() {
+                    Some("str") => Node::Scalar(text.into_owned().into_bytes()),
+                    Some("binary") => Node::Scalar(binary(&text, line)?),
+                    _ => return Err(Problem::at(line, "the only tags (!) are !!binary and !!str", QUOTE)),
+                }
             }
-            Event::Scalar(text, _, _, None) => Node::Scalar(text.into_owned().into_bytes()),
-            Event::Scalar(text, _, _, Some(tag)) => match tag.suffix_in_namespace(YAML_TAGS).as_deref() {
-                Some("str") => Node::Scalar(text.into_owned().into_bytes()),
-                Some("binary") => Node::Scalar(binary(&text, line)?),
-                _ => return Err(Problem::at(line, "the only tags (!) are !!binary and !!str", QUOTE)),
-            },
-            Event::MappingStart(..) => Node::MapStart,
-            Event::SequenceStart(..) => Node::List,
+            Event::MappingStart { .. } => Node::MapStart,
+            Event::SequenceStart { .. } => Node::List,
             _ => Node::End,
         };
         Ok((node, line))

@@ -9,7 +9,7 @@ use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 use proto::mvccpb::KeyValue;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use testkit::command::{member_flags, run_on_thread};
 use testkit::grpc::channel;
 use testkit::relay::{Mode, Relay};

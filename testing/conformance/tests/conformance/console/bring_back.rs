@@ -8,7 +8,7 @@ use conformance::browser::Browser;
 use conformance::trial::TrialResult;
 use proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 use testkit::tools::Tools;
 use testkit::{Server, seeds};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use conformance::trial::TrialResult;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 use testkit::tools::Tools;
 use testkit::{eventually, seeds};

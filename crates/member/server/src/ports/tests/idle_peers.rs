@@ -6,7 +6,7 @@ const RESERVED: usize = 16;
 
 /// Replaces a timeout whose expiry a test waits for.
 const SHORT: Duration = Duration::from_millis(100);
-const NEVER: Duration = Duration::from_secs(3600);
+const NEVER: Duration = Duration::from_hours(1);
 
 /// Serves a peer port on which only the timeouts expire that `shorten` sets.
 fn peer_port(shorten: fn(&mut Limits)) -> (Server, String) {

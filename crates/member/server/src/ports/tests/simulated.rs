@@ -25,7 +25,7 @@ pub(crate) use super::slow_link::{MODEM, slow};
 
 pub(crate) const MIB: usize = 1 << 20;
 
-pub(crate) const HOUR: Duration = Duration::from_secs(3600);
+pub(crate) const HOUR: Duration = Duration::from_hours(1);
 
 pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
 pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";

@@ -152,7 +152,7 @@ pub async fn in_period<T>(
 pub fn filter(query: &Query) -> Result<ChangeFilter, Failure> {
     let as_pattern = |prefix: Vec<u8>| {
         let escaped = prefix.into_iter().flat_map(|byte| [b'\\', byte]);
-        escaped.chain([b'*']).collect()
+        escaped.chain(*b"*").collect()
     };
     Ok(ChangeFilter {
         keys: Exclusions::new(&Vec::from_iter(query.list("not_keys")?.into_iter().map(as_pattern))),
