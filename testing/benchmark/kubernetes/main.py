@@ -4,7 +4,7 @@
 
 DIRECTORY (target/dist) has the binaries etcd and etcdctl. kube-apiserver, kube-controller-manager and kube-scheduler
 come from conda-forge: micromamba installs them once, into ${XDG_CACHE_HOME:-$HOME/.cache}/keelson/kube. Also needs
-Python 3.11 and openssl. The members have TLS and kubeadm's flags. Nodes are simulated: they renew their leases, report
+Python 3.15 and openssl. The members have TLS and kubeadm's flags. Nodes are simulated: they renew their leases, report
 their pods as running and end them. Everything listens on loopback, in a network namespace of its own if `unshare` may
 create one.
 

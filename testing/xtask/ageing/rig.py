@@ -27,7 +27,7 @@ def wait(check: Callable[[], object]) -> None:
         try:
             check()
             return
-        except (AssertionError, CallError, FileNotFoundError):
+        except AssertionError, CallError, FileNotFoundError:
             if time.monotonic() > deadline:
                 raise
         time.sleep(0.1)
@@ -38,7 +38,7 @@ class Node(Member):
 
     has_own_session = True
 
-    def __init__(self, rig: "Rig", name: str, url: str, peer_urls: Mapping[str, str], *flags: str) -> None:
+    def __init__(self, rig: Rig, name: str, url: str, peer_urls: Mapping[str, str], *flags: str) -> None:
         self.audit = rig.directory / f"{name}.audit"
         self.audit.mkdir()
         flags = (

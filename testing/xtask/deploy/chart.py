@@ -40,7 +40,8 @@ def template_among(objects: dict[str, Any], values: str, *options: str) -> subpr
     absent += ["ConfigMap/etcd-members", "Service/etcd-headless", "PodDisruptionBudget/etcd"]
     absent += ["Pod/etcd-0", "Pod/etcd-1", "Pod/etcd-3", "Pod/etcd-4"]
     kinds: dict[str, Any] = {}
-    for key, item in ({key: {} for key in absent} | {"Job/": {"items": []}} | objects).items():
+    empty: dict[str, Any] = {key: {} for key in absent} | {"Job/": {"items": []}}
+    for key, item in (empty | objects).items():
         kind, name = key.split("/")
         kinds.setdefault(kind, {"default": {}})["default"][name] = item
     groups = json.dumps(dict.fromkeys(["v1", "apps/v1", "batch/v1", "networking.k8s.io/v1", "policy/v1"], kinds))
@@ -351,7 +352,8 @@ class Chart(unittest.TestCase):
         ours = render("replicaCount=3")["StatefulSet/etcd"]
         last = {"spec": {"containers": [{}]}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
         # The StatefulSet of another chart has none of our annotations.
-        for annotations in [ours["metadata"]["annotations"], {}]:
+        variants: list[dict[str, str]] = [ours["metadata"]["annotations"], {}]
+        for annotations in variants:
             for ready, accepted, is_refused in [(3, "", False), (2, "", True), (2, "1", False), (2, "7", True)]:
                 metadata = {"name": "etcd", "annotations": annotations | {"keelson/outage-in-revision": accepted}}
                 found = ours | {"metadata": metadata, "status": {"readyReplicas": ready}}

@@ -9,7 +9,6 @@ import secrets
 import shutil
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -22,6 +21,8 @@ from members import Cluster
 
 RELEASES = ["3.2.2", "4.1.6"]
 PACKAGES = Path(os.environ["KEELSON_PATRONI"])
+# The script `install` has installed Patroni for this interpreter.
+PATRONI_PYTHON = "/usr/bin/python3"
 POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent
 # PostgreSQL refuses to run as root.
 UNPRIVILEGED = ["unshare", "--map-user=postgres", "--map-group=postgres"]
@@ -106,7 +107,7 @@ class Node(Process):
         }
         # With -S, the machine's own packages for Python stay out.
         starter = Path(__file__).with_name("start_patroni.py")
-        command = [*UNPRIVILEGED, sys.executable, "-S", str(starter), str(self.settings_file)]
+        command = [*UNPRIVILEGED, PATRONI_PYTHON, "-S", str(starter), str(self.settings_file)]
         # The checks count lines in the log, so it must have none from an earlier attempt.
         self.log.unlink(missing_ok=True)
         self.spawn(command, variables)

@@ -55,7 +55,7 @@ def template_variables(name: str) -> dict[str, str]:
 class Member(etcd_member.Member):
     has_own_session = True
 
-    def __init__(self, cluster: "Cluster", number: int) -> None:
+    def __init__(self, cluster: Cluster, number: int) -> None:
         name = f"etcd{number}"
         self.cluster = cluster
         self.address = f"{NETWORK}.{number}"
@@ -105,7 +105,7 @@ class Member(etcd_member.Member):
     def id(self) -> int:
         return int(json.loads(self.etcdctl("member", "list", "--write-out=json"))["header"]["member_id"])
 
-    def join(self, through: "Member", is_learner: bool) -> None:
+    def join(self, through: Member, is_learner: bool) -> None:
         # The cluster refuses a new member until the others have been connected for a few seconds.
         body = {"peerURLs": [self.peer_url], "isLearner": is_learner}
         wait_until(f"{self.name} is added", lambda: through.try_call("cluster/member/add", **body))

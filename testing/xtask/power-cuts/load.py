@@ -7,14 +7,12 @@ import time
 import zlib
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from etcd_member import b64
 
 from member import Member
 from rig import Rig, Wrong
-
-T = TypeVar("T")
 
 # Each transaction puts its number into this key, so that an unanswered one can be found in the history.
 LAST = b64("last")
@@ -33,7 +31,7 @@ class Row(NamedTuple):
     version: int
 
 
-def before(facts: Sequence[tuple[int, T]], position: int) -> list[T]:
+def before[T](facts: Sequence[tuple[int, T]], position: int) -> list[T]:
     return [fact for at, fact in facts if at <= position]
 
 

@@ -244,7 +244,8 @@ async def lease_and_lock(day: Day) -> Faults:
         await holder.end()
         return None if await waiter.prints("locked") else "the lock was not passed on"
 
-    return dict(zip(day.commands, await asyncio.gather(*map(check, holders, waiters)), strict=True))
+    problems = await asyncio.gather(*map(check, holders, waiters, strict=True))
+    return dict(zip(day.commands, problems, strict=True))
 
 
 async def closed_watchers(day: Day) -> Faults:

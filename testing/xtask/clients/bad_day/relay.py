@@ -64,7 +64,7 @@ class Relay:
         try:
             start = await reader.readexactly(len(HTTP2_START))
             server_reader, server_writer = await self.connect(is_http2=start == HTTP2_START)
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             writer.close()
             return
         server_writer.write(start)

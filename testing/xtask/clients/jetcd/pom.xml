@@ -4,7 +4,8 @@
   <artifactId>jetcd-test</artifactId>
   <version>0</version>
   <properties>
-    <jetcd.version>0.8.5</jetcd.version>
+    <jetcd.version>0.8.7</jetcd.version>
+    <maven.compiler.release>25</maven.compiler.release>
   </properties>
   <dependencies>
     <dependency>
