@@ -47,8 +47,6 @@ use tracing::{error, info, warn};
 use config::Invalid;
 use container::{bitnami, default_data_dir, healthcheck};
 use flags::{FlagError, Invocation, Note, OutputFormat, Settings, USAGE};
-// Linked only for the features that it selects.
-use program_features as _;
 use systemd::Systemd;
 
 /// Signals that end a process by default. etcd ignores them, because Go does.

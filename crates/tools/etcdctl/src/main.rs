@@ -27,8 +27,6 @@ use std::process::ExitCode;
 
 use failure::Failure;
 use parse::Parsed;
-// Linked only for the features that it selects.
-use program_features as _;
 
 fn main() -> ExitCode {
     cli::signals::end_as_process_1();

@@ -34,8 +34,6 @@ use cli::pipe::Blocking;
 use command_line::{parse, usage_failure};
 use data_dir::DataDir;
 use failure::{Failure, failed};
-// Linked only for the features that it selects.
-use program_features as _;
 use types::VERSION;
 
 fn main() -> ExitCode {
