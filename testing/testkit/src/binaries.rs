@@ -21,7 +21,8 @@ const BUILD_RECORD: &str = "testkit-build";
 /// outdated binary.
 pub fn built() -> Result<PathBuf, String> {
     let test = std::env::current_exe().map_err(|error| error.to_string())?;
-    let profile = test.ancestors().nth(2);
+    // Cargo puts a test program at `PROFILE/build/PACKAGE/HASH/out/NAME`.
+    let profile = test.ancestors().nth(5);
     let profile = profile.ok_or_else(|| format!("{} is not in a target directory", test.display()))?;
     let Some(cargo) = std::env::var_os("CARGO") else {
         // The test was not started by cargo: use the binaries of the last `cargo build`.
