@@ -1,5 +1,7 @@
 //! Bytes, sizes and URLs in messages, as etcd prints them.
 
+use unicode_properties::{GeneralCategory, GeneralCategoryGroup, UnicodeGeneralCategory};
+
 /// Removes users and passwords from URLs: `http://root:secret@host:1` becomes `http://host:1`. Everything
 /// between the scheme and the last `@` is removed, because a password may contain an `@`, although URL syntax
 /// forbids that.
@@ -86,17 +88,25 @@ pub fn stray_argument(word: &str) -> String {
 
 /// Quotes and escapes `bytes` as Go's `%q` does, but also escapes combining marks, which may be invisible.
 pub fn quoted(bytes: &[u8]) -> String {
-    quoted_keeping(bytes, |character| character.escape_debug().len() == 1)
+    quoted_keeping(bytes, |character| {
+        let category = character.general_category();
+        let is_combining =
+            matches!(category, GeneralCategory::NonspacingMark | GeneralCategory::EnclosingMark);
+        is_printable_in_go(character) && !is_combining && !is_invisible(character)
+    })
 }
 
 /// Quotes and escapes `bytes` exactly as Go's `%q` does, for output that scripts read.
 pub fn quoted_as_go(bytes: &[u8]) -> String {
-    quoted_keeping(bytes, |character| {
-        // Rust escapes the same characters as Go, and also a combining mark at the start of a text.
-        let mut text = [b' '; 5];
-        character.encode_utf8(&mut text[1..]);
-        str::from_utf8(&text).is_ok_and(|text| text.escape_debug().nth(1) == Some(character))
-    })
+    quoted_keeping(bytes, is_printable_in_go)
+}
+
+/// Whether a character outside of ASCII is a letter, a mark, a number, punctuation or a symbol.
+fn is_printable_in_go(character: char) -> bool {
+    !matches!(
+        character.general_category_group(),
+        GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other
+    )
 }
 
 /// `is_printable` decides which characters outside of ASCII are not escaped.
@@ -170,6 +180,10 @@ mod tests {
         let text = "\u{301}e\u{fe0f}\u{200b}".as_bytes();
         assert_eq!(quoted(text), r#""\u0301e\ufe0f\u200b""#);
         assert_eq!(quoted_as_go(text), "\"\u{301}e\u{fe0f}\\u200b\"");
+
+        // The Hangul filler is a letter that shows as nothing.
+        assert_eq!(quoted("\u{3164}".as_bytes()), r#""\u3164""#);
+        assert_eq!(quoted_as_go("\u{3164}".as_bytes()), "\"\u{3164}\"");
     }
 
     #[test]

@@ -412,7 +412,11 @@ impl SectionEnd {
 
 /// Releases before 0.6.0 recorded only the member's ID. The text is escaped because it goes to a terminal.
 fn describe_writer(writer: &str, id: u64) -> String {
-    if writer.is_empty() { format!("member {id:x}") } else { format!("member {}", writer.escape_debug()) }
+    if writer.is_empty() {
+        format!("member {id:x}")
+    } else {
+        format!("member {}", types::print::escaped(writer, &[]))
+    }
 }
 
 /// Returns the directory of a merge level, and the name after which a listing must start to get the objects

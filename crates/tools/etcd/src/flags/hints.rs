@@ -72,7 +72,7 @@ fn bytes(size: &str) -> Option<u128> {
 
 /// The message for a flag that does not exist. It suggests a flag that differs by one typing error.
 pub fn explain_name(name: &str) -> String {
-    let problem = format!("flag provided but not defined: -{}", name.escape_debug());
+    let problem = format!("flag provided but not defined: -{}", types::print::escaped(name, &[]));
     if name.ends_with('\r') {
         return join(&problem, Some(CARRIAGE_RETURN));
     }

@@ -210,9 +210,9 @@ impl ListedMember {
 impl fmt::Display for ListedMember {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.name.is_empty() {
-            write!(f, "the member at {}", self.peer_urls.join(",").escape_debug())
+            write!(f, "the member at {}", types::print::escaped(&self.peer_urls.join(","), &[]))
         } else {
-            write!(f, "{}", self.name.escape_debug())
+            write!(f, "{}", types::print::escaped(&self.name, &[]))
         }
     }
 }
