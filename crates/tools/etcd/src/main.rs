@@ -88,12 +88,12 @@ fn main() -> ExitCode {
         }
         _ => {}
     }
+
+    allocator::configure();
     if proxies::are_requested(&args) {
         return proxies::run(&args);
     }
 
-    // This precedes parsing, because the configuration file may be a pipe, which can be read only once.
-    allocator::execute_again_if_memory_is_small();
     match flags::parse(args.get(1..).unwrap_or_default(), &env, flags::read_file) {
         Ok(Invocation::Help) => {
             let _ = stderr().write_all(USAGE.as_bytes());
