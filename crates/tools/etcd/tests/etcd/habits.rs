@@ -94,14 +94,30 @@ async fn log_has_the_local_time() {
 
 #[tokio::test]
 async fn old_snapshot_files_are_removed_at_the_start() {
-    let mut server = Server::start(ours(), &["--snapshot-count=1", "--max-snapshots=0"]).await.unwrap();
+    const SNAPSHOT_COUNT: u64 = 3;
+    let flags = [&format!("--snapshot-count={SNAPSHOT_COUNT}"), "--max-snapshots=0"];
+    let mut server = Server::start(ours(), &flags).await.unwrap();
     let directory = server.data_dir().join("member/snap");
     let count = || {
         let paths = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path());
         paths.filter(|path| path.extension().is_some_and(|extension| extension == "snap")).count()
     };
-    while count() < 5 {
+    let has_saved_all = async || {
+        let applied = server.status().await.map_err(|error| error.to_string())?.raft_applied_index;
+        let lines = server.log_lines().into_iter().filter(|line| line.contains("saved snapshot to disk"));
+        let last = lines.filter_map(|line| serde_json::from_str::<Value>(&line).ok()).next_back();
+        let saved = last.and_then(|it| it["snapshot-index"].as_u64()).unwrap_or(0);
+        (applied <= saved + SNAPSHOT_COUNT).then_some(()).ok_or(format!("only {saved} is saved"))
+    };
+
+    // A snapshot whose log record the stop cuts off is not counted. So end with a write that causes none.
+    loop {
+        let before = count();
         server.put("key", "value").await.unwrap();
+        eventually("no snapshot is due", &has_saved_all).await.unwrap();
+        if before >= 5 && count() == before {
+            break;
+        }
     }
     server.stop().await.unwrap();
 
