@@ -14,8 +14,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// keeps for reuse. That memory can double the peak of a member that writes large values.
 const SMALL_LIMIT_MAX: u64 = 512 << 20;
 
-/// How long mimalloc keeps freed memory under a small limit, in milliseconds. A busy member can still reuse
-/// the memory of small requests.
+/// The delay before freed memory is returned under a small limit, in milliseconds. It is above zero, so that
+/// a series of small requests reuses its memory without page faults.
 const SHORT_PURGE_DELAY_MS: c_long = 10;
 
 /// Under a small limit, a freed block of this many KiB is returned at once. Even within the short delay, a
