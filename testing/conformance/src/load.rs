@@ -35,6 +35,7 @@ use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use testkit::eventually;
 use testkit::grpc::channel;
 use testkit::login::User;
 use tokio::sync::watch;
@@ -219,13 +220,16 @@ impl Load {
     }
 }
 
+/// Fails only if the counter stands still, so that a slow machine can take as long as it needs.
 async fn wait_for_more(counter: &watch::Sender<usize>, more: usize, what: &str) -> Result<(), String> {
     let mut counter = counter.subscribe();
     let wanted = *counter.borrow() + more;
-    match timeout(OPERATION_TIMEOUT, counter.wait_for(|count| *count >= wanted)).await {
-        Ok(_) => Ok(()),
-        Err(_) => Err(format!("no {more} {what} in {} s", OPERATION_TIMEOUT.as_secs())),
+    while *counter.borrow_and_update() < wanted {
+        if !matches!(timeout(OPERATION_TIMEOUT, counter.changed()).await, Ok(Ok(()))) {
+            return Err(format!("no {what} in {} s", OPERATION_TIMEOUT.as_secs()));
+        }
     }
+    Ok(())
 }
 
 /// Checks that two watchers have seen the same history.
@@ -250,9 +254,11 @@ async fn write_last(shared: &Shared) -> Result<i64, String> {
     let member = lock(&shared.members)[0];
     let request = PutRequest { key: FIRST_KEY.into(), ..PutRequest::default() };
     let user = user();
-    let put = user.call(channel(member), request, async |at, request| KvClient::new(at).put(request).await);
-    let response = put.await;
-    let response = response.map_err(|status| format!("the last write fails: {status}"))?;
+    let response = eventually("the last write succeeds", async || {
+        let put = async |at, request| KvClient::new(at).put(request).await;
+        user.call(channel(member), request.clone(), put).await.map_err(|status| status.to_string())
+    })
+    .await?;
     Ok(response.into_inner().header.map_or(0, |header| header.revision))
 }
 

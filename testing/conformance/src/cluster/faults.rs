@@ -388,8 +388,11 @@ impl Run<'_> {
         let other = self.others(number)[0];
         let endpoint = self.cluster[other].address();
         let (tools, name) = (self.tools.with_our_tools(), self.cluster[number].name().to_owned());
-        let mut replace =
-            tokio::spawn(async move { etcdctl(&tools, endpoint, &["member", "replace", &name]).await });
+        // The command cannot be repeated halfway, so its calls must outlast the pauses of a busy machine.
+        let mut replace = tokio::spawn(async move {
+            let words = ["--dial-timeout=3m", "--command-timeout=3m", "member", "replace", &name];
+            etcdctl(&tools, endpoint, &words).await
+        });
         let added = eventually("a learner is added", async || {
             let members = self.cluster.member_list().await?;
             if members.iter().any(|member| member.is_learner) {

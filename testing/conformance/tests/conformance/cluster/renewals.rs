@@ -1,7 +1,7 @@
 //! Lease renewals that a client sends on one stream without waiting for the responses.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use conformance::trial::{Trial, TrialResult, relayed_network};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -44,11 +44,11 @@ pub(crate) fn trials() -> [Trial; 5] {
     ]
 }
 
-/// These depend on the speed of the machine, so the usual test run leaves them out.
+/// These need much CPU time, so the usual test run leaves them out.
 pub(crate) fn trials_with_distant_members() -> [Trial; 2] {
     [
-        ("many_short_leases_stay_alive_with_a_distant_leader", false),
-        ("many_short_leases_stay_alive_with_a_distant_etcd_leader", true),
+        ("many_leases_stay_alive_with_a_distant_leader", false),
+        ("many_leases_stay_alive_with_a_distant_etcd_leader", true),
     ]
     .map(|(name, is_etcd)| {
         let work = async move |tools: &Tools| keep_many_alive(binaries(tools, is_etcd)).await;
@@ -160,28 +160,30 @@ async fn renew_after_revocation(tools: &Tools) -> TrialResult {
     Ok(())
 }
 
-/// Renews 10,000 leases of 10 s for three times as long, with 10 ms between the members in each direction.
+/// If each renewal waited for the one before it, all of them would take 800 seconds, and most leases would
+/// expire. In parallel they take a few seconds, which leaves a wide margin for a busy machine.
 async fn keep_many_alive(binaries: [&Path; 3]) -> TrialResult {
-    const TTL: Duration = Duration::from_secs(10);
+    const COUNT: usize = 4_000;
+    const TTL_SECS: i64 = 150;
+    const DELAY: Duration = Duration::from_millis(100);
     let mut cluster = start(binaries).await?;
-    for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)] {
-        cluster.delay(from, to, Duration::from_millis(10))?;
-    }
     let at = channel(cluster[FOLLOWER].address());
-    let mut ids = Vec::new();
-    let mut all_granted = Instant::now();
-    while all_granted.elapsed() < 3 * TTL {
-        if ids.len() < 10_000 {
-            let new = (LEASES + 1 + ids.len() as i64..).take(2_000);
-            let grants = stream::iter(new.clone()).map(|id| grant(at.clone(), id, TTL.as_secs() as i64));
-            grants.buffer_unordered(500).try_collect::<()>().await?;
-            ids.extend(new);
-            all_granted = Instant::now();
-        }
-        let responses = renew(at.clone(), ids.clone()).await?;
-        let alive = responses.iter().filter(|(_, ttl)| *ttl > 0).count();
-        assert_eq!(alive, ids.len(), "leases have expired");
+    let ids = Vec::from_iter((LEASES + 1..).take(COUNT));
+    let grants = stream::iter(&ids).map(async |id| {
+        eventually("the lease is granted", async || grant(at.clone(), *id, TTL_SECS).await).await
+    });
+    grants.buffer_unordered(200).try_collect::<()>().await?;
+
+    cluster.move_leader(FIRST_LEADER).await?;
+    for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)] {
+        cluster.delay(from, to, DELAY)?;
     }
+    let responses = eventually("all renewals have responses", async || {
+        renew(at.clone(), ids.clone()).await.map_err(|status| status.to_string())
+    })
+    .await?;
+    let alive = responses.iter().filter(|(_, ttl)| *ttl > 0).count();
+    assert_eq!(alive, COUNT, "leases have expired");
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use proto::etcdserverpb::PutRequest;
 use testkit::grpc::channel;
 use testkit::login::User;
 use testkit::tools::Tools;
-use testkit::{Cluster, eventually};
+use testkit::{Cluster, eventually, text};
 use tonic::Code;
 
 const ROOT: &str = "--user=root:pw";
@@ -25,15 +25,15 @@ pub(crate) async fn change_at_all_members(tools: &Tools, binaries: [&Path; 3]) -
     for number in 0..3 {
         add_user(tools, &cluster, number).await?;
     }
-    for words in ["user add root:pw", "user grant-role root root", "auth enable"] {
-        etcdctl_at(tools, &cluster, 0, words).await?;
+    for words in ["user add root:pw", "user grant-role root root", &format!("{ROOT} auth enable")] {
+        settle_at(tools, &cluster, 0, words).await?;
     }
     let mut users = Vec::new();
     for number in 0..3 {
         users.push(log_in_at(&cluster, number).await?);
         for other in 0..3 {
             let get = format!("--user=u{number}:pw{number} get k{number}");
-            etcdctl_at(tools, &cluster, other, &get).await?;
+            settle_at(tools, &cluster, other, &get).await?;
         }
     }
     check_put_at_all(&cluster, "k0", &User::anonymous(), Some(Code::InvalidArgument)).await?;
@@ -43,8 +43,11 @@ pub(crate) async fn change_at_all_members(tools: &Tools, binaries: [&Path; 3]) -
     }
 
     // The leader revokes an expired lease without any user.
-    etcdctl_at(tools, &cluster, 1, &format!("{ROOT} put --lease={} leased x", lease(tools, &cluster).await?))
-        .await?;
+    eventually("the key is written before its lease ends", async || {
+        let put = format!("{ROOT} put --lease={} leased x", lease(tools, &cluster).await?);
+        etcdctl_at(tools, &cluster, 1, &put).await
+    })
+    .await?;
     eventually("the lease has ended", async || {
         match etcdctl_at(tools, &cluster, 2, &format!("{ROOT} get leased")).await?.as_str() {
             "" => Ok(()),
@@ -53,23 +56,21 @@ pub(crate) async fn change_at_all_members(tools: &Tools, binaries: [&Path; 3]) -
     })
     .await?;
 
-    etcdctl_at(tools, &cluster, 1, &format!("{ROOT} user delete u0")).await?;
+    settle_at(tools, &cluster, 1, &format!("{ROOT} user delete u0")).await?;
     check_put_at_all(&cluster, "k0", &users[0], Some(Code::Unauthenticated)).await?;
-    etcdctl_at(tools, &cluster, 2, &format!("{ROOT} user revoke-role u1 r1")).await?;
+    settle_at(tools, &cluster, 2, &format!("{ROOT} user revoke-role u1 r1")).await?;
     check_put_at_all(&cluster, "k1", &users[1], Some(Code::PermissionDenied)).await?;
     check_put_at_all(&cluster, "k2", &users[2], None).await?;
 
     for number in 0..3 {
         cluster[number].stop().await?;
         cluster[number].launch().await?;
-        let users = etcdctl_at(tools, &cluster, number, &format!("{ROOT} user list")).await?;
+        let users = settle_at(tools, &cluster, number, &format!("{ROOT} user list")).await?;
         assert_eq!(users, "root\nu1\nu2\n", "m{} knows {users:?}", number + 1);
         let user = log_in_at(&cluster, 2).await?;
-        // Etcd members refuse a new token until they have applied it.
-        eventually("the token is known", async || check_put_at_all(&cluster, "k2", &user, None).await)
-            .await?;
+        check_put_at_all(&cluster, "k2", &user, None).await?;
     }
-    etcdctl_at(tools, &cluster, 1, &format!("{ROOT} auth disable")).await?;
+    settle_at(tools, &cluster, 1, &format!("{ROOT} auth disable")).await?;
     cluster.wait_for_equal_hashes().await?;
     Ok(())
 }
@@ -151,20 +152,24 @@ async fn add_user(tools: &Tools, cluster: &Cluster, number: usize) -> TrialResul
 }
 
 /// Grants a lease with a short TTL. Returns its ID.
-async fn lease(tools: &Tools, cluster: &Cluster) -> TrialResult<String> {
+async fn lease(tools: &Tools, cluster: &Cluster) -> Result<String, String> {
     let granted = etcdctl_at(tools, cluster, 0, &format!("{ROOT} lease grant 2")).await?;
     let id = granted.split(' ').nth(1).map(str::to_owned);
-    Ok(id.ok_or_else(|| format!("no id in {granted}"))?)
+    id.ok_or_else(|| format!("no id in {granted}"))
 }
 
 /// The user that this member has created, with a token of this member.
 async fn log_in_at(cluster: &Cluster, number: usize) -> TrialResult<User> {
     let user = User::new(&format!("u{number}"), &format!("pw{number}"));
-    user.log_in(channel(cluster[number].address())).await?;
+    let log_in = async || user.log_in(channel(cluster[number].address())).await.map_err(text);
+    eventually("the user logs in", log_in).await?;
     Ok(user)
 }
 
 /// Puts a key at each member with the current token. All members must return the same code.
+///
+/// Another error is repeated, because an election can interrupt the call, or the member may not have applied
+/// the token or the last change yet. A put that must be refused may never succeed.
 async fn check_put_at_all(
     cluster: &Cluster,
     key: &str,
@@ -172,12 +177,15 @@ async fn check_put_at_all(
     refusal: Option<Code>,
 ) -> Result<(), String> {
     for number in 0..3 {
-        let put = user.request(PutRequest { key: key.to_owned().into(), ..PutRequest::default() });
-        let response = KvClient::new(channel(cluster[number].address())).put(put).await;
-        let code = response.as_ref().err().map(tonic::Status::code);
-        if code != refusal {
-            return Err(format!("m{}: a put of {key}: {response:?}, not {refusal:?}", number + 1));
-        }
+        let condition = format!("m{} responds to a put of {key} with {refusal:?}", number + 1);
+        let code = eventually(&condition, async || {
+            let put = user.request(PutRequest { key: key.to_owned().into(), ..PutRequest::default() });
+            match KvClient::new(channel(cluster[number].address())).put(put).await {
+                Err(status) if Some(status.code()) != refusal => Err(status.to_string()),
+                response => Ok(response.err().map(|status| status.code())),
+            }
+        });
+        assert_eq!(code.await?, refusal, "m{} has accepted a put of {key}", number + 1);
     }
     Ok(())
 }
@@ -188,7 +196,7 @@ async fn check_put_at_all(
 async fn settle_at(tools: &Tools, cluster: &Cluster, number: usize, words: &str) -> Result<String, String> {
     const UNSETTLED: [&str; 5] =
         ["deadline exceeded", "timed out", "leader changed", "no leader", "invalid auth token"];
-    const DONE_ALREADY: [&str; 2] = ["already exists", "is not granted"];
+    const DONE_ALREADY: [&str; 3] = ["already exists", "is not granted", "user name not found"];
 
     let is_repeated = Cell::new(false);
     eventually("the outcome of a command is known", async || {
