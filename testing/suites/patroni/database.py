@@ -19,7 +19,7 @@ from etcd_member import Process, request
 from common import REPOSITORY, becomes_true, note, run, wait_until
 from members import Cluster
 
-RELEASES = ["3.2.2", "4.1.6"]
+RELEASES = os.environ.get("PATRONI_RELEASES", "3.2.2,4.1.6,5.0.0").split(",")
 PACKAGES = Path(os.environ["KEELSON_PATRONI"])
 # The script `install` has installed Patroni for this interpreter.
 PATRONI_PYTHON = "/usr/bin/python3"

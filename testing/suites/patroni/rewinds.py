@@ -175,8 +175,8 @@ def go_back_in_time(way: Way, nodes: Nodes, deployment: Deployment) -> None:
 
 
 def start_former_directories(order: Nodes, deployment: Deployment) -> None:
-    """Follows the manual, except perhaps for the order. Only the newest release refuses the members."""
-    deployment.releases = RELEASES[-1:]
+    """Follows the manual, except perhaps for the order. Only 4.1 and later refuse the members."""
+    deployment.releases = [release for release in RELEASES if release >= "4.1"]
     restore_by_mistake(deployment)
     with lagging_replicas(deployment):
         deployment.cluster.kill()

@@ -17,7 +17,7 @@ use super::{Outcome, PASSWORD, play_within, template};
 
 /// This version is in Spilo 3.2. It lists the members before it logs in.
 const OLD: &str = "3.2.2";
-const VERSIONS: [&str; 2] = [OLD, "4.1.6"];
+const VERSIONS: [&str; 3] = [OLD, "4.1.6", "5.0.0"];
 
 /// A failover alone waits for a lease of 30 seconds.
 const PATIENCE: Duration = Duration::from_secs(900);
