@@ -2,8 +2,11 @@
 
 mod mutants;
 mod nightly;
+mod results;
 mod test;
 
+use std::ffi::OsStr;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
@@ -27,6 +30,8 @@ Test with other servers and clients:
                              KEELSON_REFERENCE to its directory.
   previous COMMIT [FILTER]   Test the current programs together with those of an earlier release.
   upstream DIRECTORY         Run etcd's own test programs from DIRECTORY. See testing/suites/upstream/run.
+  robustness DIRECTORY [ROUNDS]
+                             Run etcd's robustness suite. See testing/suites/upstream/robustness.
   clients                    Test third-party client libraries, with and without faults. Needs the package
                              registries of their languages.
   balancers                  Test etcdctl and Go's client behind HAProxy and nginx.
@@ -41,6 +46,11 @@ Test deployments:
   patroni guide              Follow the Zeabur guide with Patroni and PostgreSQL. Needs root, and installs
                              its tools.
   patroni failover FOLDER... Check that Patroni keeps its primary while members fail. Also needs root.
+
+Before a release:
+  results [ROUNDS] [SUITE...]
+                             Run the long suites one at a time, by default all for 10 rounds, and write
+                             docs/reference/test-results.md. An unknown name lists the suites.
 
 Search for bugs:
   nightly [ROUNDS] [PART...] Run the long tests with new seeds, by default all parts for 10 rounds. An
@@ -70,11 +80,13 @@ fn main() -> ExitCode {
         Some("clients") => clients("run"),
         Some("balancers") => clients("balancers"),
         Some("upstream") => run_script_with("upstream", words),
+        Some("robustness") => run_script("robustness", "upstream/robustness", words),
+        Some("results") => exit_code("results", results::run(&Vec::from_iter(words))),
         Some("fuzz") => fuzz(words.collect()),
         Some("mutants") => mutants(words.collect()),
         Some("deploy") => run_script_with("deploy", words),
         Some("kubernetes") => kubernetes(words.next().map(PathBuf::from)),
-        Some("undo") => run_script("undo", "undo/run", words.next().as_deref().as_slice()),
+        Some("undo") => run_script("undo", "undo/run", words),
         Some("patroni") => run_script_with("patroni", words),
         Some("power-cuts") => run_script_with("power-cuts", words),
         Some("ageing") => run_script_with("ageing", words),
@@ -101,11 +113,16 @@ fn test(words: &[String]) -> ExitCode {
         eprintln!("cargo xtask test: give the name of a test, or a part of it");
         return ExitCode::FAILURE;
     };
-    match test::run(filter, options) {
+    exit_code("test", test::run(filter, options))
+}
+
+/// `outcome` says whether the tests of a task have passed, or why they could not run.
+fn exit_code(task: &str, outcome: Result<bool, impl Display>) -> ExitCode {
+    match outcome {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            eprintln!("cargo xtask test: {error}");
+            eprintln!("cargo xtask {task}: {error}");
             ExitCode::FAILURE
         }
     }
@@ -189,52 +206,31 @@ fn release(words: Vec<String>) -> ExitCode {
     }
 }
 
-/// Tests clients by other authors with the server that is built here. This is a script, because it mostly
-/// runs package managers.
+/// Tests clients by other authors. This is a script, because it mostly runs package managers.
 fn clients(script: &str) -> ExitCode {
-    let target = repository().join("target");
-    let build =
-        Command::new("cargo").args(["build", "--bin=etcd", "--bin=etcdctl", "--bin=etcdutl"]).status();
-    let run = || {
-        Command::new(suites().join("clients").join(script))
-            .args([target.join("debug/etcd"), target.join("clients")])
-            .status()
-    };
-    match build.and_then(|built| if built.success() { run() } else { Ok(built) }) {
-        Ok(status) if status.success() => ExitCode::SUCCESS,
-        Ok(_) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("cargo xtask clients: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    let Some(programs) = nightly::programs() else { return ExitCode::FAILURE };
+    let status = Command::new(suites().join("clients").join(script))
+        .args([Path::new(&programs).join("etcd"), repository().join("target/clients")])
+        .status();
+    exit_code("clients", status.map(|status| status.success()))
 }
 
 /// Runs the script `run` of a task with the rest of the command line.
 fn run_script_with(task: &str, words: impl Iterator<Item = String>) -> ExitCode {
-    let words = Vec::from_iter(words);
-    run_script(task, &format!("{task}/run"), &Vec::from_iter(words.iter().map(String::as_str)))
+    run_script(task, &format!("{task}/run"), words)
 }
 
 fn fuzz(words: Vec<String>) -> ExitCode {
     let seconds = words.first().map_or("600", String::as_str);
     let targets = words.iter().skip(1).map(String::as_str);
-    let arguments: Vec<&str> = [seconds].into_iter().chain(targets).collect();
-    run_script("fuzz", "fuzz/run", &arguments)
+    run_script("fuzz", "fuzz/run", [seconds].into_iter().chain(targets))
 }
 
 /// Words after the seed are options of cargo-mutants.
 fn mutants(words: Vec<String>) -> ExitCode {
     let seed = words.first().map_or(Ok(1), |word| word.parse());
     let seed = seed.map_err(|error| format!("the seed is not a number: {error}"));
-    match seed.and_then(|seed| mutants::run(seed, words.get(1..).unwrap_or_default())) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("cargo xtask mutants: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    exit_code("mutants", seed.and_then(|seed| mutants::run(seed, words.get(1..).unwrap_or_default())))
 }
 
 /// Runs a Kubernetes control plane on the `etcd` in `folder`. The script's exit status distinguishes a fault
@@ -260,16 +256,10 @@ fn kubernetes(folder: Option<PathBuf>) -> ExitCode {
 }
 
 /// Runs the script of a task. Its first argument is the task's directory in `target`.
-fn run_script(task: &str, script: &str, arguments: &[&str]) -> ExitCode {
+fn run_script(task: &str, script: &str, arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> ExitCode {
     let directory = repository().join("target").join(task);
-    match Command::new(suites().join(script)).arg(directory).args(arguments).status() {
-        Ok(status) if status.success() => ExitCode::SUCCESS,
-        Ok(_) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("cargo xtask {task}: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    let status = Command::new(suites().join(script)).arg(directory).args(arguments).status();
+    exit_code(task, status.map(|status| status.success()))
 }
 
 /// Runs the script `reference-etcd`, which mostly calls apt-get.

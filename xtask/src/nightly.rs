@@ -45,22 +45,20 @@ const PARTS: [(&str, Part); 8] = [
 
 /// `words` are the number of rounds and the names of parts, both of which are optional.
 pub(crate) fn run(words: &[String]) -> ExitCode {
-    let rounds = words.first().and_then(|word| word.parse::<u32>().ok());
-    let names = &words[usize::from(rounds.is_some())..];
-    let all_names = PARTS.map(|(name, _)| name);
-    if let Some(unknown) = names.iter().find(|name| !all_names.contains(&name.as_str())) {
-        eprintln!("cargo xtask nightly: {unknown} is neither a number nor one of {}", all_names.join(", "));
-        return ExitCode::FAILURE;
-    }
+    let (rounds, names) = match rounds_and_names(words, &PARTS.map(|(name, _)| name)) {
+        Ok(selection) => selection,
+        Err(error) => {
+            eprintln!("cargo xtask nightly: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
 
     let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let night =
-        Night { day: since_1970.as_secs() / 86_400, rounds: rounds.map_or(DEFAULT_ROUNDS, u64::from) };
+    let night = Night { day: since_1970.as_secs() / 86_400, rounds };
 
     let mut failed = Vec::new();
     for (name, part) in PARTS {
-        let is_selected = names.is_empty() || names.iter().any(|it| it == name);
-        if is_selected && part(&night).contains(&false) {
+        if names.contains(&name) && part(&night).contains(&false) {
             failed.push(name);
         }
     }
@@ -71,7 +69,25 @@ pub(crate) fn run(words: &[String]) -> ExitCode {
     ExitCode::FAILURE
 }
 
+/// Parses an optional number of rounds, and some of the `known` names. Without a name, all are selected.
+pub(crate) fn rounds_and_names(
+    words: &[String],
+    known: &[&'static str],
+) -> Result<(u64, Vec<&'static str>), String> {
+    let rounds = words.first().and_then(|word| word.parse::<u32>().ok());
+    let names = &words[usize::from(rounds.is_some())..];
+    if let Some(unknown) = names.iter().find(|name| !known.contains(&name.as_str())) {
+        return Err(format!("{unknown} is neither a number nor one of {}", known.join(", ")));
+    }
+    let is_selected = |name: &&str| names.is_empty() || names.iter().any(|it| it == name);
+    Ok((rounds.map_or(DEFAULT_ROUNDS, u64::from), known.iter().copied().filter(is_selected).collect()))
+}
+
 fn simulation(night: &Night) -> Vec<bool> {
+    let [clusters, hours, sequences] =
+        [SIMULATIONS_PER_ROUND, HEALTHY_HOURS_PER_ROUND, ARCHIVE_SEQUENCES_PER_ROUND]
+            .map(|it| it * night.rounds);
+    println!("result: {clusters} clusters, {hours} healthy hours, and {sequences} sequences in an archive.");
     vec![
         night.run_seeds(&["simulate", "simulation_finds_no_failure"], SIMULATIONS_PER_ROUND),
         night.run_seeds(&["simulate", "healthy_clusters_keep_their_leader"], HEALTHY_HOURS_PER_ROUND),
@@ -83,6 +99,7 @@ fn simulation(night: &Night) -> Vec<bool> {
 }
 
 fn crashes(night: &Night) -> Vec<bool> {
+    println!("result: {} kills in each test of crashes.", night.rounds * CRASHES_PER_ROUND);
     vec![
         night.run_trials("crash::", night.rounds * CRASHES_PER_ROUND, &[]),
         night.run_trials("random_requests::", night.rounds, &[]),
@@ -110,6 +127,7 @@ fn single_mistakes(night: &Night) -> Vec<bool> {
 
 fn soak(night: &Night) -> Vec<bool> {
     let secs = (night.rounds * SOAK_SECS_PER_ROUND).to_string();
+    println!("result: {secs} seconds of load.");
     vec![night.run_trials("soak::", 1, &[("KEELSON_SOAK_SECONDS", &secs)])]
 }
 
@@ -119,8 +137,9 @@ fn alerts(night: &Night) -> Vec<bool> {
     let count = night.rounds * ALERT_EPISODES_PER_ROUND;
     let episodes = (0..count).map(|number| format!("episode-{}", night.day * count + number));
     let run = |names: Vec<String>| {
-        let options = [format!("--programs={programs}")];
-        run_script_with("alerts", options.into_iter().chain(names)) == ExitCode::SUCCESS
+        let reference = std::env::var("KEELSON_REFERENCE").map(|directory| format!("--etcd={directory}"));
+        let options = [format!("--programs={programs}")].into_iter().chain(reference);
+        run_script_with("alerts", options.chain(names)) == ExitCode::SUCCESS
     };
     vec![run(Vec::new()), run(episodes.collect())]
 }
@@ -132,7 +151,7 @@ fn ageing(_: &Night) -> Vec<bool> {
 
 /// Returns the directory of `KEELSON_ETCD`, or else builds the programs in `target/debug`. `None` if that
 /// fails.
-fn programs() -> Option<String> {
+pub(crate) fn programs() -> Option<String> {
     if let Some(server) = std::env::var_os("KEELSON_ETCD") {
         return Some(Path::new(&server).parent()?.display().to_string());
     }

@@ -153,9 +153,10 @@ def main() -> int:
             run.failed += 1
 
     print(
-        f"{run.passed} checks passed and {run.failed} failed in {run.rig.age() / YEAR:.1f} simulated years,"
-        f" with {len(run.load.writes)} writes. The run took {time.monotonic() - began:.0f} s."
+        f"result: {run.passed} checks passed and {run.failed} failed in {run.rig.age() / YEAR:.1f} simulated years,"
+        f" with {len(run.load.writes)} writes."
     )
+    print(f"The run took {time.monotonic() - began:.0f} s.")
     if run.failed:
         return 1
     shutil.rmtree(directory)

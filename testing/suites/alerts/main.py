@@ -87,7 +87,9 @@ def main() -> int:
     with ThreadPoolExecutor(options.jobs) as pool:
         results = list(pool.map(run_in_namespaces, options.names))
     oracle.print_totals([line for result in results for line in result.stdout.splitlines()])
-    return 1 if any(result.returncode for result in results) else 0
+    passed = sum(result.returncode == 0 for result in results)
+    print(f"result: {passed} of {len(results)} scenarios and episodes passed.")
+    return 0 if passed == len(results) else 1
 
 
 if __name__ == "__main__":

@@ -161,7 +161,13 @@ def main() -> int:
     for login in logins:
         print_table(LOGINS[login], servers, [trial for trial in trials if trial.login == login])
     is_complete = all(trial.outcomes for trial in trials)
-    has_passed = all(trial.has_passed() for trial in trials if trial.programs == servers[0])
+    ours = [trial for trial in trials if trial.programs == servers[0]]
+    has_passed = all(trial.has_passed() for trial in ours)
+    outcomes = collections.Counter(outcome for trial in ours for _, outcome in trial.outcomes)
+    print(
+        f"result: {sum(trial.has_passed() for trial in ours if trial.outcomes)} of {len(ours)} trials passed,"
+        f" with Patroni {', '.join(RELEASES)}. Primaries: {', '.join(f'{n} {it}' for it, n in outcomes.items())}."
+    )
     return 0 if is_complete and has_passed else 1
 
 

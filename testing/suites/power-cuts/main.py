@@ -133,7 +133,7 @@ def main() -> int:
         except Exception:
             say("FAILED", run.name, run.fs, traceback.format_exc())
             total["FAILED"] += 1
-    say("TOTAL", dict(total))
+    print(f"result: {', '.join(f'{name} {count}' for name, count in sorted(total.items()))}.")
     return 1 if total["WRONG"] else 2 if total["FAILED"] else 0
 
 

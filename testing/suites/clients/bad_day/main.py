@@ -323,20 +323,24 @@ async def run(scenario: Scenario, route_name: str, program: Path, commands: dict
                 await application.end()
 
 
-async def compare(scenario: Scenario, route: str, ours: Path, theirs: Path, commands: dict[str, str]) -> bool:
-    """Prints a verdict for each library. Returns whether one fails only with our server."""
+async def compare(
+    scenario: Scenario, route: str, ours: Path, theirs: Path, commands: dict[str, str]
+) -> list[str]:
+    """Prints and returns a verdict for each library."""
     if route.startswith("grpc-proxy"):
         commands = {library: command for library, command in commands.items() if library not in JSON_LIBRARIES}
     faults = await run(scenario, route, ours, commands)
     suspects = {library: command for library, command in commands.items() if faults[library]}
     their_faults = await run(scenario, route, theirs, suspects) if suspects else {}
 
+    verdicts = []
     for library, fault in faults.items():
         their_fault = their_faults.get(library)
         verdict = "ok" if not fault else "both" if their_fault else "FAILED"
         details = (f"; ours: {fault}" if fault else "") + (f"; etcd: {their_fault}" if their_fault else "")
         print(f"{verdict:8}{route}, {scenario.__name__}, {library}{details}", flush=True)
-    return not all(their_faults.values())
+        verdicts.append(verdict)
+    return verdicts
 
 
 async def main() -> int:
@@ -346,13 +350,17 @@ async def main() -> int:
     if not set(routes) <= set(ROUTES):
         sys.exit(f"BAD_DAY_ROUTES takes some of {','.join(ROUTES)}")
 
-    has_failed = False
+    verdicts: list[str] = []
     for route in routes:
         scenarios = SCENARIOS + PASSWORD_SCENARIOS if route == "direct" else SCENARIOS
         for scenario in scenarios:
             if scenario.__name__ in os.environ.get("BAD_DAY", scenario.__name__):
-                has_failed |= await compare(scenario, route, Path(ours), Path(theirs), commands)
-    return int(has_failed)
+                verdicts += await compare(scenario, route, Path(ours), Path(theirs), commands)
+    print(
+        f"result: Of {len(verdicts)} cases with a failure, {verdicts.count('ok')} passed,"
+        f" {verdicts.count('both')} failed with etcd too, and {verdicts.count('FAILED')} only with Keelson."
+    )
+    return int("FAILED" in verdicts)
 
 
 if __name__ == "__main__":
