@@ -19,7 +19,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: etcd
-      image: registry.example/keelson/etcd:3.7.1-0
+      image: registry.example/keelson/etcd:3.7.5-0
       imagePullPolicy: IfNotPresent
       command:
         - etcd

@@ -8,7 +8,7 @@ Summary:        An etcd server in Rust
 License:        Apache-2.0
 URL:            https://etcd.io/docs/
 # In the place of another etcd, whose settings in /etc/etcd stay as they are.
-Provides:       etcd = 3.7.1
+Provides:       etcd = 3.7.5
 Obsoletes:      etcd < 3.8
 Conflicts:      etcd
 %{?systemd_requires}

@@ -2,7 +2,7 @@
 //! `tests/conformance`, except those of plain `cargo test`, which are in `testing/quick`.
 //!
 //! A *script* (`scripts/*.txt`) is a list of calls in the terms of etcd's API, one per line, followed by the
-//! responses that etcd 3.7.1 gave:
+//! responses that etcd 3.7.5 gave:
 //!
 //! ```text
 //! put a 1 lease=7
@@ -28,7 +28,7 @@
 //! cargo test --test quick scripts::range_              our server, and the scripts about ranges
 //! cargo xtask reference                                fetches the real etcd, once
 //! cargo conformance --include-ignored                  all other trials
-//! UPDATE=1 cargo conformance --ignored "as recorded"   records the responses of etcd 3.7.1
+//! UPDATE=1 cargo conformance --ignored "as recorded"   records the responses of etcd 3.7.5
 //! KEELSON_ETCD=$PWD/target/reference/etcd cargo conformance    compares etcd with itself
 //! ```
 

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use crate::binaries;
 
 /// The version of etcd that Keelson replaces. The scripts in `conformance` were recorded with it.
-pub const RECORDED_VERSION: &str = "3.7.1";
+pub const RECORDED_VERSION: &str = "3.7.5";
 /// The minor versions of etcd that the trials can run, the oldest first.
 pub const MINOR_VERSIONS: [&str; 3] = ["3.5", "3.6", "3.7"];
 

@@ -29,7 +29,7 @@ use bytes::Bytes;
 
 /// The etcd release whose behaviour Keelson implements. Clients use this version to decide which features to
 /// enable.
-pub const VERSION: &str = "3.7.1";
+pub const VERSION: &str = "3.7.5";
 
 /// The argument with which `etcdutl --member-settings` makes the server print its settings.
 pub const MEMBER_SETTINGS_COMMAND: &str = "--internal-member-settings";

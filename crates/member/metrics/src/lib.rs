@@ -498,7 +498,7 @@ mod tests {
         metrics.set_id(MemberId(0x8e9e05c52164694d));
         let text = metrics.encode();
         for line in [
-            "etcd_server_version{server_version=\"3.7.1\"} 1",
+            "etcd_server_version{server_version=\"3.7.5\"} 1",
             "etcd_server_id{server_id=\"8e9e05c52164694d\"} 1",
             "etcd_server_quota_backend_bytes 2.147483648e+09",
             "etcd_server_feature_enabled{name=\"FastLeaseKeepAlive\",stage=\"BETA\"} 1",

@@ -454,7 +454,7 @@ mod tests {
 
     use super::*;
 
-    /// The flags of etcd 3.7.1 with their defaults. `grpc-keepalive-min-time` has none here, because its `5s`
+    /// The flags of etcd 3.7.5 with their defaults. `grpc-keepalive-min-time` has none here, because its `5s`
     /// applies only if it is set explicitly.
     const GRPC_PROXY: &str = "advertise-client-url 127.0.0.1:23790, auto-tls false, cacert, cert, cert-file, \
         client-crl-file, data-dir default.proxy, debug false, dial-keepalive-time 0s, dial-keepalive-timeout \

@@ -188,7 +188,7 @@ fn version_names_keelson_after_the_lines_of_etcd() {
     let mut etcdutl = Command::new(env!("CARGO_BIN_EXE_etcdutl"));
     let printed = etcdutl.arg("version").output().unwrap().stdout;
     let expected = concat!(
-        "etcdutl version: 3.7.1\nAPI version: 3.7\nKeelson version: ",
+        "etcdutl version: 3.7.5\nAPI version: 3.7\nKeelson version: ",
         env!("CARGO_PKG_VERSION"),
         "\n"
     );

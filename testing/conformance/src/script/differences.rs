@@ -1,4 +1,4 @@
-//! The steps of scripts in which we respond differently from etcd 3.7.1 on purpose.
+//! The steps of scripts in which we respond differently from etcd 3.7.5 on purpose.
 //!
 //! A step names its differences as tags: `user_change_password a "" [empty-password]`. There our
 //! response has to be what [`Difference::rewrite`] makes of the recorded one, and the two have to differ. All

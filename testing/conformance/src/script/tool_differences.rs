@@ -1,4 +1,4 @@
-//! The intended differences between the output of our `etcdctl` and `etcdutl`, and that of 3.7.1.
+//! The intended differences between the output of our `etcdctl` and `etcdutl`, and that of 3.7.5.
 //!
 //! The errors of our tools name the cause. [`in_common`] removes the differences from the output of both, so
 //! that the rest has to be equal. Each rule describes what it removes; docs/reference/compat.md lists the
@@ -30,11 +30,8 @@ pub fn in_common(output: &str) -> String {
             continue;
         }
         let line = causes(line);
-        // Up to 3.7.1, a status has its term a second time.
-        let is_second_term = line == "  | \"RaftTerm\" : +"
-            && lines.last().is_some_and(|last| last.contains("\"RaftIndex\" :"));
         let is_repeated = is_mistake && lines.last() == Some(&line);
-        if !(is_second_term || is_repeated || line.starts_with("  | Keelson version: ")) {
+        if !(is_repeated || line.starts_with("  | Keelson version: ")) {
             lines.push(line);
         }
     }

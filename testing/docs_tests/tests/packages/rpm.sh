@@ -28,7 +28,7 @@ for line in "-rwxr-xr-x root /usr/bin/etcd" "-rwxr-xr-x root /usr/bin/etcdctl" "
     "-rw-r--r-- root /usr/share/man/man1/etcdctl-get.1.gz"; do
     grep -Fx -- "$line" <<<"$contents"
 done
-rpm -qp --provides "$package" | grep -x 'etcd = 3.7.1'
+rpm -qp --provides "$package" | grep -x 'etcd = 3.7.5'
 rpm -qpc "$package" | grep -x /etc/etcd/etcd.conf
 # Debian's rpm wants to be told that it is meant.
 source testing/docs_tests/tests/packages/machine.sh

@@ -114,11 +114,11 @@ fn unavailable(body: &str) -> (u16, String) {
 
 #[tokio::test(flavor = "current_thread")]
 async fn version_endpoint_is_on_client_and_peer_ports() {
-    let decided = ok("{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"3.7.0\",\"storage\":\"3.7.0\"}");
+    let decided = ok("{\"etcdserver\":\"3.7.5\",\"etcdcluster\":\"3.7.0\",\"storage\":\"3.7.0\"}");
     assert_eq!(get(Port::Client, HEALTHY, "/version").await, decided);
     assert_eq!(get(Port::Peer, HEALTHY, "/version").await, decided);
     assert_eq!(get(Port::Metrics, HEALTHY, "/version").await.0, 404);
-    let early = ok("{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"not_decided\",\"storage\":\"unknown\"}");
+    let early = ok("{\"etcdserver\":\"3.7.5\",\"etcdcluster\":\"not_decided\",\"storage\":\"unknown\"}");
     assert_eq!(get(Port::Client, FakeMember { leader: false, ..HEALTHY }, "/version").await, early);
     let response = send(&endpoints(Port::Client, HEALTHY), "GET", "/version", &[]).await;
     assert_eq!(header(&response, "content-type"), "application/json");

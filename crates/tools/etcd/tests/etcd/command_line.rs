@@ -41,7 +41,7 @@ fn version_has_the_four_lines_of_etcd_and_then_keelsons_version() {
     let text = text(&output.stdout);
     let lines: Vec<_> = text.lines().collect();
     assert_eq!(lines[4..], [concat!("Keelson Version: ", env!("CARGO_PKG_VERSION"))]);
-    assert_eq!(lines[0], "etcd Version: 3.7.1");
+    assert_eq!(lines[0], "etcd Version: 3.7.5");
     for (line, begin) in lines[1..].iter().zip(["Git SHA: ", "Go Version: ", "Go OS/Arch: linux/"]) {
         assert!(line.starts_with(begin) && line.len() > begin.len(), "{line}");
     }

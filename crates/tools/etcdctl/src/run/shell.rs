@@ -6,14 +6,12 @@ use std::path::Path;
 use clap::builder::{PossibleValuesParser, Resettable};
 use clap::{Command, CommandFactory};
 use cli::help::Detail;
+use types::VERSION;
 
 use super::context::{one_argument, print};
 use crate::arguments::{Arguments, OnlyGlobal, Shell};
 use crate::failure::Failure;
 use crate::parse;
-
-/// The release of etcd's etcdctl that Keelson's etcdctl corresponds to.
-const VERSION: &str = "3.7.1";
 
 /// The values that some flags take, for shell completion. clap does not check them: the command itself
 /// refuses other values, with etcd's message and exit status.

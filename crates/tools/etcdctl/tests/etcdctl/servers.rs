@@ -436,7 +436,7 @@ fn compaction_finds_the_current_revision_with_several_endpoints() {
 #[test]
 fn version_names_keelson_after_the_lines_of_etcd() {
     let expected = concat!(
-        "etcdctl version: 3.7.1\nAPI version: 3.7\nKeelson version: ",
+        "etcdctl version: 3.7.5\nAPI version: 3.7\nKeelson version: ",
         env!("CARGO_PKG_VERSION"),
         "\n"
     );

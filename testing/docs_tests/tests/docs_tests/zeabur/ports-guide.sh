@@ -14,7 +14,7 @@ lease=$(eventually etcdctl lease grant 3600 | cut -d' ' -f2)
 eventually prints OK etcdctl put leased 1 --lease="$lease"
 transaction() { printf 'value("mykey") = "myvalue"\n\nput other 1\n\n\n' | etcdctl txn; }
 eventually prints SUCCESS transaction
-prints '"etcdserver":"3.7.1"' curl http://etcd1:2379/version
+prints '"etcdserver":"3.7.5"' curl http://etcd1:2379/version
 
 for name in $members; do
     # 2380 has no client API.
