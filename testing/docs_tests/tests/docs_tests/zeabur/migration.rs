@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::guide::{READS_NOTHING, VERSION_OF_ETCD, conversion_to_etcd, with_local_bucket};
 use super::platform::{Project, TLS_SECRET};
-use super::section::{MIGRATION, Section};
+use super::section::{MIGRATION, OPERATIONS, Section};
 use super::{Outcome, PASSWORD, plain_template, play, play_within};
 
 /// The page has three rolling restarts, and the checks add the loss of a volume.
@@ -28,7 +28,8 @@ fn migrate(programs: &Programs, first_program: &str) -> Outcome {
     let steps = [
         starting(first_program)?,
         closing_the_ports()?,
-        "for name in $members; do swap $name; done; halt TERM tools".to_owned(),
+        "for name in $members; do swap $name; done".to_owned(),
+        downloading_the_backup()?,
         turning_on_tls()?,
         giving_patroni_the_certificate()?,
         applying_the_final_settings()?,
@@ -100,18 +101,41 @@ fn starting(first_program: &str) -> Result<String, Failed> {
 }
 
 fn closing_the_ports() -> Result<String, Failed> {
-    let section = Section::read(MIGRATION, "Save a backup and close the ports")?;
-    let save = section.command("snapshot save")?.replace("ENDPOINT", "${address[etcd1]}:2379");
+    let section = Section::read(MIGRATION, "Close the ports and save a backup")?;
     let close = section.command("port-forward")?.replace("etcd1", "$name");
+    let save = section.command("snapshot save")?.replace(" /backup/", " backup/");
     Ok(format!(
         r#"
         test "${{#forwarded[@]}}" = 3
-        eventually {save}
-        prints acknowledged etcdctl get key --from=backup.db
         for name in $members; do {close}; done
         test -z "${{forwarded[*]}}"
+        eventually {save}
         "#
     ))
+}
+
+/// Uses a bucket and a key of its own, because the cluster gets its archive later.
+fn downloading_the_backup() -> Result<String, Failed> {
+    let section = Section::read(OPERATIONS, "Download the backup from before a migration")?;
+    let restore = section.command("snapshot restore")?.replace(" /backup/", " backup/");
+    let variables = section.variables()?.replace("/etc/keelson/", "../../");
+    let (check, download) = (section.command("archive check")?, section.command("archive restore")?);
+    let commands = format!(
+        "
+        mkdir first-bucket
+        etcdutl archive keygen archive.key
+        {restore}
+        set_variables tools {variables}
+        halt TERM tools
+        deploy tools
+        eventually {check}
+        {download}
+        prints acknowledged etcdctl get key --from=backup.db
+        fails grep -r acknowledged first-bucket
+        halt TERM tools
+        "
+    );
+    Ok(commands.replace("s3://BUCKET/PREFIX", "file://$PWD/first-bucket").replace("archive.key", "first.key"))
 }
 
 fn turning_on_tls() -> Result<String, Failed> {
@@ -256,6 +280,7 @@ fn project() -> Result<Project, Failed> {
         service["spec"]["healthCheck"] = json!({"type": "TCP", "port": "metrics"});
         service["spec"]["portForwarding"] = Value::Null;
     }
-    let tools = json!({"spec": {"services": [{"name": "tools", "spec": {}}]}});
+    let volumes = json!([{"id": "backup", "dir": "/backup"}]);
+    let tools = json!({"spec": {"services": [{"name": "tools", "spec": {"volumes": volumes}}]}});
     Ok(Project::new(&[template, tools], PASSWORD))
 }
