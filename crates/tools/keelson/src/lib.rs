@@ -16,6 +16,8 @@
 //! # }
 //! ```
 //!
+//! The [`guide`] has complete examples.
+//!
 //! [`Kv`] has the common tasks with keys, including a [`LocalCopy`] of a prefix that stays up to date.
 //!
 //! [`Client`] has a method for each of etcd's calls, which takes and returns etcd's [`messages`]. It balances
@@ -32,6 +34,8 @@
 
 #[cfg(feature = "embed")]
 pub mod embed;
+#[cfg(doc)]
+pub mod guide;
 
 #[doc(no_inline)]
 pub use bytes::Bytes;

@@ -40,7 +40,6 @@ pub(crate) fn trials(
         }),
         Trial::test("every_test_and_file_that_is_named_is_there", names),
         Trial::test("code_on_the_pages_is_from_tested_programs", program_code),
-        Trial::test("examples_of_the_rust_client_are_whole_modules", rust_client_examples),
     ];
     for page in pages()? {
         let Some(name) = trial_name(&page)? else {
@@ -437,18 +436,6 @@ fn program_code() -> Told {
         }
     }
     assert!(count > 0, "no code was found");
-    Ok(())
-}
-
-/// An excerpt could rely on imports or variables that the page does not show.
-fn rust_client_examples() -> Told {
-    let modules = files("crates/tools/keelson/tests/embedded/manual", "rs")?;
-    let modules: BTreeSet<String> = modules.iter().map(fs::read_to_string).collect::<Result<_, _>>()?;
-
-    let page = read("docs/reference/rust-client.md")?;
-    let block = Regex::new("(?s)```rust\n(.*?)```")?;
-    let examples: BTreeSet<String> = block.captures_iter(&page).map(|found| found[1].to_owned()).collect();
-    assert_eq!(examples, modules);
     Ok(())
 }
 

@@ -1,5 +1,5 @@
-//! Runs the examples of the manual's page about the Rust client. The page shows each of these modules in
-//! full, so that a reader can compile it as shown.
+//! Runs the examples of the module `guide`. It shows each of these modules in full, so that a reader can
+//! compile it as shown.
 
 #![allow(unreachable_pub, reason = "the examples are written for a reader's own crate")]
 
