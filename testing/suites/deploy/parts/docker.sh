@@ -144,11 +144,18 @@ stop_writer
 eventually prints 'Lag: +0 revisions' docker exec etcd1 etcdctl archive status
 
 step "the same volumes are restored again, from the archive"
-page "Restore a Compose cluster" 2
-for name in etcd1 etcd2 etcd3; do
-    prints 'Created /etcd-data' docker compose run --rm $name etcdutl archive restore "$ETCD_ARCHIVE_URL" --to=native \
-        --member-settings
-done
+sleep 1 # The restore point is a whole second, and has to follow the writer's last write.
+TIME=$(date -u +%FT%TZ)
+export TIME
+sleep 2
+prints OK docker exec etcd1 etcdctl put /app/mode wrong
+eventually prints 'Lag: +0 revisions' docker exec etcd1 etcdctl archive status
+page "Point-in-time recovery of a Compose cluster" 1
+page "Point-in-time recovery of a Compose cluster" 2
+restore_others=$(grep -o 'etcdutl archive restore .*' "$printed" | tail -n 1)
+for name in etcd2 etcd3; do eval "prints 'Created /etcd-data' docker compose run --rm $name $restore_others"; done
+docker compose --progress quiet up -d --wait etcd1 etcd2 etcd3
+eventually has_mode etcd1 live
 
 step "another user takes over the volumes"
 chown -R 65532 archive

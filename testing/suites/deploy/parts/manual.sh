@@ -151,11 +151,11 @@ check_cluster 3
 
 step "restore a backup"
 admin put /app/mode wrong >/dev/null
-page "Disaster recovery after quorum loss" 1
+page "Stop the members"
 page "Restore a backup"
-page "Disaster recovery after quorum loss" 3
+page "Check the data and start the members" 1
 use_archive restored
-page "Disaster recovery after quorum loss" 4
+page "Check the data and start the members" 2
 write
 check_cluster 3
 stop_writer
