@@ -19,7 +19,7 @@ impl Suite {
     }
 }
 
-pub(super) const SUITES: [Suite; 27] = [
+pub(super) const SUITES: [Suite; 29] = [
     Suite {
         name: "simulation",
         checks: "Simulated clusters keep the [guarantees](../developing/index.md#consistency-guarantees), \
@@ -138,8 +138,18 @@ pub(super) const SUITES: [Suite; 27] = [
     },
     Suite {
         name: "chart",
-        checks: "The guide for Kubernetes works, with Helm and with the rendered chart.",
-        command: "cargo xtask deploy $PROGRAMS {,rendered-}{scaling,manual}",
+        checks: "The guide for Kubernetes works.",
+        command: "cargo xtask deploy $PROGRAMS manual",
+    },
+    Suite {
+        name: "chart-scaling",
+        checks: "The chart scales between one and five members, also while volumes are lost.",
+        command: "cargo xtask deploy $PROGRAMS scaling",
+    },
+    Suite {
+        name: "chart-rendered",
+        checks: "The guide and the scaling also work without Helm's checks, as under Argo CD.",
+        command: "cargo xtask deploy $PROGRAMS rendered-manual rendered-scaling",
     },
     Suite {
         name: "chart-upgrades",
