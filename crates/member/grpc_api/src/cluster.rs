@@ -31,6 +31,10 @@ use crate::responses::unexpected_outcome;
 /// Time for which a member must have been connected to count as healthy.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 
+/// The gRPC metadata key with which a `MemberList` request only checks that the member completes reads. The
+/// response is empty, so the caller needs no login, and does not count as refused.
+const CHECK_KEY: &str = "keelson-endpoint-check";
+
 pub(crate) struct Cluster {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
@@ -45,6 +49,9 @@ impl Cluster {
         self.access.refuse_learner()?;
         if request.linearizable {
             self.replica.reads().barrier().await.map_err(status)?;
+        }
+        if head.metadata().contains_key(CHECK_KEY) {
+            return Ok(Response::new(MemberListResponse::default()));
         }
         self.access.may_see_members(&head).await.map_err(status)?;
         let mut members = self.replica.status.replicated().members.clone();

@@ -42,6 +42,10 @@ const PENALTY_FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 /// The check lists the members, because that is the only linearizable read that needs no permission.
 const CHECK_PATH: &str = "/etcdserverpb.Cluster/MemberList";
 
+/// The metadata key that marks a check. Checks precede the login, and a Keelson member would otherwise report
+/// them as the calls of a client that is locked out.
+const CHECK_KEY: &str = "keelson-endpoint-check";
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Health {
     #[default]
@@ -279,7 +283,8 @@ async fn check_until_working(core: Weak<Core>, subchannel: Weak<Subchannel>) {
 async fn passes_check(core: Arc<Core>, subchannel: Arc<Subchannel>) -> bool {
     let channel = core.channel.through(subchannel);
     let client = Client::of(core).requiring_leader().with_channel(channel);
-    let call = Call::new(CHECK_PATH, &MemberListRequest { linearizable: true }, Retry::Always);
+    let request = MemberListRequest { linearizable: true };
+    let call = Call { flag: Some(CHECK_KEY), ..Call::new(CHECK_PATH, &request, Retry::Always) };
     match timeout(CHECK_TIMEOUT, client.attempt(&call, None, &Route::default())).await {
         Ok(Ok(_)) => true,
         // A member looks at the token only after it has caught up, so the refusal of a token is a success.

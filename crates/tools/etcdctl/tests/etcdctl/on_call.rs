@@ -94,6 +94,28 @@ async fn observer_runs_the_diagnostic_commands_and_learns_no_secret() {
     }
 }
 
+/// `etcdctl` checks all its endpoints before it logs in at one of them.
+#[tokio::test(flavor = "multi_thread")]
+async fn check_of_several_endpoints_is_not_a_call_without_a_login() {
+    let mut server = Server::alone(tools::ours(), &["--bcrypt-cost=4"]).unwrap();
+    let endpoints = format!("http://{},http://127.0.0.1:{}", server.endpoint(), Ports::next());
+    server.add_flag(format!("--listen-client-urls={endpoints}"));
+    server.launch().await.unwrap();
+    add_users(&server);
+
+    let succeeds = |words: &[&str]| output(&format!("--endpoints={endpoints}"), words).status.success();
+    let has_refused_a_list = async || {
+        let metrics = server.page("/metrics").await.unwrap();
+        let mut refusals = metrics.lines().filter(|line| line.contains(r#"grpc_code="InvalidArgument""#));
+        refusals.any(|line| line.contains("MemberList") && !line.ends_with(" 0"))
+    };
+    assert!(succeeds(&["--user=app:pw", "get", "/a"]));
+    assert!(!has_refused_a_list().await);
+
+    assert!(!succeeds(&["member", "list"]));
+    assert!(has_refused_a_list().await);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_reports_locked_out_clients_and_clients_lists_the_others() {
     let mut server = Server::alone(tools::ours(), &["--bcrypt-cost=4"]).unwrap();
