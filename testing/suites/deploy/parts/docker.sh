@@ -46,7 +46,7 @@ run_member
 eventually page "Run a single member" 2
 docker rm -f etcd >/dev/null
 run_member --name=new
-eventually prints 'set --data-dir=/var/lib/etcd/default.etcd' docker logs etcd
+eventually prints 'set ETCD_DATA_DIR=/var/lib/etcd/default.etcd' docker logs etcd
 docker rm -f etcd >/dev/null
 run_member --name=new --data-dir=/var/lib/etcd/default.etcd
 eventually has_mode etcd live
