@@ -123,7 +123,7 @@ has_mode etcd1 wrong --from="$old_data"
 step "TLS is enabled under writes"
 start_writer "${urls[@]}"
 page "Enable TLS"
-sed -i.original 's|ETCD_LISTEN_PEER_URLS: |&http://0.0.0.0:2380,|' deploy/compose/tls.yml
+sed -i.original -e 's|ETCD_LISTEN_PEER_URLS: |&http://0.0.0.0:2380,|' -e '/ETCD_ADVERTISE_CLIENT_URLS/s|https|http|' deploy/compose/tls.yml
 recreate_members
 for name in etcd1 etcd2 etcd3; do
     ID=$(docker exec etcd1 etcdctl member list | grep $name | cut -d, -f1) NAME=$name page "Enable TLS on a running cluster"
