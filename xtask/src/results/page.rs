@@ -12,8 +12,8 @@ const RELEASE: &str = env!("CARGO_PKG_VERSION");
 const INTRODUCTION: &str = "\
 `cargo xtask results` generates this page from the output of the suites that [CI](../internals/testing.md#ci) does \
 not run. They ran one at a time
-on a machine with two virtual cores. Their etcd members run the version that Keelson reports. \
-[Testing](../internals/testing.md#suites) explains how to
+on a machine with two virtual cores. Unless a row names another release, etcd has the version that Keelson \
+reports. [Testing](../internals/testing.md#suites) explains how to
 repeat them, and [Data safety](../start/safety.md#known-failures) lists the known failures.
 
 | Suite | What it checks | Command | Result | Commit |

@@ -19,7 +19,7 @@ impl Suite {
     }
 }
 
-pub(super) const SUITES: [Suite; 29] = [
+pub(super) const SUITES: [Suite; 30] = [
     Suite {
         name: "simulation",
         checks: "Simulated clusters keep the [guarantees](../developing/index.md#consistency-guarantees), \
@@ -158,8 +158,13 @@ pub(super) const SUITES: [Suite; 29] = [
     },
     Suite {
         name: "takeover",
-        checks: "Keelson takes over from Bitnami's chart, and kubeadm can return to etcd.",
-        command: "cargo xtask deploy $PROGRAMS takeover kubeadm",
+        checks: "Keelson takes over from Bitnami's chart, which can take over again.",
+        command: "cargo xtask deploy $PROGRAMS takeover",
+    },
+    Suite {
+        name: "kubeadm",
+        checks: "A control plane of kubeadm can return to etcd 3.5.",
+        command: "cargo xtask deploy $PROGRAMS kubeadm",
     },
     Suite {
         name: "packages",
