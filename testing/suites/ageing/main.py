@@ -153,8 +153,8 @@ def main() -> int:
             run.failed += 1
 
     print(
-        f"result: {run.passed} checks passed and {run.failed} failed in {run.rig.age() / YEAR:.1f} simulated years,"
-        f" with {len(run.load.writes)} writes."
+        f"result: {run.passed} checks passed and {run.failed} failed"
+        f" in {run.rig.age() / YEAR:.1f} simulated years, with {len(run.load.writes)} writes."
     )
     print(f"The run took {time.monotonic() - began:.0f} s.")
     if run.failed:

@@ -164,9 +164,10 @@ def main() -> int:
     ours = [trial for trial in trials if trial.programs == servers[0]]
     has_passed = all(trial.has_passed() for trial in ours)
     outcomes = collections.Counter(outcome for trial in ours for _, outcome in trial.outcomes)
+    primaries = ", ".join(f"{count} {outcome}" for outcome, count in outcomes.items())
     print(
         f"result: {sum(trial.has_passed() for trial in ours if trial.outcomes)} of {len(ours)} trials passed,"
-        f" with Patroni {', '.join(RELEASES)}. Primaries: {', '.join(f'{n} {it}' for it, n in outcomes.items())}."
+        f" with Patroni {', '.join(RELEASES)}. Primaries: {primaries}."
     )
     return 0 if is_complete and has_passed else 1
 

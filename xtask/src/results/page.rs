@@ -1,4 +1,4 @@
-//! The page of test results. It is also their only record, so a new result is merged with the rows that it has.
+//! The page of test results. It is also their only record, so a new result is merged with its rows.
 
 use std::collections::BTreeMap;
 use std::{fs, io};
@@ -10,8 +10,8 @@ pub(super) const PAGE: &str = "docs/reference/test-results.md";
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 const INTRODUCTION: &str = "\
-`cargo xtask results` generates this page from the output of the suites that [CI](../internals/testing.md#ci) does \
-not run. They ran one at a time
+`cargo xtask results` generates this page from the output of the suites that \
+[CI](../internals/testing.md#ci) does not run. They ran one at a time
 on a machine with two virtual cores. Unless a row names another release, etcd has the version that Keelson \
 reports. [Testing](../internals/testing.md#suites) explains how to
 repeat them, and [Data safety](../start/safety.md#known-failures) lists the known failures.

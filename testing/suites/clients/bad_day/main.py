@@ -323,9 +323,7 @@ async def run(scenario: Scenario, route_name: str, program: Path, commands: dict
                 await application.end()
 
 
-async def compare(
-    scenario: Scenario, route: str, ours: Path, theirs: Path, commands: dict[str, str]
-) -> list[str]:
+async def compare(scenario: Scenario, route: str, ours: Path, theirs: Path, commands: dict[str, str]) -> list[str]:
     """Prints and returns a verdict for each library."""
     if route.startswith("grpc-proxy"):
         commands = {library: command for library, command in commands.items() if library not in JSON_LIBRARIES}
