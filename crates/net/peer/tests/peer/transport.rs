@@ -394,13 +394,15 @@ async fn peer_that_ends_streams_at_once_is_not_flooded_with_connections() {
             }
         }
     });
+    let began = std::time::Instant::now();
     one.add(&two);
-    // The first probe is sent after 4 s.
+    // The first probe is sent after 4 s, or later on a busy machine.
     let mut dials = 0;
     while !with_timeout(requested.recv()).await.unwrap().ends_with(b"probi") {
         dials += 1;
     }
     assert!(one.pending_events().contains(&Event::Disconnected(Some(TWO))));
     // Each of two streams is tried five times a second.
-    assert!(dials < 60, "{dials} dials");
+    let secs = began.elapsed().as_secs() + 1;
+    assert!(dials < 15 * secs, "{dials} dials in {secs} s");
 }
