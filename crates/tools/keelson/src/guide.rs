@@ -5,7 +5,7 @@
 //! List all members in `endpoints`. Always set `call_timeout`, because without it **calls wait indefinitely**
 //! for a connection.
 //!
-//! ```ignore
+//! ```no_run
 #![doc = include_str!("../tests/embedded/manual/connect.rs")]
 //! ```
 //!
@@ -19,7 +19,7 @@
 //! Omit `user` or `identity` if your cluster does not require it. A wrong TLS setting is reported only when a
 //! call times out.
 //!
-//! ```ignore
+//! ```no_run
 #![doc = include_str!("../tests/embedded/manual/tls.rs")]
 //! ```
 //!
@@ -29,7 +29,7 @@
 //! and `list` read from memory, so they may not include your latest write yet. `changes` waits until some
 //! keys have changed:
 //!
-//! ```ignore
+//! ```no_run
 #![doc = include_str!("../tests/embedded/manual/local_copy.rs")]
 //! ```
 //!
@@ -41,7 +41,7 @@
 //!
 //! To see every change, use a `Watcher`. For all of etcd's watch options, create it with `client.watch`.
 //!
-//! ```ignore
+//! ```no_run
 #![doc = include_str!("../tests/embedded/manual/watch.rs")]
 //! ```
 //!
@@ -53,14 +53,14 @@
 //! `create` and `update` perform a compare-and-swap on one key. The outer `Result` tells you whether the call
 //! succeeded. The inner one has a `Conflict` if the key was not in the expected state.
 //!
-//! ```ignore
+//! ```no_run
 #![doc = include_str!("../tests/embedded/manual/compare_and_swap.rs")]
 //! ```
 //!
 //! To change several keys atomically, use the module `keelson::txn`. It also compares `create_revision`,
 //! `version`, `value` and `lease`.
 //!
-//! ```ignore
+//! ```no_run
 #![doc = include_str!("../tests/embedded/manual/transaction.rs")]
 //! ```
 //!
@@ -68,7 +68,7 @@
 //! `async move` and own its captured values. Otherwise the compiler reports that the implementation of `Send`
 //! is not general enough.
 //!
-//! ```ignore
+//! ```no_run
 #![doc = include_str!("../tests/embedded/manual/stm.rs")]
 //! ```
 //!
@@ -77,7 +77,7 @@
 //! A `Session` keeps a lease alive, here with a TTL of 10 seconds, and `session.lease()` returns its ID.
 //! `work` must not block its thread, because the same thread may have to renew the lease.
 //!
-//! ```ignore
+//! ```no_run
 #![doc = include_str!("../tests/embedded/manual/lock.rs")]
 //! ```
 //!
@@ -89,7 +89,7 @@
 //! The session releases a lock when its last `Lock` guard is dropped. Dropping an `Office` does not end the
 //! leadership, so a leader must call `resign`:
 //!
-//! ```ignore
+//! ```no_run
 #![doc = include_str!("../tests/embedded/manual/election.rs")]
 //! ```
 //!
