@@ -37,6 +37,7 @@ use landlock::{
     ABI, Access, AccessFs, BitFlags, PathBeneath, PathFd, PathFdError, Ruleset, RulesetAttr,
     RulesetCreatedAttr, RulesetError, RulesetStatus, make_bitflags,
 };
+use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use settings::{Config, Discovery, Url};
 use thiserror::Error;
@@ -88,9 +89,12 @@ const TRUST_VARIABLES: [&str; 2] = ["SSL_CERT_FILE", "SSL_CERT_DIR"];
 const SHARED_PARENTS: [&str; 4] = ["/", "/home", "/usr", "/var"];
 
 /// Added to error messages about files that the process can't read, although their permissions allow it.
-const PERMISSION_HINT: &str = "this process can read only directories that existed when it started \
-                                  (--confine-files); if this directory was replaced, restart the member, \
-                                  or move the files into the old directory";
+const CONFINEMENT_HINT: &str = "this process can read only directories that existed when it started \
+                                (--confine-files); if this directory was replaced, restart the member, or \
+                                move the files into the old directory";
+
+/// Added to error messages about files whose own permissions deny access.
+const OWNER_HINT: &str = "make the file readable by the user that runs the member";
 
 /// Maximum number of links that are followed in a path. The kernel has the same limit.
 const LINKS_MAX: usize = 40;
@@ -129,9 +133,17 @@ pub(crate) fn confine(config: &Config) -> Result<Confined, ConfineError> {
     create_directories(config)?;
     let confined = AllowedPaths::of(config).confine(archiver::open_directory(config))?;
     if confined != Confined::NotAtAll {
-        tls::set_permission_hint(PERMISSION_HINT);
+        tls::set_permission_hint(permission_hint);
     }
     Ok(confined)
+}
+
+/// Landlock does not apply to the call `access`, so that call tells the two causes of a denial apart.
+fn permission_hint(file: &Path) -> &'static str {
+    match rustix::fs::access(file, rustix::fs::Access::READ_OK) {
+        Err(Errno::ACCESS) => OWNER_HINT,
+        _ => CONFINEMENT_HINT,
+    }
 }
 
 /// Restricts the process if `--confine-files` is enabled, and logs the result. If this fails, the member runs
@@ -535,6 +547,9 @@ mod tests {
         denied(fs::write(sockets.join("file"), ""));
 
         denied(read(other.join("file")));
+        assert_eq!(permission_hint(&other.join("file")), CONFINEMENT_HINT);
+        // Not even root may read this file.
+        assert_eq!(permission_hint(Path::new("/proc/sys/vm/drop_caches")), OWNER_HINT);
         denied(fs::write(other.join("new"), ""));
         denied(fs::create_dir(other.join("a")));
         denied(fs::remove_file(other.join("file")));

@@ -25,12 +25,15 @@ pub fn read_pem_file(path: &Path) -> io::Result<Vec<u8>> {
     disk::read_file_at_most(path, PEM_FILE_BYTES_MAX)
 }
 
-/// A hint that is appended to permission errors. A process that has dropped privileges can't read all files
-/// that its user can read, so the plain error would be confusing.
-static PERMISSION_HINT: OnceLock<&str> = OnceLock::new();
+/// Returns the cause and the fix for a file to which access was denied.
+type PermissionHint = fn(&Path) -> &'static str;
 
-/// Sets the text that is added to permission errors from now on.
-pub fn set_permission_hint(hint: &'static str) {
+/// A process that has dropped privileges can't read all files that its user can read, so the plain error
+/// would be confusing.
+static PERMISSION_HINT: OnceLock<PermissionHint> = OnceLock::new();
+
+/// Sets the source of the text that is added to permission errors from now on.
+pub fn set_permission_hint(hint: PermissionHint) {
     // If this function is called again, the first hint stays.
     let _ = PERMISSION_HINT.set(hint);
 }
@@ -41,11 +44,13 @@ pub(crate) struct Contents(BTreeMap<PathBuf, Result<Vec<u8>, String>>);
 
 impl Contents {
     pub(crate) fn read(files: &BTreeSet<PathBuf>) -> Self {
-        let cause = |error: io::Error| match PERMISSION_HINT.get() {
-            Some(hint) if error.kind() == io::ErrorKind::PermissionDenied => format!("{error}; {hint}"),
+        let cause = |file: &Path, error: io::Error| match PERMISSION_HINT.get() {
+            Some(hint) if error.kind() == io::ErrorKind::PermissionDenied => {
+                format!("{error}; {}", hint(file))
+            }
             _ => error.to_string(),
         };
-        let content = |file: &PathBuf| read_pem_file(file).map_err(cause);
+        let content = |file: &PathBuf| read_pem_file(file).map_err(|error| cause(file, error));
         Contents(files.iter().map(|file| (file.clone(), content(file))).collect())
     }
 
