@@ -29,7 +29,9 @@ const REPEATED_COUNT_MIN: u64 = 4;
 const REPEATED_SECS_MIN: i64 = 30;
 /// A series goes on for twice its longest pause after the last refusal, and at least for this time.
 const GOES_ON_SECS_MIN: i64 = 30;
-/// A repeated series of calls without a login ends if a login follows this many of them in a row.
+/// A client that logs in after a refusal does so at once. A later login is that of another client.
+const LOGIN_DELAY_MAX_SECS: i64 = 3;
+/// A series of calls without a login ends if a login has followed each of them, or this many in a row.
 const FOLLOWED_BY_LOGIN_MAX: u64 = 3;
 
 /// The record of refusals. Clones share it. An address is `None` for a Unix socket.
@@ -43,18 +45,10 @@ impl Refusals {
         self.0.lock().add(client, detail, now_secs());
     }
 
-    /// Forgets the calls without a login from `address`, because some clients log in only after such a call.
-    /// One login does not end a repeated series, because it may be that of another client, like `doctor`.
+    /// Records a successful login, because some clients log in only after a call without a login. Other
+    /// clients may share the address, so a login excuses only the refusal that it follows.
     pub fn add_login(&self, address: Option<IpAddr>) {
-        let address = address.map(|address| address.to_canonical());
-        let client = Client { address, user: String::new(), reason: Refusal::NoLogin };
-        if let Entry::Occupied(mut entry) = self.0.lock().0.entry(client) {
-            let series = entry.get_mut();
-            series.followed_by_login += u64::from(!std::mem::replace(&mut series.has_login_since, true));
-            if !series.is_repeated(now_secs()) || series.followed_by_login >= FOLLOWED_BY_LOGIN_MAX {
-                entry.remove();
-            }
-        }
+        self.0.lock().add_login(address.map(|it| it.to_canonical()), now_secs());
     }
 
     /// The clients that are refused again and again.
@@ -86,7 +80,7 @@ struct Series {
     last_secs: i64,
     longest_pause_secs: i64,
     detail: String,
-    /// Whether the address has logged in since the last refusal that has counted.
+    /// Whether a login has followed the last refusal that has counted.
     has_login_since: bool,
     /// The number of the latest refusals in a row that a login has followed.
     followed_by_login: u64,
@@ -118,6 +112,21 @@ impl Record {
         let series =
             Series { count: 1, first_secs: now_secs, last_secs: now_secs, detail, ..Series::default() };
         self.0.insert(client, series);
+    }
+
+    fn add_login(&mut self, address: Option<IpAddr>, now_secs: i64) {
+        let client = Client { address, user: String::new(), reason: Refusal::NoLogin };
+        let Entry::Occupied(mut entry) = self.0.entry(client) else { return };
+        let series = entry.get_mut();
+        if series.has_login_since || now_secs - series.last_secs > LOGIN_DELAY_MAX_SECS {
+            return;
+        }
+
+        series.has_login_since = true;
+        series.followed_by_login += 1;
+        if series.followed_by_login >= series.count.min(FOLLOWED_BY_LOGIN_MAX) {
+            entry.remove();
+        }
     }
 
     fn repeated(&self, now_secs: i64) -> Vec<RefusedClient> {
@@ -215,32 +224,63 @@ mod tests {
         );
     }
 
+    /// Plays two minutes of calls without a login and of logins, all from one address. Returns the seconds
+    /// in which that address is reported.
+    fn reported_secs(is_refused: impl Fn(i64) -> bool, logs_in: impl Fn(i64) -> bool) -> Vec<i64> {
+        let mut record = Record::default();
+        let caller = client(1, Refusal::NoLogin);
+        let is_reported = |&secs: &i64| {
+            if is_refused(secs) {
+                record.add(caller.clone(), "", secs);
+            }
+            if logs_in(secs) {
+                record.add_login(caller.address, secs);
+            }
+            !record.repeated(secs).is_empty()
+        };
+        (0..120).filter(is_reported).collect()
+    }
+
     #[test]
-    fn calls_without_a_login_are_reported_only_if_no_login_follows() {
+    fn client_that_logs_in_after_each_refusal_is_not_reported() {
+        for delay_secs in 0..=LOGIN_DELAY_MAX_SECS {
+            assert_eq!(reported_secs(|secs| secs % 10 == 0, |secs| secs % 10 == delay_secs), []);
+        }
+        let first_calls = reported_secs(|secs| secs % 10 <= 1, |secs| secs % 10 == 1);
+        assert_eq!(first_calls, [], "several calls precede the login");
+    }
+
+    #[test]
+    fn logins_of_another_client_do_not_hide_a_client_without_a_login() {
+        let from = |first_secs| Vec::from_iter(first_secs..120);
+        assert_eq!(reported_secs(|secs| secs % 10 == 0, |secs| secs == 40), from(30), "an operator");
+        assert_eq!(reported_secs(|secs| secs % 10 == 0, |secs| secs % 10 == 5), from(30), "the same pace");
+        assert_eq!(reported_secs(|secs| secs % 2 == 0, |secs| secs % 10 == 0), from(32), "a slower pace");
+    }
+
+    #[test]
+    fn report_ends_when_a_repaired_client_logs_in_after_its_refusals() {
+        let reported = reported_secs(|secs| secs % 10 == 0, |secs| secs >= 50 && secs % 10 == 0);
+        assert_eq!(reported, Vec::from_iter(30..70));
+    }
+
+    #[test]
+    fn failed_logins_explain_the_calls_without_a_login() {
+        let mut record = Record::default();
+        for secs in [0, 10, 20, 30] {
+            record.add(client(1, Refusal::WrongPassword), "", secs);
+            record.add(client(1, Refusal::NoLogin), "", secs);
+        }
+        let reasons = Vec::from_iter(record.repeated(30).into_iter().map(|client| client.reason));
+        assert_eq!(reasons, [Refusal::WrongPassword]);
+    }
+
+    #[test]
+    fn login_on_a_dual_stack_socket_belongs_to_its_ipv4_address() {
         let refusals = Refusals::default();
-        let now = now_secs() - 20;
-        let log_in = |number| refusals.add_login(Some(Ipv4Addr::from_bits(number).to_ipv6_mapped().into()));
-        for secs in [-30, -20, -10, 0] {
-            let mut record = refusals.0.lock();
-            record.add(client(2, Refusal::WrongPassword), "", now + secs);
-            (1..=3).for_each(|number| record.add(client(number, Refusal::NoLogin), "", now + secs));
-            drop(record);
-            log_in(3);
-        }
-        // An operator logs in on the machine of the first client.
-        log_in(1);
-
-        let reported = refusals.0.lock().repeated(now).into_iter().map(|it| (it.address, it.reason));
-        let expected = [("0.0.0.1".into(), Refusal::NoLogin), ("0.0.0.2".into(), Refusal::WrongPassword)];
-        assert_eq!(Vec::from_iter(reported), expected);
-
-        // The first client is repaired, but still begins with a call without a login.
-        let is_known = || refusals.0.lock().0.contains_key(&client(1, Refusal::NoLogin));
-        for secs in [10, 20] {
-            assert!(is_known());
-            refusals.0.lock().add(client(1, Refusal::NoLogin), "", now + secs);
-            log_in(1);
-        }
-        assert!(!is_known());
+        // The refusal is dated ahead, so that the login is in time even on a busy machine.
+        refusals.0.lock().add(client(1, Refusal::NoLogin), "", now_secs() + PAUSE_MAX_SECS);
+        refusals.add_login(Some(Ipv4Addr::from_bits(1).to_ipv6_mapped().into()));
+        assert_eq!(refusals.all(), []);
     }
 }
