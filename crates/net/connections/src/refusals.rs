@@ -244,10 +244,11 @@ mod tests {
     #[test]
     fn client_that_logs_in_after_each_refusal_is_not_reported() {
         for delay_secs in 0..=LOGIN_DELAY_MAX_SECS {
-            assert_eq!(reported_secs(|secs| secs % 10 == 0, |secs| secs % 10 == delay_secs), []);
+            let reported = reported_secs(|secs| secs % 10 == 0, |secs| secs % 10 == delay_secs);
+            assert!(reported.is_empty(), "a delay of {delay_secs} s");
         }
-        let first_calls = reported_secs(|secs| secs % 10 <= 1, |secs| secs % 10 == 1);
-        assert_eq!(first_calls, [], "several calls precede the login");
+        let reported = reported_secs(|secs| secs % 10 <= 1, |secs| secs % 10 == 1);
+        assert!(reported.is_empty(), "several calls precede the login");
     }
 
     #[test]
