@@ -32,7 +32,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--etcd", type=Path, required=True, help="the directory with etcd's programs")
     parser.add_argument("--previous", type=Path, help="the programs from which the rolling upgrade starts")
     parser.add_argument("--compare", type=Path, help="other rules, for which the oracle also prints figures")
-    parser.add_argument("--jobs", type=int, default=4, help="how many scenarios and episodes run at once")
+    parser.add_argument("--jobs", type=int, default=8, help="how many scenarios and episodes run at once")
     parser.add_argument("--inside", help=argparse.SUPPRESS)
     names = f"any of {', '.join(ALL_SCENARIOS)}, {EPISODE}SEED, or oracle for KEELSON_ROUNDS episodes"
     parser.add_argument("names", nargs="*", help=f"{names}; by default all")
