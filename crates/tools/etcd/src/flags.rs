@@ -707,7 +707,7 @@ impl Settings {
             return;
         }
         self.note(Note::Shadowed { name: name.to_owned(), key });
-        if !unused::is_off(text) {
+        if !file::is_off(text) {
             self.unused.push(Unused { name: name.to_owned(), reason: Reason::Replaced });
         }
     }

@@ -20,10 +20,7 @@ type Files = BTreeMap<PathBuf, Vec<u8>>;
 
 const DIR: &str = "/data";
 const DATABASE: &str = "/data/db";
-const WAL_OPTIONS: wal::Options = wal::Options {
-    segment_bytes: 1024,
-    files_max: 0,
-};
+const WAL_OPTIONS: wal::Options = wal::Options { segment_bytes: 1024, files_max: 0 };
 /// More steps than the maintenance of these small stores needs.
 const STEPS_MAX: usize = 200;
 
@@ -86,26 +83,10 @@ fn valid_wal() -> Files {
     let mut wal = Wal::create(Arc::new(disk.clone()), Path::new(DIR), b"metadata", WAL_OPTIONS).unwrap();
     for index in 1..40 {
         let (term, data) = (1 + index / 10, Some(vec![7; index as usize].into()));
-        let entry = Entry {
-            index,
-            term,
-            data,
-            r#type: 0,
-        };
-        wal.append(
-            &[entry],
-            Some(&HardState {
-                term,
-                vote: 1,
-                commit: index,
-            }),
-        );
+        let entry = Entry { index, term, data, r#type: 0 };
+        wal.append(&[entry], Some(&HardState { term, vote: 1, commit: index }));
         if index % 16 == 0 {
-            wal.save_snapshot(&walpb::Snapshot {
-                index,
-                term,
-                conf_state: Some(Default::default()),
-            });
+            wal.save_snapshot(&walpb::Snapshot { index, term, conf_state: Some(Default::default()) });
         }
         wal.sync().unwrap();
     }

@@ -11,11 +11,7 @@ const SETTINGS: Settings = Settings {
     stream_window: 100,
     connection_window: 65_535,
     header_bytes_max: 400,
-    frame_limits: FrameLimits {
-        burst: 40,
-        per_sec: 10,
-        ping_interval_min: None,
-    },
+    frame_limits: FrameLimits { burst: 40, per_sec: 10, ping_interval_min: None },
 };
 const EMPTY_SETTINGS: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
 

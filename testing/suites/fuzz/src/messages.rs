@@ -21,20 +21,13 @@ pub fn log_entries(mut input: &[u8]) {
     let (_, store, mvcc) = crate::files::new_store();
     let mut head = Head::new(mvcc.clone());
     let mut machine = Machine::new(state_machine::Config { learners_max: 1 });
-    let lessor = Mutex::new(lease::Lessor::new(lease::Config {
-        min_ttl_secs: 1,
-        revoke_retry_ms: 1000,
-    }));
+    let lessor = Mutex::new(lease::Lessor::new(lease::Config { min_ttl_secs: 1, revoke_retry_ms: 1000 }));
     for index in 1.. {
         let [kind, length, rest @ ..] = input else { return };
         let data;
         (data, input) = rest.split_at(rest.len().min(usize::from(*length)));
-        let entry = Entry {
-            index,
-            term: 1,
-            r#type: i32::from(kind % 3),
-            data: Some(Bytes::copy_from_slice(data)),
-        };
+        let entry =
+            Entry { index, term: 1, r#type: i32::from(kind % 3), data: Some(Bytes::copy_from_slice(data)) };
         if machine.apply(&mut head, &lessor, &entry, 0).is_err() {
             return;
         }

@@ -25,14 +25,7 @@ pub fn dns_response(input: &[u8]) {
     let (name, question_bytes) = (Name::parse("a.b.").expect("a name"), 2 * 2 + 1 + 4);
     for record_type in [RecordType::A, RecordType::Aaaa, RecordType::Ptr, RecordType::Srv] {
         let query = Query::new(0, &name, record_type);
-        query.read(
-            &[
-                header,
-                &query.as_bytes()[HEADER_BYTES..][..question_bytes],
-                records,
-            ]
-            .concat(),
-        );
+        query.read(&[header, &query.as_bytes()[HEADER_BYTES..][..question_bytes], records].concat());
         query.read(input);
     }
 }

@@ -17,7 +17,7 @@ use settings::flags::{FLAGS, Flag, ValueKind};
 use thiserror::Error;
 use types::go;
 
-use super::{hints, unused};
+use super::hints;
 
 /// The size limit of a configuration file. Real files are a few kilobytes.
 pub const BYTES_MAX: u64 = 1 << 20;
@@ -248,7 +248,13 @@ fn hint(kind: ValueKind) -> &'static str {
     }
 }
 
-pub fn is_null(word: &str) -> bool {
+/// Whether `value` leaves a setting turned off.
+pub fn is_off(value: &str) -> bool {
+    let value = value.trim();
+    value == "0" || is_null(value) || boolean(value) == Some(false)
+}
+
+fn is_null(word: &str) -> bool {
     matches!(word, "" | "~" | "null" | "Null" | "NULL")
 }
 
@@ -265,7 +271,7 @@ fn plain(word: &str, kind: ValueKind) -> String {
     }
 }
 
-pub fn boolean(word: &str) -> Option<bool> {
+fn boolean(word: &str) -> Option<bool> {
     match word {
         "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => Some(true),
         "n" | "N" | "no" | "No" | "NO" | "false" | "False" | "FALSE" | "off" | "Off" | "OFF" => Some(false),
@@ -451,7 +457,7 @@ impl Value {
     fn is_on(&self, path: &str, keys: &mut Vec<Key>) -> bool {
         let mut is_on = false;
         match self {
-            Value::Text(text) | Value::Unquoted(text) => is_on = !unused::is_off(text),
+            Value::Text(text) | Value::Unquoted(text) => is_on = !is_off(text),
             Value::List(items) => items.iter().for_each(|item| is_on |= item.is_on(path, keys)),
             Value::Group(members) => {
                 for (Key { line, name }, value) in members {

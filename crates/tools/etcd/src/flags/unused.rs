@@ -23,12 +23,6 @@ pub enum Reason {
     Key(String),
 }
 
-/// Whether `value` leaves a setting turned off.
-pub(super) fn is_off(value: &str) -> bool {
-    let value = value.trim();
-    value == "0" || file::is_null(value) || file::boolean(value) == Some(false)
-}
-
 pub(super) fn variables(flags: &Flags, env: &[(String, String)]) -> Vec<Unused> {
     let passwords = flags.initial_users.users().into_iter().flat_map(|user| user.password_variables());
     let others = OTHER_VARIABLES.into_iter().chain([tls::SECRET_VARIABLE]).map(str::to_owned);
@@ -41,7 +35,7 @@ pub(super) fn variables(flags: &Flags, env: &[(String, String)]) -> Vec<Unused> 
         matches!(rest, Some("ARCHIVE" | "ARCHIVES")) && Location::parse(value).is_err()
     };
     env.iter()
-        .filter(|(name, value)| is_ours(name) && !known.contains(name) && !is_off(value))
+        .filter(|(name, value)| is_ours(name) && !known.contains(name) && !file::is_off(value))
         .filter(|(name, value)| !is_download(name, value))
         .map(|(name, _)| Unused { name: name.clone(), reason: Reason::UnknownVariable })
         .collect()
