@@ -121,6 +121,17 @@ def parse() -> argparse.Namespace:
     return parser.parse_args()
 
 
+def summarize(total: collections.Counter[str]) -> str:
+    text = (
+        f"{total['cuts']} power cuts and {total['faults']} disk faults, with {total['WRONG']} wrong results."
+    )
+    if total["UNMOUNTABLE"]:
+        text += f" After {total['UNMOUNTABLE']} cuts, the file system itself could not be mounted."
+    if total["FAILED"]:
+        text += f" {total['FAILED']} scenarios could not be run."
+    return text
+
+
 def main() -> int:
     options = parse()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(2))
@@ -133,7 +144,7 @@ def main() -> int:
         except Exception:
             say("FAILED", run.name, run.fs, traceback.format_exc())
             total["FAILED"] += 1
-    print(f"result: {', '.join(f'{name} {count}' for name, count in sorted(total.items()))}.")
+    print("result:", summarize(total))
     return 1 if total["WRONG"] else 2 if total["FAILED"] else 0
 
 
