@@ -17,7 +17,10 @@ done
 # An upgrade of the machine does not put Debian's own in its place.
 dpkg --compare-versions "$(dpkg-deb -f "$package" Version)" gt 99
 # What lintian asks of packages in Debian's archive only.
-lintian --fail-on error --suppress-tags bogus-mail-host,bogus-mail-host-in-debian-changelog,statically-linked-binary,shared-library-lacks-prerequisites,unstripped-binary-or-object "$package"
+accepted=bogus-mail-host,bogus-mail-host-in-debian-changelog,statically-linked-binary,shared-library-lacks-prerequisites,unstripped-binary-or-object
+# A purge removes the links to an init script that Debian's package has registered, and that this one does not have.
+accepted+=,postrm-contains-additional-updaterc.d-calls
+lintian --fail-on error --suppress-tags "$accepted" "$package"
 
 source testing/docs_tests/tests/packages/machine.sh
 cp "$package" "$root/package.deb"
