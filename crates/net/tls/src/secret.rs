@@ -28,10 +28,17 @@ pub enum SecretError {
     #[error("{SECRET_VARIABLE} is the name of a file; set it to the secret itself, or use --tls-secret-file")]
     FileAsSecret,
     /// The path is left out, because it may be the secret itself.
-    #[error("cannot read {FILE_SOURCE}: {0}")]
+    #[error("cannot read {FILE_SOURCE}: {0}{advice}", advice = advice_for(.0))]
     Unreadable(#[from] io::Error),
     #[error("{place} {fault}")]
     Invalid { place: &'static str, fault: SecretFault },
+}
+
+fn advice_for(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => "; make the file readable by the user that runs this program",
+        _ => "",
+    }
 }
 
 /// The reason why a list of secrets is invalid.

@@ -206,7 +206,13 @@ fn check_config(settings: &Settings, output_format: OutputFormat) -> Result<(), 
     misread::check_bootstrap(&config, has_data(&config))?;
     tls_secret::apply(&settings.flags, &mut config)?;
     protection::check(settings, &config)?;
-    server::check(&config).map_err(|error| config::explain_start_error(settings, &error))?;
+    server::check(&config).map_err(|error| {
+        let problem = config::explain_start_error(settings, &error);
+        match permissions::explain(&problem, &permissions::directories(&config)) {
+            Some(cure) => format!("{problem}; {cure}"),
+            None => problem,
+        }
+    })?;
     plan.check()?;
     if config.archive.is_some() {
         info!("the test of the archive has passed");
@@ -343,8 +349,7 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
 
     // The server takes the configuration, so keep what is needed to explain a failure.
     let discovery = config.discovery.clone();
-    let member = config.member_dir();
-    let directories = [config.wal_path(), member.join("kv"), member.join("snap"), member];
+    let directories = permissions::directories(&config);
 
     // This runtime starts no thread. Landlock restricts only the calling thread and those that start later.
     let mut has_served = false;
@@ -389,9 +394,7 @@ fn report_start_failure(
             error!(level = "fatal", error, "failed to start etcd");
         }
         _ => {
-            // Storage errors carry their cause only as text, so match on the message.
-            let is_denied = error.to_string().contains("Permission denied");
-            let cure = is_denied.then(|| permissions::explain(directories)).flatten();
+            let cure = permissions::explain(&error.to_string(), directories);
             error!(level = "fatal", %error, cure = cure.as_deref(), "failed to start etcd");
         }
     }

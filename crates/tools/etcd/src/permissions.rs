@@ -8,9 +8,21 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::{getegid, geteuid};
+use settings::Config;
 
-/// Returns the cause and a fix if this process is denied access to one of `directories` or to a file in them.
-pub fn explain(directories: &[PathBuf]) -> Option<String> {
+/// The directories that hold a member's data.
+pub fn directories(config: &Config) -> [PathBuf; 4] {
+    let member = config.member_dir();
+    [config.wal_path(), member.join("kv"), member.join("snap"), member]
+}
+
+/// Returns the cause and a fix if `error` is a denial of access, and this process is denied access to one of
+/// `directories` or to a file in them.
+pub fn explain(error: &str, directories: &[PathBuf]) -> Option<String> {
+    // Storage errors carry their cause only as text, so match on the message.
+    if !error.contains("Permission denied") {
+        return None;
+    }
     let is_denied = |path: &Path| {
         let search = if path.is_dir() { Access::EXEC_OK } else { Access::empty() };
         access(path, Access::READ_OK | Access::WRITE_OK | search) == Err(Errno::ACCESS)
@@ -67,6 +79,6 @@ mod tests {
         fs::write(&file, "").unwrap();
         assert_eq!(denied_path(&root.join("a/b"), |_| true), Some(root.to_owned()));
         assert_eq!(denied_path(root, |path| path == file), Some(file.clone()));
-        assert_eq!(explain(&[root.to_owned()]), None);
+        assert_eq!(explain("Permission denied", &[root.to_owned()]), None);
     }
 }

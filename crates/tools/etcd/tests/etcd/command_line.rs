@@ -1,7 +1,9 @@
 //! Exit codes and output of the binary. None of these tests starts a server.
 
 use std::ffi::OsStr;
+use std::fs::{self, Permissions};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
 
 use serde_json::Value;
@@ -460,4 +462,36 @@ fn check_config_names_data_next_to_the_default_directory_without_claiming_a_star
 
     let log = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && log.contains("old.etcd") && !log.contains("starting"), "{log}");
+}
+
+/// Runs `check-config` so that the permissions of files apply, also for root. Returns its last log line.
+fn check_without_privileges(flag: &str) -> String {
+    let mut command = Command::new("setpriv");
+    if rustix::process::geteuid().is_root() {
+        command.arg("--bounding-set=-dac_override,-dac_read_search");
+    }
+    let output = command.args([env!("CARGO_BIN_EXE_etcd"), "check-config", flag]).output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    text(&output.stderr).lines().last().unwrap().to_owned()
+}
+
+#[test]
+fn check_says_how_to_give_access_to_the_data_or_the_secret() {
+    let root = tempfile::tempdir().unwrap();
+    let (data, secret) = (root.path().join("data"), root.path().join("secret"));
+    let check_secret = || check_without_privileges(&format!("--tls-secret-file={}", secret.display()));
+
+    let missing = check_secret();
+    assert!(missing.contains("No such file") && !missing.contains("readable"), "{missing}");
+
+    fs::write(&secret, "").unwrap();
+    fs::set_permissions(&secret, Permissions::from_mode(0o000)).unwrap();
+    let denied = check_secret();
+    assert!(denied.contains("make the file readable"), "{denied}");
+
+    fs::create_dir(&data).unwrap();
+    fs::set_permissions(&data, Permissions::from_mode(0o000)).unwrap();
+    let denied = check_without_privileges(&format!("--data-dir={}", data.display()));
+    fs::set_permissions(&data, Permissions::from_mode(0o700)).unwrap();
+    assert!(denied.contains("with mode 0") && denied.contains("`chmod u+rwX`"), "{denied}");
 }
