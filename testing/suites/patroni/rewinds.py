@@ -15,8 +15,12 @@ from deployment import FAULT_SECS, WRITE_INTERVAL_SECS, Deployment, Scenario
 
 # A token names a log index. After this many writes, that index is beyond the log of a restored cluster.
 WRITES_BEFORE_LOGIN = 150
-# The time between the starts of a database's two nodes. It is half of Patroni's `ttl`.
-HEAD_START_SECS = 15
+# The wait for locks lasts for Patroni's `ttl` (30 s). But a replica that has decided to lead repeats its
+# attempt for `retry_timeout` (10 s) without asking the other nodes again. So the primary has only this long
+# to come back.
+PROTECTED_SECS = 20
+# The time between the starts of a database's two nodes.
+HEAD_START_SECS = PROTECTED_SECS / 2
 
 
 class Nodes(enum.StrEnum):
@@ -141,12 +145,18 @@ def lagging_replicas(deployment: Deployment) -> Iterator[None]:
 
 
 def start_in_order(deployment: Deployment, order: Nodes) -> None:
+    deadline = time.monotonic() + PROTECTED_SECS
+
     def start(database: Database) -> None:
         nodes: list[Node] = [database.primary, database.replica]
         first, second = nodes if order == Nodes.PRIMARY_FIRST else reversed(nodes)
         first.start_patroni(database.first_members)
         time.sleep(HEAD_START_SECS)
         second.start_patroni(database.first_members)
+        if order == Nodes.REPLICA_FIRST:
+            wait_until(f"{second.name} runs", lambda: second.query("select 1"))
+            if time.monotonic() > deadline:
+                raise SetupError("the machine is too busy to start the primary while its lock is protected")
 
     deployment.for_each(start)
 
