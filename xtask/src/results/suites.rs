@@ -113,7 +113,8 @@ pub(super) const SUITES: [Suite; 30] = [
     Suite {
         name: "patroni",
         checks: "[PostgreSQL under Patroni](../operating/patroni.md#failover-tests) keeps its primary and \
-                 its transactions during faults and restores.",
+                 its transactions during faults and restores. Some trials make a mistake that the manual \
+                 warns of, and pass even if their primaries lose transactions.",
         command: "cargo xtask patroni failover $PROGRAMS",
     },
     Suite {
