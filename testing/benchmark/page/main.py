@@ -40,7 +40,8 @@ def amount(text: str, unit: str = "") -> str:
     if not number[0].isdigit():
         return "not available"
     value = float(number)
-    digits = 0 if value >= 100 or "." not in number else 1 if value >= 1 else 2
+    measured_digits = len(number.partition(".")[2])
+    digits = min(measured_digits, 0 if value >= 100 else 1 if value >= 1 else 2)
     return f"{value:,.{digits}f} {unit}".strip()
 
 
