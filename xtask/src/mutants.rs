@@ -2,7 +2,7 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::process::Command;
-use std::{fs, io};
+use std::{fmt, fs, io};
 
 /// The crates whose faults lose or change data.
 const CRATES: [&str; 7] =
@@ -25,8 +25,49 @@ pub(crate) fn run(seed: u64, options: &[String]) -> Result<bool, String> {
     let names = String::from_utf8_lossy(&listed.stdout);
     let names = shuffle(names.lines().collect(), seed);
     skip(names.get(SAMPLE..).unwrap_or_default()).map_err(|error| format!("{OUTPUT}: {error}"))?;
-    let status = cargo_mutants().arg("--iterate").args(options).status();
-    Ok(status.map_err(failed)?.success())
+
+    // The exit status does not tell whether a mutant was missed if another one made a test hang.
+    cargo_mutants().arg("--iterate").args(options).status().map_err(failed)?;
+    let verdicts = Verdicts::read().map_err(|error| format!("{OUTPUT}: {error}"))?;
+    println!("result: {verdicts}");
+    Ok(verdicts.have_passed())
+}
+
+/// How many mutants of the sample had each outcome.
+struct Verdicts {
+    caught: usize,
+    timed_out: usize,
+    unviable: usize,
+    missed: usize,
+}
+
+impl Verdicts {
+    fn read() -> io::Result<Self> {
+        let output = crate::repository().join(OUTPUT);
+        let count = |name| fs::read_to_string(output.join(name)).map(|names| names.lines().count());
+        Ok(Self {
+            caught: count("caught.txt")?,
+            timed_out: count("timeout.txt")?,
+            unviable: count("unviable.txt")?,
+            missed: count("missed.txt")?,
+        })
+    }
+
+    /// A test that hangs has noticed its mutant too. A run that ended early has not passed.
+    fn have_passed(&self) -> bool {
+        self.caught + self.timed_out + self.unviable == SAMPLE
+    }
+}
+
+impl fmt::Display for Verdicts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { caught, timed_out, unviable, missed } = self;
+        write!(
+            f,
+            "Of {SAMPLE} mutants, {caught} made a test fail, {timed_out} made a test hang, {unviable} did not \
+             compile, and {missed} were missed."
+        )
+    }
 }
 
 fn cargo_mutants() -> Command {
