@@ -62,7 +62,7 @@ Search for bugs:
                              --help.
   fuzz [SECONDS [NAME...]]   Fuzz all parsers or the named ones, by default for 600 seconds each.
   mutants [SEED]             Check that tests catch 150 small changes to the storage code. Needs
-                             cargo-mutants.
+                             cargo-mutants and cargo-nextest.
   advisories                 Check the dependencies against the RustSec database. Needs cargo-deny and a
                              network connection.";
 

@@ -20,7 +20,7 @@ pub(crate) fn run(seed: u64, options: &[String]) -> Result<bool, String> {
     let listed = cargo_mutants().arg("--list").output().map_err(failed)?;
     if !listed.status.success() {
         let reason = String::from_utf8_lossy(&listed.stderr);
-        return Err(format!("{reason}It needs `cargo install --locked cargo-mutants`."));
+        return Err(format!("{reason}It needs `cargo install --locked cargo-mutants cargo-nextest`."));
     }
     let names = String::from_utf8_lossy(&listed.stdout);
     let names = shuffle(names.lines().collect(), seed);
@@ -75,6 +75,10 @@ fn cargo_mutants() -> Command {
     cargo
         .args(["mutants", "--colors=never", "--output=target"])
         .args(["--cargo-arg=--package=tiers", "--features=tiers/long"])
+        // Unlike `cargo test`, nextest can stop at the first test that fails.
+        .args(["--test-tool=nextest", "--cargo-test-arg=--max-fail=1:immediate"])
+        // The multiple is of the time that the tests of all crates take, and a mutant runs those of only one.
+        .arg("--timeout-multiplier=1")
         .args(CRATES.map(|name| format!("--package={name}")))
         .current_dir(crate::repository());
     cargo
