@@ -263,11 +263,16 @@ mod tests {
 
     #[test]
     fn key_value_skips_unknown_fields_and_rejects_truncated_ones() {
-        let raw = [0x0a, 1, b'k', 0x38, 5, 0x41, 0, 0, 0, 0, 0, 0, 0, 0, 0x18, 9];
-        let fields = KvFields::parse(&raw).unwrap();
-        assert_eq!((fields.key, fields.mod_rev), (&b"k"[..], 9));
-        for cut in [1, 2, 4, 8, 15] {
-            assert_eq!(KvFields::parse(&raw[..cut]), Err(Malformed));
+        let (key, mod_rev) = ([0x0a, 1, b'k'], [0x18, 9]);
+        // Field 7 in each wire type.
+        let unknown_fields: [&[u8]; _] =
+            [&[0x38, 5], &[0x39, 0, 0, 0, 0, 0, 0, 0, 0], &[0x3a, 2, 0, 0], &[0x3d, 0, 0, 0, 0]];
+        for unknown in unknown_fields {
+            let raw = [&key, unknown, &mod_rev].concat();
+            assert_eq!(KvFields::parse(&raw), Ok(KvFields { key: b"k", mod_rev: 9, ..Default::default() }));
+            for cut in [1, 2, key.len() + unknown.len() - 1, raw.len() - 1] {
+                assert_eq!(KvFields::parse(&raw[..cut]), Err(Malformed));
+            }
         }
     }
 

@@ -179,6 +179,8 @@ mod tests {
                     built.check();
                 }
             }
+            let used = built.bytes.len() + size_of_val(&*built.heads) + size_of_val(&*built.ends);
+            prop_assert!(built.allocated_bytes() >= used);
             let child_of = |key: &Vec<u8>| model.range(..=key.clone()).count();
             for key in &keys {
                 prop_assert_eq!(built.find(key), child_of(key));

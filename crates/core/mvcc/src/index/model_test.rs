@@ -340,13 +340,15 @@ fn index_is_empty_after_deleting_and_compacting_all_keys() {
         (0..40_000u32).map(|n| format!("key-{:08}", n.wrapping_mul(2_654_435_761)).into()).collect();
     pair.write(keys.clone(), false);
     assert!(pair.index.branches.len() > 1, "enough keys for several branches");
+    let count_leaves = |index: &KeyIndex| index.branches.iter().map(|it| it.leaves.len()).sum::<usize>();
+    let leaves_before = count_leaves(&pair.index);
     pair.write(keys[..30_000].to_vec(), true);
     pair.write(vec![b"last".to_vec()], false);
     pair.compact(0, 5000);
     pair.index.check();
     assert_eq!(pair.index.len(), 10_001);
-    let leaves: usize = pair.index.branches.iter().map(|branch| branch.leaves.len()).sum();
-    assert!(leaves < 10_001 / 20, "{leaves} leaves: thinned out ones were not joined");
+    let leaves = count_leaves(&pair.index);
+    assert!(leaves < leaves_before * 2 / 3, "{leaves} of {leaves_before} leaves: small ones were not joined");
     pair.write(keys[30_000..].to_vec(), true);
     pair.write(vec![b"last".to_vec()], true);
     pair.write(vec![b"other".to_vec()], false);

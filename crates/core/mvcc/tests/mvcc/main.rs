@@ -5,6 +5,7 @@ mod correction;
 mod hooked;
 mod memory_values;
 mod range;
+mod sizes;
 mod store;
 mod transaction;
 

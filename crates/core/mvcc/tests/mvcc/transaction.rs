@@ -24,6 +24,7 @@ fn transaction_has_one_main_revision_and_numbered_changes() {
     let again = txn.put(b"a", b"2", NO_LEASE);
     assert_eq!((again.new, again.prev), (meta(2, 4, 2, 1), None), "a deleted key begins anew");
     assert_eq!(txn.finish(), 2);
+    assert_eq!(store.head.revision(), 2);
     assert_eq!(store.publish(), 2);
     assert_eq!(store.mvcc.view().get(b"a"), Ok(Some(meta(2, 4, 2, 1))));
     assert_eq!(store.mvcc.view().get(b"b"), Ok(None));
