@@ -197,3 +197,6 @@ impl HandoverMonitor {
         leader.decide(now_ms, replication, &mut self.local, &mut self.prober, &mut self.limit)
     }
 }
+
+#[cfg(test)]
+mod tests;

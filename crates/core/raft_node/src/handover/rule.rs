@@ -125,3 +125,36 @@ impl Results<'_> {
         self.voters.iter().copied().filter(move |other| *other != id)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn round_trips_are_judged_in_favor_of_the_leader() {
+        let report = |links: [(u64, u32, u32); 2]| {
+            let link =
+                |(to, fast, slow)| Link { to, fast_ms: Some(fast), slow_ms: Some(slow), ..Link::default() };
+            Report { links: links.map(link).into(), ..Report::default() }
+        };
+        let voters = [1, 2, 3].map(MemberId);
+        let quorum_round_trips_ms = |reports: &[Report]| {
+            let results = Results {
+                config: HandoverConfig::new(1000),
+                leader: voters[0],
+                voters: voters.into(),
+                candidates: voters[1..].into(),
+                reports: &voters.into_iter().zip(reports.iter().cloned()).collect(),
+            };
+            voters.map(|id| results.quorum_round_trip_ms(id))
+        };
+        let reports = [
+            report([(2, 100, 120), (3, 110, 130)]),
+            report([(1, 105, 125), (3, 2, 6)]),
+            report([(1, 110, 130), (2, 3, 4)]),
+        ];
+
+        assert_eq!(quorum_round_trips_ms(&reports), [105, 6, 6]);
+        assert_eq!(quorum_round_trips_ms(&reports[..2]), [105, 105, 110], "one end is not enough");
+    }
+}

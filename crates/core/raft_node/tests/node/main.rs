@@ -3,6 +3,7 @@
 mod batches;
 mod cluster;
 mod lost_proposals;
+mod surveys;
 
 use bytes::Bytes;
 use consensus::Role;
