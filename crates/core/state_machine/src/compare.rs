@@ -128,3 +128,66 @@ fn value(compare: &Compare) -> &[u8] {
         _ => b"",
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use bytes::BytesMut;
+    use mvcc::{KeyMeta, RangeResult};
+
+    use super::*;
+
+    /// Has a hundred keys of version 1 with the value `same`.
+    #[derive(Default)]
+    struct CountingState {
+        most_values_read: Cell<usize>,
+    }
+
+    impl TxnState for CountingState {
+        fn revision(&self) -> i64 {
+            2
+        }
+
+        fn compacted(&self) -> i64 {
+            -1
+        }
+
+        fn get(&self, _: &[u8]) -> Result<Option<KeyMeta>, RangeError> {
+            unreachable!("only ranges are compared")
+        }
+
+        fn range(&self, options: &RangeOptions) -> Result<RangeResult, RangeError> {
+            let value: &[u8] = if options.keys_only { b"" } else { b"same" };
+            let encode = |key| {
+                let mut kv = BytesMut::new();
+                KvFields { key: &[key], value, version: 1, ..KvFields::default() }.encode(&mut kv);
+                kv.freeze()
+            };
+            let kvs = Vec::from_iter((1..=100).filter(|key| options.range.contains(&[*key])).map(encode));
+            if !options.keys_only {
+                self.most_values_read.update(|most| most.max(kvs.len()));
+            }
+            Ok(RangeResult { kvs, ..RangeResult::default() })
+        }
+    }
+
+    #[test]
+    fn compare_over_a_range_reads_values_only_if_needed_and_in_pieces() {
+        for (target, operand, most_values_read) in [
+            (CompareTarget::Version, TargetUnion::Version(1), 0),
+            (CompareTarget::Value, TargetUnion::Value("same".into()), VALUES_AT_ONCE),
+        ] {
+            let compare = Compare {
+                key: "\0".into(),
+                range_end: "\0".into(),
+                result: CompareResult::Equal as i32,
+                target: target as i32,
+                target_union: Some(operand),
+            };
+            let state = CountingState::default();
+            assert_eq!(holds(&state, &compare), Ok(true));
+            assert_eq!(state.most_values_read.get(), most_values_read);
+        }
+    }
+}
