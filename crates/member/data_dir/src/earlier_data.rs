@@ -149,3 +149,30 @@ fn owner(disk: &Arc<dyn Disk>, dir: &DataDir, tables: &Tables) -> Option<Member>
     }
     members.pop()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn served(revision: i64, is_at_bump: bool) -> Served {
+        Served { revision, is_at_bump, tables: Tables::new() }
+    }
+
+    #[test]
+    fn earlier_data_conflicts_with_a_restore_without_a_bump_if_it_is_newer_than_the_backup() {
+        let restored = Outcome { former_revision: 10, revision: 10, ..Outcome::default() };
+        let conflicts = [9, 10, 11].map(|revision| served(revision, false).conflicts_with(&restored));
+        assert_eq!(conflicts, [false, false, true]);
+    }
+
+    #[test]
+    fn earlier_data_conflicts_with_a_bump_that_it_has_reached_unless_the_same_restore_has_left_it() {
+        let restored = Outcome { former_revision: 10, revision: 1010, is_bumped: true, ..Outcome::default() };
+        assert!(!served(1009, false).conflicts_with(&restored));
+        assert!(!served(1010, true).conflicts_with(&restored));
+
+        assert!(served(1010, false).conflicts_with(&restored));
+        assert!(served(1011, true).conflicts_with(&restored));
+        assert!(served(1010, true).conflicts_with(&Outcome { digest: 5, ..restored }));
+    }
+}

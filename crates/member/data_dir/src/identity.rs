@@ -195,6 +195,7 @@ impl LineageFacts<'_> {
 
 #[cfg(test)]
 mod tests {
+    use mvcc::Table;
     use state_machine::membership::bootstrap_entries;
 
     use super::*;
@@ -222,5 +223,25 @@ mod tests {
             let facts = LineageFacts { start: &start, stored: None, recorded: None };
             assert_eq!(facts.directory().0.unconfirmed_data(), expected);
         }
+    }
+
+    #[test]
+    fn restored_digest_tells_backups_with_the_same_keys_apart() {
+        let digest = |table, row: &'static [u8], compact_revision| {
+            let value = Revision::new(1000, 0).to_bolt_key().to_vec();
+            let tables = [(table, [(row.into(), value.into())].into())].into();
+            restored_digest(&tables, &Commit { compact_revision, ..Commit::default() })
+        };
+        assert_eq!(digest(Table::Members, b"1", -1), 0);
+        assert_eq!(digest(Table::Meta, mvcc::BUMP_ROW, 1000), 0);
+
+        let mut others = [
+            digest(Table::AuthUsers, b"alice", -1),
+            digest(Table::AuthUsers, b"bob", -1),
+            digest(Table::Members, b"1", 1000),
+            digest(Table::Meta, mvcc::BUMP_ROW, 1001),
+        ];
+        others.sort_unstable();
+        assert!(others[0] > 0 && others.is_sorted_by(|left, right| left < right), "{others:?}");
     }
 }

@@ -130,3 +130,25 @@ impl LineageFiles {
         disk::replace_file(&*self.disk, path, &[IoSlice::new(&serde_json::to_vec(value)?)])
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use sim_disk::{Keep, SimDisk};
+
+    use super::*;
+
+    #[test]
+    fn known_difference_survives_power_loss_until_it_is_cleared() {
+        let (disk, dir) = (SimDisk::new(), DataDir::new(Path::new("/data"), None));
+        disk.create_dir_all(&dir.store()).unwrap();
+        disk.sync_all();
+        let files = LineageFiles::new(Arc::new(disk.clone()), &dir);
+        assert_eq!(files.difference(), None);
+
+        for text in [Some("the hashes differ"), None] {
+            files.save_difference(text).unwrap();
+            let restarted = LineageFiles::new(Arc::new(disk.after_crash(Keep::None)), &dir);
+            assert_eq!(restarted.difference().as_deref(), text);
+        }
+    }
+}

@@ -321,9 +321,12 @@ mod tests {
         ] {
             assert_eq!(assessed(&[best(), other], keys), [(vec![0, 1], ONE_OF_THREE)]);
         }
-        let at_snapshot = |id| Copy { owner: Some((1, id)), ..backup(2, 11) };
-        let copies = [at_snapshot(1), at_snapshot(2)];
-        assert_eq!(assessed(&copies, Overlap::Shared), [(vec![0, 1], Completeness::Whole)]);
+        // Every cluster begins in the bootstrap term, so a common position in that term shows nothing.
+        for (term, completeness) in [(2, Completeness::Whole), (BOOTSTRAP_TERM, ONE_OF_THREE)] {
+            let at_snapshot = |id| Copy { owner: Some((1, id)), ..backup(term, 11) };
+            let copies = [at_snapshot(1), at_snapshot(2)];
+            assert_eq!(assessed(&copies, Overlap::Shared), [(vec![0, 1], completeness)]);
+        }
     }
 
     #[test]

@@ -557,3 +557,28 @@ fn moving(error: StorageError) -> RestoreError {
 fn error_at(path: &Path) -> impl FnOnce(io::Error) -> RestoreError {
     move |error| RestoreError::Write { path: path.to_owned(), error }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::assert_matches;
+    use std::io::IoSlice;
+
+    use sim_disk::SimDisk;
+
+    use super::*;
+
+    #[test]
+    fn hash_of_a_backup_is_checked_if_it_has_one() {
+        let check = |data: &[u8], hash: &[u8]| {
+            let (disk, path) = (SimDisk::new(), Path::new("/backup"));
+            disk::replace_file(&disk, path, &[IoSlice::new(data), IoSlice::new(hash)]).unwrap();
+            check_hash(&disk, path, &mut |_, _, _| {})
+        };
+        let data = vec![7; READ_BYTES + SECTOR_BYTES as usize];
+        let hash = digest::digest(&SHA256, &data);
+
+        assert_matches!(check(&data, hash.as_ref()), Ok(true));
+        assert_matches!(check(&data, &[]), Ok(false));
+        assert_matches!(check(&data[..READ_BYTES], hash.as_ref()), Err(RestoreError::HashMismatch { .. }));
+    }
+}

@@ -162,7 +162,7 @@ impl ReadLog {
         let newest = SnapDir::find_newest(&**disk, &dir.snapshots(), &recorded);
         let snapshot = newest_snapshot(newest.map_err(StorageError::Snapshots)?.snapshot, &recorded);
 
-        let start = walpb::Snapshot { conf_state: None, ..record_of(&snapshot) };
+        let start = record_of(&snapshot);
         let limit = DataLimit { bytes: APPLIED_BYTES_MAX, can_drop: &is_request };
         let wal = Wal::read_within(disk.clone(), &dir.wal(), &start, limit)?;
 

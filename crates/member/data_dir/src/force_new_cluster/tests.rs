@@ -154,6 +154,24 @@ fn force_new_cluster_that_runs_out_of_room_later_finishes_with_room_or_without_t
     }
 }
 
+/// A store that is rebuilt from the log must get the same bump as the store that it replaces.
+#[test]
+fn force_new_cluster_cancels_a_bump_only_before_it_is_applied() {
+    for (unapplied_entries, bump) in [(1, 0), (0, FORCE.bump)] {
+        let disk = one_of_three();
+        let mut storage = open(&disk, None).unwrap();
+        storage.force_new_cluster(&dir(), FORCE, UNIX_EPOCH).unwrap();
+        storage.restored.applied = storage.restored.entries.last().unwrap().index - unapplied_entries;
+
+        storage.cancel_pending_bump().unwrap();
+        assert_eq!(storage.unfinished_force().unwrap().bump, bump);
+
+        // The disk may be full, so nothing is written without need.
+        let ((), changes) = disk.traced(|| storage.cancel_pending_bump().unwrap());
+        assert!(changes.is_empty(), "{changes:?}");
+    }
+}
+
 #[test]
 fn force_new_cluster_keeps_the_revision_of_a_sole_voter_and_marks_a_copy_once() {
     let disk = survivor("a=http://a:1");

@@ -368,8 +368,8 @@ fn data_dir_is_unchanged_after_a_refused_start() {
     }
 }
 
-#[test]
-fn copy_of_a_running_sole_voter_starts_after_its_store_despite_power_loss() {
+/// The log was copied first, so the store is ahead of it.
+fn copy_of_a_running_sole_voter() -> SimDisk {
     let (early, _) = used("ours", 2, 2);
     let (disk, _) = used("ours", 6, 5);
     let storage = open(Arc::new(disk.clone())).unwrap();
@@ -381,6 +381,12 @@ fn copy_of_a_running_sole_voter_starts_after_its_store_despite_power_loss() {
     let copied = disk.after_crash(Keep::All);
     copy(&early, "/data/member/wal", &copied);
     identify(&copied, 1);
+    copied
+}
+
+#[test]
+fn copy_of_a_running_sole_voter_starts_after_its_store_despite_power_loss() {
+    let copied = copy_of_a_running_sole_voter();
     crash_everywhere(
         1,
         || copied.after_crash(Keep::All),
@@ -593,10 +599,9 @@ fn store_of_other_members_is_refused_although_its_term_fits() {
     }
 }
 
-#[test]
-fn source_reads_a_copy_of_a_member_and_when_it_was_written() {
+/// Reads the data directory of `disk` as the source of a restore.
+fn read_as_source(disk: &SimDisk) -> crate::source::Backup {
     let root = tempfile::tempdir().unwrap();
-    let (disk, _) = used("ours", 4, 4);
     for (path, bytes) in disk.files() {
         let path = root.path().join(path.strip_prefix("/").unwrap());
         disk::RealDisk.create_dir_all(disk::parent(&path)).unwrap();
@@ -604,9 +609,69 @@ fn source_reads_a_copy_of_a_member_and_when_it_was_written() {
         file.write_at(&[IoSlice::new(&bytes)], 0).unwrap();
     }
     let source = crate::source::RestoreSource::at(&root.path().join("data"));
-    let backup = source.read(&root.path().join("scratch"), UNIX_EPOCH).unwrap();
+    source.read(&root.path().join("scratch"), UNIX_EPOCH).unwrap()
+}
+
+#[test]
+fn source_reads_a_copy_of_a_member_and_when_it_was_written() {
+    let backup = read_as_source(&used("ours", 4, 4).0);
     assert_eq!((backup.copy.keys, backup.log_error), (4, None));
     assert!(backup.written.is_some());
+}
+
+#[test]
+fn source_reports_a_log_that_is_older_than_the_store_of_a_sole_voter() {
+    let backup = read_as_source(&copy_of_a_running_sole_voter());
+    assert_eq!(backup.copy.keys, 5);
+    assert_matches!(backup.log_error, Some(error) if error.contains("ends at entry 3"));
+}
+
+/// A directory as a restore leaves it, with its log in this term.
+fn restored(term: u64) -> SimDisk {
+    let disk = member();
+    let mut storage = open(Arc::new(disk.clone())).unwrap();
+    let conf_state = Some(ConfState { voters: vec![storage.id.0], ..ConfState::default() });
+    let batch = Head::new(storage.recovered.mvcc.clone()).seal(1, BOOTSTRAP_TERM, conf_state.clone());
+    storage.store.append(batch);
+    storage.store.sync_step().unwrap();
+    storage.wal.save_snapshot(&walpb::Snapshot { index: 1, term: BOOTSTRAP_TERM, conf_state });
+    storage.wal.append(&[], Some(&raftpb::HardState { term, vote: RESTORED_VOTE, commit: 1 }));
+    storage.wal.sync().unwrap();
+    drop(storage);
+    disk.after_crash(Keep::All)
+}
+
+#[test]
+fn restored_state_is_not_continued_with_a_former_log_in_the_wal_dir() {
+    let (former, _) = used("former", 6, 6);
+    let former_term = 2;
+    for (term, has_identity, is_refused) in
+        [(former_term, false, true), (former_term + 1, true, true), (former_term, true, false)]
+    {
+        let disk = restored(term);
+        if has_identity {
+            identify(&disk, 1);
+        }
+        for (path, bytes) in former.files().iter().filter(|(path, _)| path.starts_with(dir().wal())) {
+            write(&disk, Path::new("/wal").join(path.file_name().unwrap()), bytes);
+        }
+
+        let dir = DataDir::new(Path::new("/data"), Some(Path::new("/wal")));
+        let error = Storage::open(Arc::new(disk), &dir, Options::default(), None, UNIX_EPOCH).err();
+        let has_two_logs = error.map(|error| matches!(error, StorageError::TwoLogs { .. }));
+        assert_eq!(has_two_logs, is_refused.then_some(true), "term {term}, identity: {has_identity}");
+    }
+}
+
+#[test]
+fn gap_in_the_log_is_blamed_on_a_restore_only_if_the_state_is_restored() {
+    let error_with_gap = |disk: SimDisk| {
+        let later = dir().wal().join("0000000000000002-0000000000000064.wal");
+        write(&disk, later, &contents(&disk, ".wal")[0]);
+        open(Arc::new(disk)).err().unwrap()
+    };
+    assert_matches!(error_with_gap(restored(9)), StorageError::RestoredOverLog(_));
+    assert_matches!(error_with_gap(used("ours", 3, 3).0), StorageError::Log(_));
 }
 
 #[test]
