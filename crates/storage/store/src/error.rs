@@ -197,3 +197,19 @@ impl LoadError {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_load_is_blamed_on_a_full_disk_only_for_lack_of_space() {
+        let failed =
+            |kind: io::ErrorKind| LoadError::from(DiskError::at("writing", Path::new("/kv"))(kind.into()));
+        assert!(failed(io::ErrorKind::StorageFull).is_disk_full());
+        assert!(failed(io::ErrorKind::QuotaExceeded).is_disk_full());
+
+        assert!(!failed(io::ErrorKind::PermissionDenied).is_disk_full());
+        assert!(!LoadError::Missing(Revision::new(2, 0)).is_disk_full());
+    }
+}

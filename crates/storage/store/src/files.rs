@@ -310,3 +310,16 @@ fn length_field(length: usize) -> io::Result<[u8; 4]> {
     let length = u32::try_from(length).map_err(|_| io::ErrorKind::FileTooLarge)?;
     Ok(length.to_le_bytes())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_of_segments_are_parsed_as_such() {
+        assert_eq!(parse_segment_name(&segment_name(0x1234, 0xab)), Some((0x1234, 0xab)));
+        for name in [&staged_name(2), &checkpoint_name("state", 2, 3), "MANIFEST", "old-copy.seg"] {
+            assert_eq!(parse_segment_name(name), None, "{name}");
+        }
+    }
+}

@@ -106,3 +106,25 @@ impl Writer {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use sim_disk::SimDisk;
+
+    use super::*;
+    use crate::Options;
+
+    #[test]
+    fn index_checkpoint_of_an_emptied_store_is_replaced_unless_its_size_is_negligible() {
+        let (store, _) = Store::open(Arc::new(SimDisk::new()), "/kv", Options::default()).unwrap();
+        let action_at = |bytes| {
+            let mut writer = store.writer.lock();
+            writer.index_coverage = IndexCoverage::Checkpoint { revision: 1, bytes, segments: [].into() };
+            writer.next_index_action(&store).unwrap()
+        };
+
+        let negligible = store.options.segment_bytes_min;
+        assert!(matches!(action_at(negligible), IndexAction::Keep));
+        assert!(matches!(action_at(negligible + 1), IndexAction::Write));
+    }
+}

@@ -738,4 +738,23 @@ mod tests {
             it.live_bytes += 99;
         }));
     }
+
+    #[test]
+    fn records_are_read_together_if_they_are_close_and_in_one_file() {
+        let files = [1, 2].map(|id| Segment::create(&SimDisk::new(), Path::new("/"), 2, id).unwrap().file);
+        let at = |file: usize, bytes| RecordLocation {
+            file: Arc::clone(&files[file]),
+            bytes,
+            kv_len: 0,
+            rev: Revision::default(),
+            tombstone: false,
+            has_lease: false,
+        };
+        let run_len_with = |third| run_len(&[at(0, 0..50), at(0, 50..100), third]);
+
+        assert_eq!(run_len_with(at(0, 100 + READ_GAP..READ_MAX)), 3);
+        assert_eq!(run_len_with(at(0, 101 + READ_GAP..READ_MAX)), 2);
+        assert_eq!(run_len_with(at(0, 100..READ_MAX + 1)), 2);
+        assert_eq!(run_len_with(at(1, 100..150)), 2);
+    }
 }

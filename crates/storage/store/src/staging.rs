@@ -388,3 +388,53 @@ fn encode_again(records: &[u8], source: &[u8], target: &[u8]) -> Result<BytesMut
     }
     Ok(encoded)
 }
+
+#[cfg(test)]
+mod tests {
+    use mvcc::record::encode_encoded;
+    use sim_disk::SimDisk;
+
+    use super::*;
+    use crate::Options;
+    use crate::segment::SEGMENT_HEADER;
+
+    fn record(main: i64) -> BytesMut {
+        let mut record = BytesMut::new();
+        encode_encoded(&mut record, Revision::new(main, 0), false, b"\x0a\x03key");
+        record
+    }
+
+    /// Stages five uncompressed records, two of which fill a segment exactly.
+    fn staged() -> Staging {
+        let segment_bytes = u64::from(SEGMENT_HEADER) + 2 * record(2).len() as u64;
+        let options = Options {
+            segment_bytes_min: segment_bytes,
+            segment_bytes_max: segment_bytes,
+            ..Options::default()
+        };
+        let (store, _) = Store::open(Arc::new(SimDisk::new()), "/kv", options).unwrap();
+
+        let mut staging = Staging::open(&store, None).unwrap();
+        for main in 2..7 {
+            staging.append(&store, Revision::new(main, 0), Some(&[]), &record(main)).unwrap();
+        }
+        staging
+    }
+
+    #[test]
+    fn staged_segment_takes_records_until_it_has_its_target_size() {
+        let firsts = Vec::from_iter(staged().segments.iter().map(|staged| staged.segment.first));
+        assert_eq!(firsts, [2, 4, 6]);
+    }
+
+    #[test]
+    fn keys_of_the_last_staged_segment_are_dropped_above_the_memory_limit() {
+        let mut staging = staged();
+        let bytes: u64 = staging.segments.iter().map(|it| it.keys.as_ref().unwrap().memory_bytes()).sum();
+
+        for (bytes_max, expected) in [(bytes, [true, true, true]), (bytes - 1, [true, true, false])] {
+            staging.limit_keys(bytes_max);
+            assert_eq!(Vec::from_iter(staging.segments.iter().map(|it| it.keys.is_some())), expected);
+        }
+    }
+}

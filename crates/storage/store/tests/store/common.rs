@@ -204,7 +204,10 @@ pub(crate) fn scan(store: &Store, mut from: Revision, upto_main: i64, piece: usi
     let mut out = vec![];
     loop {
         let before = out.len();
-        match store.scan(from, upto_main, piece, &mut out).expect("no damage") {
+        let next = store.scan(from, upto_main, piece, &mut out).expect("no damage");
+        let bytes: usize = out[before..].iter().map(|change| change.len() as usize).sum();
+        assert!(bytes <= piece || out.len() == before + 1, "only a single change may exceed the limit");
+        match next {
             Some(next) => from = next,
             None => return out,
         }

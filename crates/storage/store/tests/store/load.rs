@@ -4,9 +4,10 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::Path;
 use std::sync::Arc;
 
+use mvcc::Head;
 use sim_disk::SimDisk;
 use store::{Options, Store};
-use types::Revision;
+use types::{LeaseId, Revision};
 
 use crate::common::{DIR, small_options};
 use crate::repair::segments;
@@ -27,6 +28,24 @@ fn load_without_compression_keeps_segments_to_their_size() {
     }
     let sizes: Vec<usize> = segments(&disk).iter().map(|(_, bytes)| bytes.len()).collect();
     assert!(sizes.len() > 3 && sizes.iter().all(|size| *size < 4000), "{sizes:?}");
+}
+
+#[test]
+fn load_of_whole_batches_keeps_segments_to_their_size() {
+    let disk = SimDisk::new();
+    let options = Options { segment_bytes_min: 2000, ..small_options() };
+    let (store, _) = Store::open(Arc::new(disk.clone()), Path::new(DIR), options).unwrap();
+    let (_, source) = Store::open(Arc::new(SimDisk::new()), Path::new(DIR), small_options()).unwrap();
+    let mut head = Head::new(source.mvcc);
+
+    let mut load = store.load().unwrap();
+    for index in 1..100 {
+        head.begin().put(b"key", &[0; 100], LeaseId(0));
+        load.push(&head.seal(index, 1, None)).unwrap();
+    }
+
+    let sizes: Vec<usize> = segments(&disk).iter().map(|(_, bytes)| bytes.len()).collect();
+    assert!(sizes.len() > 3 && sizes.iter().all(|size| *size < 2300), "{sizes:?}");
 }
 
 #[test]

@@ -248,6 +248,24 @@ fn live_keys_at_the_limit_raise_the_alarm_without_a_wait() {
 }
 
 #[test]
+fn write_waits_only_if_it_stays_below_the_quota_after_rewriting() {
+    let mut member = Member::filled_to(50, Limit::Quota, 1);
+    for key in (0..member.keys).step_by(2) {
+        member.apply_put(key);
+    }
+    member.compact(member.fixture.head.revision());
+
+    let store = &member.fixture.store;
+    let room = LIMIT - store.size();
+    let room_after_rewriting = room + store.reclaimable_bytes();
+    let costs = [room - 1, room, room_after_rewriting - 1, room_after_rewriting];
+    assert_eq!(
+        costs.map(|cost| store.admit(cost, Duration::ZERO)),
+        [Admission::Accept, Admission::Wait, Admission::Wait, Admission::Full]
+    );
+}
+
+#[test]
 fn store_at_its_quota_is_full_if_rewriting_cannot_run() {
     let mut member = Member::filled_to(85, Limit::Quota, 1);
     for key in (0..member.keys).step_by(4) {

@@ -109,6 +109,28 @@ fn defragmentation_frees_deleted_keys() {
 }
 
 #[test]
+fn deleted_keys_count_as_held_until_the_archive_has_them() {
+    let disk = SimDisk::new();
+    let mut fixture = open(&disk, false).unwrap();
+    fixture.store.hold(0, 0);
+    put_keys(&mut fixture, "old", 100);
+    fixture.sync();
+    assert!(fixture.store.held_bytes() < SMALL, "live keys are not held");
+
+    delete_all(&mut fixture);
+    compact(&mut fixture);
+    fixture.sync();
+    maintain(&fixture).unwrap();
+    let held = fixture.store.held_bytes();
+    assert!((SMALL..disk.used()).contains(&held), "{held} bytes");
+
+    fixture.store.hold(fixture.commit().revision, fixture.commit().applied_index);
+    assert_eq!(fixture.store.held_bytes(), 0);
+    maintain(&fixture).unwrap();
+    assert_small_and_complete(&disk, &fixture);
+}
+
+#[test]
 fn index_checkpoint_of_deleted_keys_is_freed() {
     let (disk, mut fixture) = with_checkpoint(|fixture| {
         put_keys(fixture, "old", 100);
