@@ -126,8 +126,8 @@ fn cargo_mutants() -> Command {
         .args(["--cargo-arg=--package=tiers", "--features=tiers/long"])
         // Unlike `cargo test`, nextest can stop at the first test that fails.
         .args(["--test-tool=nextest", "--cargo-test-arg=--max-fail=1:immediate"])
-        // The multiple is of the time that the tests of all crates take, and a mutant runs those of only one.
-        .arg("--timeout-multiplier=1")
+        // The multiple is of the time that the tests of all crates with mutants take together.
+        .arg("--timeout-multiplier=2")
         .args(CRATES.map(|name| format!("--package={name}")))
         .current_dir(crate::repository());
     cargo
