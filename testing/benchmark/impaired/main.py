@@ -59,7 +59,9 @@ def describe(outcomes: list[Outcome]) -> str:
         "calls fail": sum(each.has_failed_calls for each in outcomes),
         "lease lost": sum(each.is_lease_lost for each in outcomes),
     }
-    parts += [f"{name} in {count} of {len(outcomes)}" for name, count in failures.items() if count]
+    for name, count in failures.items():
+        if count:
+            parts.append(name if count == len(outcomes) else f"{name} in {count} of {len(outcomes)}")
     return f"{', '.join(parts)} | {statistics.median(each.longest_gap_secs for each in outcomes):.1f} s"
 
 
