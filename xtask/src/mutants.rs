@@ -109,8 +109,8 @@ impl fmt::Display for Outcomes {
             [&self.caught, &self.timed_out, &self.unviable, &self.missed].map(Vec::len);
         write!(
             f,
-            "Of {SAMPLE} mutants, {caught} made a test fail, {timed_out} made a test hang, {unviable} did not \
-             compile, and {missed} were missed."
+            "Of {SAMPLE} mutants, {caught} made a test fail, {timed_out} made a test hang, {unviable} did \
+             not compile, and {missed} were missed."
         )
     }
 }
