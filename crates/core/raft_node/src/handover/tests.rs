@@ -28,7 +28,7 @@ struct Leader {
     write_ms: [u64; 2],
     sync_ms: u64,
     are_appends_rejected: bool,
-    /// What the first follower reports during a survey.
+    /// The report of the first follower during a survey.
     report: Option<Report>,
 }
 
